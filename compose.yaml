@@ -1,9 +1,10 @@
-# The arbitrator, for `docker compose up -d` (or `podman compose up -d`). docs/install.md explains more.
+# The arbitrator, for `docker compose up -d`. docs/install.md explains more.
+# With Podman, use the quadlet packaging/podman/thirdvote.container instead of this file.
 # Put your own changes in compose.override.yaml, which updates do not overwrite.
 services:
   thirdvote:
     container_name: &name thirdvote
-    # To use a published image, set THIRDVOTE_IMAGE=registry.example/thirdvote:0.4.0 in the file .env.
+    # To use a published image, set THIRDVOTE_IMAGE=registry.example/thirdvote:0.4.1 in the file .env.
     image: ${THIRDVOTE_IMAGE:-thirdvote}
     build:
       # Otherwise, the image is built from this checkout.
@@ -20,7 +21,8 @@ services:
     environment:
       ARBITRATOR_CONTAINER: *name  # used in the commands that it prints
       # The address at which nodes reach this host. The commands that you paste on the nodes contain it.
-      THIRDVOTE_ENROLL_ADDRESS: ${THIRDVOTE_ADDRESS:-}
+      THIRDVOTE_ADDRESS: ${THIRDVOTE_ADDRESS:-}
+      THIRDVOTE_ENROLL_ADDRESS: ${THIRDVOTE_ENROLL_ADDRESS:-}  # the same setting; takes precedence
       # Set any setting from docs/reference.md in the file .env, for example TZ=Europe/Berlin. Only limits must be added here.
       TZ: ${TZ:-}
       THIRDVOTE_CONFIG: ${THIRDVOTE_CONFIG:-}

@@ -1,4 +1,7 @@
-"""Measures speed and memory of the arbitrator and of corosync-qnetd. bench/README.md explains the figures."""
+"""Measures speed and memory of the arbitrator and of corosync-qnetd.
+
+bench/README.md explains the figures.
+"""
 
 from __future__ import annotations
 
@@ -10,18 +13,16 @@ import traceback
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from bench import beside, dashboard, group, idle, ledger, memory, restart, scale
-from bench.crowd import raise_file_limit
-from bench.crowd import run as run_loop
-from bench.machine import describe, exchange_s, processors_awake
-from bench.measurements import PERFORMANCE
-from bench.page import BLOCKS
-from bench.pictures import draw
+from bench import beside, dashboard, documents, group, idle, ledger, memory, restart, scale
+from bench.charts import draw_charts
+from bench.crowd import raise_file_limit, run_event_loop
+from bench.machine import describe_environment, keep_cpus_awake, measure_loopback_round_trip_s
+from bench.measurements import PERFORMANCE_PATH
+from bench.performance_tables import FORMATTERS
 from bench.results import QNETD, SERVERS, Results
-from bench.run import FULL, QUICK, Run
-from bench.servers import BenchError, is_stock_there
-from bench.targets import KEPT, targets
-from scripts import pages
+from bench.run import FULL_PLAN, QUICK_PLAN, Run
+from bench.servers import BenchError, is_qnetd_installed
+from bench.targets import TARGET_MET, evaluate_targets
 
 PARTS: dict[str, Callable[[Run], Awaitable[None]]] = {
     "scale": scale.measure,
@@ -34,73 +35,105 @@ PARTS: dict[str, Callable[[Run], Awaitable[None]]] = {
     "dashboard": dashboard.measure,
     "group": group.measure,
 }
-IN_A_HURRY = ["scale", "restart", "start", "ledger"]
+QUICK_PARTS = ["scale", "restart", "start", "ledger"]
 
-IMAGES = Path(__file__).with_name("images")
-
-
-def say(text: str) -> None:
-    print(text, file=sys.stderr, flush=True)
+IMAGE_DIRECTORY = Path(__file__).with_name("images")
 
 
-async def measure(run: Run, parts: list[str]) -> bool:
-    """Returns whether all parts could be measured. A part that fails does not stop the others."""
-    complete = True
+def _log(message: str) -> None:
+    print(message, file=sys.stderr, flush=True)
+
+
+async def _run_parts(run: Run, parts: list[str]) -> bool:
+    """Run each part, and return whether all of them finished without an exception."""
+    is_complete = True
     for part in parts:
-        started = time.monotonic()
+        started_at = time.monotonic()
         try:
             await PARTS[part](run)
-        except Exception as error:  # what the others have measured must not be lost
-            complete = False
-            run.not_reached(f"{part}: {error or type(error).__name__}")
+        except Exception as error:
+            # Continue, so that one failure does not discard the results of the other parts.
+            is_complete = False
+            run.record_failure(f"{part}: {error or type(error).__name__}")
             if not isinstance(error, BenchError):
                 traceback.print_exc()
-        say(f"{part} took {time.monotonic() - started:.0f} s")
-    return complete
+        _log(f"{part} took {time.monotonic() - started_at:.0f} s")
+    return is_complete
 
 
-def describe_exchange() -> dict[str, str]:
-    """Measures the shortest time in which any server can answer on this machine."""
-    found = f"{exchange_s() * 1e6:.0f} µs with processors that sleep in between"
-    with processors_awake() as are_awake:
+def _measure_baseline_latency() -> dict[str, str]:
+    """Return an entry for `Results.environment` with the machine's minimum round-trip time."""
+    text = f"{measure_loopback_round_trip_s() * 1e6:.0f} µs with processors that sleep in between"
+    with keep_cpus_awake() as are_awake:
         if are_awake:
-            found = f"{exchange_s() * 1e6:.0f} µs with processors that are kept awake, as for the figures of messages here; {found}"
-    return {"20 bytes there and back, and nothing done with them": found}
+            text = (
+                f"{measure_loopback_round_trip_s() * 1e6:.0f} µs with processors that are kept "
+                f"awake, as for the figures of messages here; {text}"
+            )
+    return {"20 bytes there and back, and nothing done with them": text}
 
 
-def read_arguments() -> argparse.Namespace:
+def _find_available_servers() -> tuple[str, ...]:
+    if is_qnetd_installed():
+        return SERVERS
+    _log(
+        "no comparison: corosync-qnetd or certutil is missing "
+        "(apt-get install corosync-qnetd libnss3-tools)"
+    )
+    return tuple(name for name in SERVERS if name != QNETD)
+
+
+def _parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__)
-    parser.add_argument("--quick", action="store_true", help=f"only {', '.join(IN_A_HURRY)}, and less of each: about 90 s")
-    parser.add_argument("--only", nargs="+", choices=PARTS, metavar="PART", help=f"of {', '.join(PARTS)}")
-    parser.add_argument("--write", action="store_true", help="put the measured figures and their pictures into bench/README.md")
+    parser.add_argument(
+        "--quick",
+        action="store_true",
+        help=f"only {', '.join(QUICK_PARTS)}, and less of each: about 90 s",
+    )
+    parser.add_argument(
+        "--only", nargs="+", choices=PARTS, metavar="PART", help=f"of {', '.join(PARTS)}"
+    )
+    parser.add_argument(
+        "--write",
+        action="store_true",
+        help="put the measured figures and their pictures into bench/README.md",
+    )
     return parser.parse_args()
 
 
 def main() -> int:
-    arguments = read_arguments()
+    arguments = _parse_arguments()
     raise_file_limit()
-    servers = SERVERS if is_stock_there() else tuple(name for name in SERVERS if name != QNETD)
-    if servers != SERVERS:
-        say("no comparison: corosync-qnetd or certutil is missing (apt-get install corosync-qnetd libnss3-tools)")
-    with tempfile.TemporaryDirectory(prefix="thirdvote-bench-") as place:
-        about = describe(" ".join(["python -m bench", *sys.argv[1:]]), Path(place))
-        results = Results(about)
-        run = Run(QUICK if arguments.quick else FULL, servers, results, Path(place), say)
-        parts = arguments.only or (IN_A_HURRY if arguments.quick else list(PARTS))
+    servers = _find_available_servers()
+    plan = QUICK_PLAN if arguments.quick else FULL_PLAN
+    default_parts = QUICK_PARTS if arguments.quick else list(PARTS)
+
+    with tempfile.TemporaryDirectory(prefix="thirdvote-bench-") as directory:
+        environment = describe_environment(
+            " ".join(["python -m bench", *sys.argv[1:]]), Path(directory)
+        )
         if not arguments.only:
-            about |= describe_exchange()
-        complete = run_loop(measure(run, parts))
+            environment |= _measure_baseline_latency()
+        results = Results(environment)
+        run = Run(plan, servers, results, Path(directory), _log)
+        is_complete = run_event_loop(_run_parts(run, arguments.only or default_parts))
+
     if arguments.write:
         if arguments.only:
-            results = Results.from_json(PERFORMANCE.read_text(encoding="utf-8")).with_newer(results)
-        PERFORMANCE.write_text(results.to_json(), encoding="utf-8")
-        draw(results, IMAGES)
-        pages.main()
-    print("\n\n".join(make(results) for make in BLOCKS.values()))
-    missed = [target for target in targets(results) if target.state != KEPT]
-    for target in missed:
-        say(f"{target.state}: {target.what}, {target.server}: {target.value}, at most {target.most}")
-    return 1 if missed or not complete else 0
+            stored = Results.from_json(PERFORMANCE_PATH.read_text(encoding="utf-8"))
+            results = stored.merged_with(results)
+        PERFORMANCE_PATH.write_text(results.to_json(), encoding="utf-8")
+        draw_charts(results, IMAGE_DIRECTORY)
+        documents.main()
+
+    print("\n\n".join(formatter(results) for formatter in FORMATTERS.values()))
+    unmet_targets = [target for target in evaluate_targets(results) if target.state != TARGET_MET]
+    for target in unmet_targets:
+        _log(
+            f"{target.state}: {target.description}, {target.server}: {target.value}, "
+            f"at most {target.limit}"
+        )
+    return 1 if unmet_targets or not is_complete else 0
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Measures whether votes wait for the other processes of the arbitrator, or for a slow reader of its log."""
+"""Measure whether the arbitrator's other processes, or a blocked log, slow down its votes."""
 
 from __future__ import annotations
 
@@ -7,48 +7,56 @@ import os
 import signal
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext, suppress
+from contextlib import (
+    AbstractAsyncContextManager,
+    asynccontextmanager,
+    contextmanager,
+    nullcontext,
+    suppress,
+)
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from bench.flood import ASKERS, STREAMS
+from bench.flood import POLLING_CLIENTS, STREAMING_CLIENTS
 from bench.run import Run
-from bench.scale import PATIENCE_S, sample
-from bench.servers import Server, our_server, started
-from bench.worker import worker
-from tests.free_port import free_port
+from bench.scale import REPLY_TIMEOUT_S, sample
+from bench.servers import Server, create_thirdvote, running
+from bench.worker import run_worker
+from tests.support.ports import free_port
 from thirdvote.control_client import ControlClient
-from thirdvote.web.credentials import ensure_token
+from thirdvote.dashboard.credentials import ensure_token
 
+# The time for a new process to start and to send its initial requests.
 SETTLE_S = 3.0
-"""Time for a new process to start and to ask for what it needs."""
 
-KILL_S = 0.5
+KILL_INTERVAL_S = 0.5
 
-Trouble = Callable[[Server, int], AbstractAsyncContextManager[None]]
-
-
-def status_of(server: Server) -> dict[str, Any]:
-    with ControlClient(server.folder / "control", PATIENCE_S) as client:
-        found: dict[str, Any] = client.request({"command": "status"})["status"]
-        return found
+# Takes the server and the dashboard's port, and disturbs the dashboard for the length of a block.
+Disturbance = Callable[[Server, int], AbstractAsyncContextManager[None]]
 
 
-def dashboard_of(server: Server) -> int | None:
-    """The dashboard's process, or None while it is being restarted."""
-    found = status_of(server)["dashboard"]
-    return None if found is None else found["pid"]
+def fetch_status(server: Server) -> dict[str, Any]:
+    """Request the status of a thirdvote server through its control socket."""
+    with ControlClient(server.directory / "control", REPLY_TIMEOUT_S) as client:
+        status: dict[str, Any] = client.request({"command": "status"})["status"]
+        return status
+
+
+def _fetch_dashboard_pid(server: Server) -> int | None:
+    """Return the dashboard's process ID, or None while it is being restarted."""
+    dashboard = fetch_status(server)["dashboard"]
+    return None if dashboard is None else dashboard["pid"]
 
 
 @asynccontextmanager
-async def nothing(server: Server, port: int) -> AsyncIterator[None]:
+async def _no_disturbance(server: Server, port: int) -> AsyncIterator[None]:
     yield
 
 
 @asynccontextmanager
-async def stands_still(server: Server, port: int) -> AsyncIterator[None]:
-    pid = dashboard_of(server)
+async def _suspend_dashboard(server: Server, port: int) -> AsyncIterator[None]:
+    pid = _fetch_dashboard_pid(server)
     assert pid is not None
     os.kill(pid, signal.SIGSTOP)
     try:
@@ -58,15 +66,15 @@ async def stands_still(server: Server, port: int) -> AsyncIterator[None]:
 
 
 @asynccontextmanager
-async def is_killed(server: Server, port: int) -> AsyncIterator[None]:
-    async def kill() -> None:
+async def _kill_dashboard_repeatedly(server: Server, port: int) -> AsyncIterator[None]:
+    async def kill_forever() -> None:
         while True:
-            if (pid := dashboard_of(server)) is not None:
+            if (pid := _fetch_dashboard_pid(server)) is not None:
                 with suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
-            await asyncio.sleep(KILL_S)
+            await asyncio.sleep(KILL_INTERVAL_S)
 
-    task = asyncio.create_task(kill())
+    task = asyncio.create_task(kill_forever())
     try:
         yield
     finally:
@@ -74,9 +82,11 @@ async def is_killed(server: Server, port: int) -> AsyncIterator[None]:
 
 
 @asynccontextmanager
-async def is_flooded(server: Server, port: int) -> AsyncIterator[None]:
-    token = ensure_token(server.folder / "data")
-    process = await asyncio.create_subprocess_exec(sys.executable, "-m", "bench.flood", str(port), token)
+async def _flood_dashboard(server: Server, port: int) -> AsyncIterator[None]:
+    token = ensure_token(server.directory / "data")
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-m", "bench.flood", str(port), token
+    )
     try:
         await asyncio.sleep(SETTLE_S)
         yield
@@ -85,53 +95,67 @@ async def is_flooded(server: Server, port: int) -> AsyncIterator[None]:
         await process.wait()
 
 
-@dataclass(frozen=True, slots=True)
-class Case:
-    """`options` of `thirdvote serve`. `{port}` in them becomes a free port."""
-
-    name: str
-    options: tuple[str, ...] = ()
-    trouble: Trouble = nothing
-    log_is_read: bool = True
-
-
-DASHBOARD = ("--dashboard", "127.0.0.1:{port}")
-DEBUG = ("--log-level", "debug")
-
-CASES = (
-    Case("the arbitrator alone"),
-    Case("log level `warning`", ("--log-level", "warning")),
-    Case("log level `debug`", DEBUG),
-    Case("log level `debug`, and nobody reads it", DEBUG, log_is_read=False),
-    Case("enrolment is on", ("--enroll-ssh", "127.0.0.1:{port}")),
-    Case("the dashboard is on", DASHBOARD),
-    Case("the dashboard stands still", DASHBOARD, stands_still),
-    Case(f"the dashboard is killed every {KILL_S} s", DASHBOARD, is_killed),
-    Case(f"the dashboard has {STREAMS} readers, and {ASKERS} that ask without a pause", DASHBOARD, is_flooded),
-)
-
-
-async def measure(run: Run) -> None:
-    """Uses the policy `stock`, in which no vote waits on purpose."""
-    for case in CASES:
-        port = free_port()
-        options = (option.format(port=port) for option in case.options)
-        server = our_server(run.folder(), "--handover", "stock", *options, name=case.name)
-        with _unread_log(server.folder / "log") if not case.log_is_read else nullcontext():
-            async with started(server), worker("crowd", server.port, server.security) as crowd:
-                await crowd.ask("grow", run.plan.beside - 1, within_s=run.plan.grow_s)
-                await asyncio.sleep(SETTLE_S)
-                async with case.trouble(server, port):
-                    await sample(run, server, run.plan.beside)
-        run.say(f"beside the arbitrator: {case.name}: done")
-
-
 @contextmanager
-def _unread_log(path: Path) -> Iterator[None]:
-    """A pipe that is open and never read."""
+def _unread_pipe(path: Path) -> Iterator[None]:
+    """Create a named pipe that is open for reading, but is never read."""
     os.mkfifo(path)
     reader = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
     try:
         yield
     finally:
         os.close(reader)
+
+
+@dataclass(frozen=True, slots=True)
+class Scenario:
+    """A configuration of the arbitrator, and what happens to it during the measurement."""
+
+    name: str
+    # Options of `thirdvote serve`, in which "{port}" is replaced with a free port.
+    options: tuple[str, ...] = ()
+    disturbance: Disturbance = _no_disturbance
+    is_log_blocked: bool = False
+
+
+DASHBOARD_OPTIONS = ("--dashboard", "127.0.0.1:{port}")
+DEBUG_OPTIONS = ("--log-level", "debug")
+
+SCENARIOS = (
+    Scenario("the arbitrator alone"),
+    Scenario("log level `warning`", ("--log-level", "warning")),
+    Scenario("log level `debug`", DEBUG_OPTIONS),
+    Scenario("log level `debug`, and nobody reads it", DEBUG_OPTIONS, is_log_blocked=True),
+    Scenario("enrolment is on", ("--enroll-ssh", "127.0.0.1:{port}")),
+    Scenario("the dashboard is on", DASHBOARD_OPTIONS),
+    Scenario("the dashboard stands still", DASHBOARD_OPTIONS, _suspend_dashboard),
+    Scenario(
+        f"the dashboard is killed every {KILL_INTERVAL_S} s",
+        DASHBOARD_OPTIONS,
+        _kill_dashboard_repeatedly,
+    ),
+    Scenario(
+        f"the dashboard has {STREAMING_CLIENTS} readers, "
+        f"and {POLLING_CLIENTS} that ask without a pause",
+        DASHBOARD_OPTIONS,
+        _flood_dashboard,
+    ),
+)
+
+
+async def measure(run: Run) -> None:
+    """Measure each scenario with `--handover stock`, which never delays a vote on purpose."""
+    clusters = run.plan.beside_clusters
+    for scenario in SCENARIOS:
+        port = free_port()
+        options = [option.format(port=port) for option in scenario.options]
+        server = create_thirdvote(
+            run.allocate_path(), "--handover", "stock", *options, name=scenario.name
+        )
+        log_path = server.directory / "log"
+        with _unread_pipe(log_path) if scenario.is_log_blocked else nullcontext():
+            async with running(server), run_worker("crowd", server.port, server.security) as crowd:
+                await crowd.call("grow", clusters - 1, timeout_s=run.plan.grow_timeout_s)
+                await asyncio.sleep(SETTLE_S)
+                async with scenario.disturbance(server, port):
+                    await sample(run, server, clusters)
+        run.log(f"beside the arbitrator: {scenario.name}: done")

@@ -1,4 +1,7 @@
-"""Many clients of one dashboard: `python -m bench.flood PORT TOKEN`. It runs until it is stopped."""
+"""Load a local dashboard with many HTTP clients, until this process is killed.
+
+Usage: ``python -m bench.flood PORT TOKEN``
+"""
 
 from __future__ import annotations
 
@@ -7,33 +10,47 @@ import os
 import sys
 from contextlib import suppress
 
-from bench.crowd import run
+from bench.crowd import run_event_loop
 
-STREAMS, ASKERS = 200, 50
-"""Clients that follow the stream, and clients that ask for all clusters without a pause."""
+# Clients that follow the event stream.
+STREAMING_CLIENTS = 200
 
-NICE = 19
-"""Lowest priority: clients on other hosts would not take the arbitrator's processor time."""
+# Clients that request the list of clusters in a tight loop.
+POLLING_CLIENTS = 50
+
+# Run at the lowest priority, because real clients would not compete for the arbitrator's CPU.
+NICENESS = 19
 
 READ_BYTES = 1 << 16
 
 
-async def flood(port: int, token: str) -> None:
-    streams = (_ask(port, token, "/api/v1/stream", "keep-alive") for _ in range(STREAMS))
-    await asyncio.gather(*streams, *(_ask(port, token, "/api/v1/clusters", "close") for _ in range(ASKERS)))
+async def main(port: int, token: str) -> None:
+    streaming = [
+        _request_forever(port, token, "/api/v1/stream", "keep-alive")
+        for _ in range(STREAMING_CLIENTS)
+    ]
+    polling = [
+        _request_forever(port, token, "/api/v1/clusters", "close") for _ in range(POLLING_CLIENTS)
+    ]
+    await asyncio.gather(*streaming, *polling)
 
 
-async def _ask(port: int, token: str, path: str, connection: str) -> None:
+async def _request_forever(port: int, token: str, path: str, connection_header: str) -> None:
+    request = (
+        f"GET {path} HTTP/1.1\r\n"
+        f"Host: 127.0.0.1:{port}\r\n"
+        f"Authorization: Bearer {token}\r\n"
+        f"Connection: {connection_header}\r\n\r\n"
+    )
     while True:
         with suppress(OSError):
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
-            head = f"GET {path} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nAuthorization: Bearer {token}\r\n"
-            writer.write(f"{head}Connection: {connection}\r\n\r\n".encode())
+            writer.write(request.encode())
             while await reader.read(READ_BYTES):
                 pass
             writer.close()
 
 
 if __name__ == "__main__":
-    os.nice(NICE)
-    run(flood(int(sys.argv[1]), sys.argv[2]))
+    os.nice(NICENESS)
+    run_event_loop(main(int(sys.argv[1]), sys.argv[2]))

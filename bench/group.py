@@ -1,12 +1,11 @@
-"""Measures three arbitrators with one vote, whose ledger is in an etcd of three members, beside one arbitrator with SQLite.
+"""Compare a group of three arbitrators on a three-member etcd with one arbitrator on SQLite.
 
-All of them run on this machine, so there is no network between them, and they share its processors and its disk.
+Everything runs on this machine, so there is no network latency, but the CPUs and disk are shared.
 """
 
 from __future__ import annotations
 
 import asyncio
-import queue
 import shutil
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -15,177 +14,208 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from bench.beside import status_of
-from bench.ledger import TOGETHER, Answers, rate
-from bench.machine import processors_awake
-from bench.probe import JOIN
+from bench.beside import fetch_status
+from bench.ledger import BATCH_SIZE, measure_rate, open_writer
+from bench.machine import keep_cpus_awake
+from bench.probe import VOTE_ON_JOIN
 from bench.run import Run
-from bench.scale import PATIENCE_S, SETTLE_S
-from bench.servers import BenchError, Server, our_server, started
-from bench.worker import TooSlow, Worker, worker
-from tests.etcd_here import EtcdHere, etcd_here
-from tests.free_port import free_port
-from tests.service_manager import ServiceManager
-from thirdvote.backup import archive
+from bench.scale import REPLY_TIMEOUT_S, SETTLE_S
+from bench.servers import BenchError, Server, create_thirdvote, running
+from bench.worker import Worker, WorkerTimeoutError, run_worker
+from tests.support.fakes.systemd import FakeSystemd
+from tests.support.ports import free_port
+from tests.support.servers.etcd import EtcdCluster, run_etcd
+from thirdvote.arbitrator.ledger_file import LedgerFile
+from thirdvote.arbitrator.ledger_writer import LedgerStore
+from thirdvote.common.backup import archive
+from thirdvote.core.settings import GROUP_STATE_FILE
+from thirdvote.core.settings.etcd_url import DEFAULT_HOLD_S
 from thirdvote.errors import UserError
-from thirdvote.group import steps
-from thirdvote.group.ledger_etcd import LedgerEtcd
-from thirdvote.group.membership import HighestRevision
-from thirdvote.group.steps import Candidate, Group, Won
-from thirdvote.server.ledger import Ledger, LedgerWriter
-from thirdvote.server.ledger_file import LedgerFile
-from thirdvote.settings import GROUP_STATE
-from thirdvote.settings.etcd_url import HOLD_S
+from thirdvote.extras.group import etcd_operations
+from thirdvote.extras.group.etcd_operations import Candidate, ElectionResult, Group
+from thirdvote.extras.group.ledger_etcd import EtcdLedger
+from thirdvote.extras.group.membership import HighestRevision
 
-ALONE, GROUP = "one arbitrator, SQLite", "three arbitrators, etcd"
-KINDS = (ALONE, GROUP)
+# Server names.
+STANDALONE = "one arbitrator, SQLite"
+GROUP = "three arbitrators, etcd"
+DEPLOYMENT_NAMES = (STANDALONE, GROUP)
 
-ONE, MANY = "votes a second in the ledger, one after the other", f"votes a second in the ledger, {TOGETHER:,} at a time"
-STOPPED, KILLED = "vote back after the arbitrator was stopped", "vote back after the arbitrator was killed"
+# Metric names.
+SERIAL_RATE = "votes a second in the ledger, one after the other"
+BATCH_RATE = f"votes a second in the ledger, {BATCH_SIZE:,} at a time"
+RECOVERY_AFTER_STOP = "vote back after the arbitrator was stopped"
+RECOVERY_AFTER_KILL = "vote back after the arbitrator was killed"
 
-MEMBERS = 3
-HOSTS = tuple(f"127.0.0.{number}" for number in range(1, MEMBERS + 1))
-"""An address for each arbitrator. Nodes try them in this order."""
+MEMBER_COUNT = 3
 
-START_S = 60.0
-LOOK_S = 0.05
+# One address for each arbitrator. The nodes try them in this order.
+HOSTS = tuple(f"127.0.0.{number}" for number in range(1, MEMBER_COUNT + 1))
 
+START_TIMEOUT_S = 60.0
+POLL_INTERVAL_S = 0.05
+
+# Nothing renews this etcd lease, so it must outlast the ledger measurement.
 LEDGER_LEASE_S = 600
-"""Longer than the ledger is measured: nobody renews this lease."""
 
 
 @dataclass(frozen=True, slots=True)
-class Subject:
-    """What the nodes are connected to. `leader` finds the arbitrator that votes; `has_ended` is called when that one has been ended."""
+class Deployment:
+    """The standalone arbitrator or the group, as the measurement sees it."""
 
     hosts: tuple[str, ...]
-    leader: Callable[[], Server]
-    has_ended: Callable[[], Awaitable[None]]
+    # Returns the arbitrator that currently votes.
+    find_leader: Callable[[], Server]
+    # Called after that arbitrator has been stopped or killed.
+    on_leader_exit: Callable[[], Awaitable[None]]
 
 
 async def measure(run: Run) -> None:
+    """Measure the ledger, the join latency and the failover of both deployments."""
     if shutil.which("etcd") is None:
         raise BenchError("etcd is missing (apt-get install etcd-server)")
-    folder = run.folder()
-    folder.mkdir()
-    with etcd_here(folder, MEMBERS) as etcd:
-        await asyncio.to_thread(_ledgers, run, etcd, folder)
-        for name, arbitrators in ((ALONE, _alone(run)), (GROUP, _group(run, etcd))):
-            async with arbitrators as subject:
+    directory = run.allocate_path()
+    directory.mkdir()
+    with run_etcd(directory, MEMBER_COUNT) as etcd:
+        await asyncio.to_thread(_measure_ledgers, run, etcd, directory)
+        launchers = {STANDALONE: _run_standalone(run), GROUP: _run_group(run, etcd)}
+        for name, launcher in launchers.items():
+            async with launcher as deployment:
                 try:
-                    await _votes(run, subject, name)
-                except TooSlow as problem:
-                    run.not_reached(f"{name}, {run.plan.group:,} clusters: {problem}")
+                    await _measure_votes(run, deployment, name)
+                except WorkerTimeoutError as error:
+                    run.record_failure(f"{name}, {run.plan.group_clusters:,} clusters: {error}")
 
 
-# ---- the ledgers
+def _measure_ledgers(run: Run, etcd: EtcdCluster, directory: Path) -> None:
+    _measure_ledger(run, STANDALONE, LedgerFile(directory / "ledger.db"))
 
-
-def _ledgers(run: Run, etcd: EtcdHere, folder: Path) -> None:
-    _rates(run, ALONE, LedgerFile(folder / "ledger.db"))
-    group, seen = Group("bench"), HighestRevision(folder / "seen")
+    group = Group("bench")
+    highest_revision = HighestRevision(directory / "seen")
     with closing(etcd.client()) as client:
-        won = client.run(steps.campaign(Candidate(group, 1, LEDGER_LEASE_S, "bench", "")), HOLD_S)
-        assert isinstance(won, Won), won
-        _rates(run, GROUP, LedgerEtcd(client, group, won.term, seen, HOLD_S, folder))
+        # Only the leader may write to the group's ledger.
+        candidate = Candidate(group, 1, LEDGER_LEASE_S, "bench", "")
+        election = client.run(etcd_operations.campaign(candidate), DEFAULT_HOLD_S)
+        assert isinstance(election, ElectionResult), election
+        store = EtcdLedger(
+            client, group, election.term, highest_revision, DEFAULT_HOLD_S, directory
+        )
+        _measure_ledger(run, GROUP, store)
 
 
-def _rates(run: Run, name: str, ledger: Ledger) -> None:
-    answered: Answers = queue.SimpleQueue()
-    writer = LedgerWriter(ledger, lambda tickets, problem: answered.put((len(tickets), problem)), lambda problem: None, doubt_s=0.0)
-    writer.open()
-    try:
-        for what, together in ((ONE, 1), (MANY, TOGETHER)):
-            found = rate(writer, answered, together, run.plan.ledger_s)
-            run.results.add(name, what, found)
-            run.say(f"{name}: {found:,.0f} {what}")
-    finally:
-        writer.close()
-
-
-# ---- the arbitrators
+def _measure_ledger(run: Run, name: str, store: LedgerStore) -> None:
+    with open_writer(store) as (writer, completions):
+        for metric, batch_size in ((SERIAL_RATE, 1), (BATCH_RATE, BATCH_SIZE)):
+            rate = measure_rate(writer, completions, batch_size, run.plan.ledger_duration_s)
+            run.results.add(name, metric, rate)
+            run.log(f"{name}: {rate:,.0f} {metric}")
 
 
 @asynccontextmanager
-async def _alone(run: Run) -> AsyncIterator[Subject]:
-    """systemd starts this arbitrator again, and holds its port meanwhile."""
-    with closing(ServiceManager(run.folder())) as manager:
-        server = our_server(run.folder(), name=ALONE)
+async def _run_standalone(run: Run) -> AsyncIterator[Deployment]:
+    """Run one arbitrator that is restarted as by systemd, which holds its port meanwhile."""
+    with closing(FakeSystemd(run.allocate_path())) as manager:
+        server = create_thirdvote(run.allocate_path(), name=STANDALONE)
         server.manager = manager
-        async with started(server):
-            yield Subject(HOSTS[:1], lambda: server, server.begin)
+        async with running(server):
+            yield Deployment(HOSTS[:1], find_leader=lambda: server, on_leader_exit=server.spawn)
 
 
 @asynccontextmanager
-async def _group(run: Run, etcd: EtcdHere) -> AsyncIterator[Subject]:
+async def _run_group(run: Run, etcd: EtcdCluster) -> AsyncIterator[Deployment]:
     port = free_port()
-    servers = [our_server(run.folder(), "--ledger", etcd.url(), "--listen", f"{host}:{port}", name=GROUP) for host in HOSTS]
+    servers = []
+    for host in HOSTS:
+        options = ["--ledger", etcd.url(), "--listen", f"{host}:{port}"]
+        servers.append(create_thirdvote(run.allocate_path(), *options, name=GROUP))
 
-    async def another_one_follows() -> None:
-        pass
+    def find_leader() -> Server:
+        return next(server for server in servers if _is_leader(server))
+
+    async def on_leader_exit() -> None:
+        """Do nothing, because a standby takes over."""
 
     async with AsyncExitStack() as stack:
         for server in servers:
             server.port = port
             stack.push_async_callback(server.stop)
-        await servers[0].start(START_S)
-        data = servers[0].folder / "data"
-        await _until((data / GROUP_STATE).exists)
-        for server in servers[1:]:
-            (server.folder / "data").mkdir()
-            shutil.copy(data / archive.GROUP_KEY, server.folder / "data")
-            await server.begin()
-            await _until(partial(_stands_by, server))
-        yield Subject(HOSTS, lambda: next(server for server in servers if _leads(server)), another_one_follows)
+
+        # The first arbitrator creates the group, and the others join with a copy of its key.
+        founder, *standbys = servers
+        await founder.start(START_TIMEOUT_S)
+        founder_data = founder.directory / "data"
+        await _wait_until((founder_data / GROUP_STATE_FILE).exists)
+        for server in standbys:
+            (server.directory / "data").mkdir()
+            shutil.copy(founder_data / archive.GROUP_KEY_FILE, server.directory / "data")
+            await server.spawn()
+            await _wait_until(partial(_knows_leader, server))
+        yield Deployment(HOSTS, find_leader, on_leader_exit)
 
 
-def _leads(server: Server) -> bool:
-    with suppress(UserError):  # it has ended
-        return bool(status_of(server)["group"]["leads"])
+def _is_leader(server: Server) -> bool:
+    with suppress(UserError):  # the server has exited
+        return bool(fetch_status(server)["group"]["leads"])
     return False
 
 
-def _stands_by(server: Server) -> bool:
-    with suppress(UserError):  # it is starting
-        return status_of(server)["group"]["leader"] is not None
+def _knows_leader(server: Server) -> bool:
+    with suppress(UserError):  # the server is still starting
+        return fetch_status(server)["group"]["leader"] is not None
     return False
 
 
-async def _until(what: Callable[[], bool]) -> None:
-    ends_at = time.monotonic() + START_S
-    while not what():
-        if time.monotonic() > ends_at:
+async def _wait_until(condition: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + START_TIMEOUT_S
+    while not condition():
+        if time.monotonic() > deadline:
             raise BenchError("the arbitrators do not form a group")
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_INTERVAL_S)
 
 
-# ---- their votes
-
-
-async def _votes(run: Run, subject: Subject, name: str) -> None:
-    clusters, leader = run.plan.group, subject.leader()
-    async with worker("crowd", leader.port, leader.security, *subject.hosts) as crowd:
-        seconds = await crowd.ask("grow", clusters, within_s=run.plan.group_s)
-        run.say(f"{name}: {clusters:,} clusters, the last of them in after {seconds:.1f} s")
+async def _measure_votes(run: Run, deployment: Deployment, name: str) -> None:
+    plan = run.plan
+    clusters = plan.group_clusters
+    leader = deployment.find_leader()
+    async with run_worker("crowd", leader.port, leader.security, *deployment.hosts) as crowd:
+        elapsed_s = await crowd.call("grow", clusters, timeout_s=plan.group_timeout_s)
+        run.log(f"{name}: {clusters:,} clusters, the last of them in after {elapsed_s:.1f} s")
         await asyncio.sleep(SETTLE_S)
-        async with worker("probe", leader.port, leader.security) as probe:
-            with processors_awake():
-                joins = await probe.ask("joins", run.plan.joins, run.plan.echoes_s, within_s=run.plan.echoes_s + PATIENCE_S)
-        run.results.add_times(name, JOIN, joins, clusters)
-        for what, end in ((STOPPED, Server.stop), (KILLED, Server.kill)):
-            times = await _change(run, subject, crowd, what, end)
-            run.results.add_times(name, what, times, clusters)
-            run.say(f"{name}: {what}: the last one after {max(times):.1f} s")
+
+        async with run_worker("probe", leader.port, leader.security) as probe:
+            timeout_s = plan.echo_limit_s + REPLY_TIMEOUT_S
+            with keep_cpus_awake():
+                joins = await probe.call(
+                    "joins", plan.group_join_count, plan.echo_limit_s, timeout_s=timeout_s
+                )
+        run.results.add_times(name, VOTE_ON_JOIN, joins, clusters)
+
+        terminations = {RECOVERY_AFTER_STOP: Server.stop, RECOVERY_AFTER_KILL: Server.kill}
+        for metric, terminate in terminations.items():
+            times = await _time_recovery(run, deployment, crowd, metric, terminate)
+            run.results.add_times(name, metric, times, clusters)
+            run.log(f"{name}: {metric}: the last one after {max(times):.1f} s")
 
 
-async def _change(run: Run, subject: Subject, crowd: Worker, what: str, end: Callable[[Server], Awaitable[None]]) -> list[float]:
-    """Measures from the signal to the arbitrator until each node has its vote again."""
-    leader, patience_s = subject.leader(), run.plan.group_s
-    start = time.monotonic()
-    crowd.begin("back", patience_s, start)
-    await end(leader)
-    await subject.has_ended()
-    times = (await crowd.answer("back", patience_s + PATIENCE_S))["whole"]
-    if late := times.count(None):
-        raise TooSlow(f"{what}: {late:,} of {len(times):,} were not back after {patience_s:.0f} s")
-    return [moment - start for moment in times]
+async def _time_recovery(
+    run: Run,
+    deployment: Deployment,
+    crowd: Worker,
+    metric: str,
+    terminate: Callable[[Server], Awaitable[None]],
+) -> list[float]:
+    """Terminate the leader, and return for each node the seconds until it has the vote again."""
+    leader = deployment.find_leader()
+    timeout_s = run.plan.group_timeout_s
+    started_at = time.monotonic()
+    crowd.send_command("back", timeout_s, started_at)
+    await terminate(leader)
+    await deployment.on_leader_exit()
+    result = await crowd.read_result("back", timeout_s + REPLY_TIMEOUT_S)
+    timestamps = result["whole"]
+    if timeout_count := timestamps.count(None):
+        raise WorkerTimeoutError(
+            f"{metric}: {timeout_count:,} of {len(timestamps):,} were not back "
+            f"after {timeout_s:.0f} s"
+        )
+    return [granted_at - started_at for granted_at in timestamps]

@@ -1,7 +1,9 @@
-"""Measures on real Corosync nodes how long a fault stops the cluster, and how long two sides have quorum at once.
+"""Measures on real Corosync nodes how long a fault stops the cluster, and how long two sides have
+quorum at once.
 
-Each fault happens at corosync-qnetd and at `thirdvote serve` in the same run. `python -m bench.handover [--runs 5]` prints the tables;
-`--write` puts them into bench/README.md; `--fault power` takes only the power cuts.
+Each fault happens at corosync-qnetd and at `thirdvote serve` in the same run.
+`python -m bench.handover [--runs 5]` prints the tables; `--write` puts them into bench/README.md;
+`--fault power` takes only the power cuts.
 """
 
 from __future__ import annotations
@@ -16,137 +18,233 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from bench.handover_table import ADVISED, COLUMNS, DEFAULT, FAULTS, OUR_DAEMON, SERVERS, TOKENS_MS, Cells, Kind, Table, markdown
-from bench.machine import run_of
-from bench.measurements import HANDOVER
-from scripts import pages
-from tests.e2e.lab.arbitrator import WITHOUT_HA_GUESTS, Arbitrator, OwnNames, StockNames
-from tests.e2e.lab.fleet import Plan, Result, run_side_by_side
-from tests.e2e.lab.needs import why_no_nodes
+from bench import documents
+from bench.handover_table import (
+    DEFAULT_NODES,
+    FAULTS,
+    SERVERS,
+    THIRDVOTE_NODES,
+    TOKEN_TIMEOUTS_MS,
+    TUNED_NODES,
+    VARIANTS_BY_NODES,
+    Report,
+    Setup,
+    Table,
+    format_markdown,
+)
+from bench.machine import describe_invocation
+from bench.measurements import HANDOVER_PATH
+from tests.e2e.lab.arbitrator import (
+    WITHOUT_HA_GUESTS,
+    Arbitrator,
+    QnetdArbitrator,
+    ThirdvoteArbitrator,
+)
+from tests.e2e.lab.fleet import Plan, Result, run_in_parallel
 from tests.e2e.lab.network import Switch
+from tests.e2e.lab.requirements import get_nodes_skip_reason
 from tests.e2e.lab.scene import Fault, heartbeat_s
 from tests.e2e.lab.settings import Settings
-from thirdvote.quorum_device import ADVISED_TIMEOUT_MS
+from thirdvote.core.portable.quorum_device import RECOMMENDED_TIMEOUT_MS
 
-ARBITRATORS: dict[str, Callable[[Switch, Path], Arbitrator]] = {
-    "stock": partial(StockNames, server="stock"),
-    "safe": partial(OwnNames, options=("--handover", "safe", "--config", WITHOUT_HA_GUESTS)),
-    "fast": partial(OwnNames, options=("--handover", "fast", "--config", WITHOUT_HA_GUESTS)),
+ArbitratorFactory = Callable[[Switch, Path], Arbitrator]
+
+ARBITRATOR_FACTORIES: dict[str, ArbitratorFactory] = {
+    "stock": partial(QnetdArbitrator, server="stock"),
+    "safe": partial(
+        ThirdvoteArbitrator, options=("--handover", "safe", "--config", WITHOUT_HA_GUESTS)
+    ),
+    "fast": partial(
+        ThirdvoteArbitrator, options=("--handover", "fast", "--config", WITHOUT_HA_GUESTS)
+    ),
 }
-TIMEOUTS_MS = {DEFAULT: None, ADVISED: ADVISED_TIMEOUT_MS}
-NODES = {"default": DEFAULT, "timeout": ADVISED, "daemon": OUR_DAEMON}
-"""What the command line calls the kinds of nodes."""
+DEVICE_TIMEOUTS_MS = {DEFAULT_NODES: None, TUNED_NODES: RECOMMENDED_TIMEOUT_MS}
 
-OUR_DAEMONS = {"on both": frozenset({1, 2}), "on node 1": frozenset({1}), "on node 2": frozenset({2})}
+# The choices of `--nodes`.
+NODE_TYPES = {"default": DEFAULT_NODES, "timeout": TUNED_NODES, "daemon": THIRDVOTE_NODES}
 
-STEADY_SECONDS = 8.0
-"""Each cluster is whole for this long before a fault, and then for up to one heartbeat more."""
+# The nodes that run `thirdvote node`.
+NODE_IDS_BY_PLACEMENT = {
+    "on both": frozenset({1, 2}),
+    "on node 1": frozenset({1}),
+    "on node 2": frozenset({2}),
+}
 
-CLUSTERS_AT_ONCE = 5
-"""The default number of clusters of each kind. With more of them, two processors would limit the figures."""
+# Before each fault, a cluster is fully connected for this long, plus up to one heartbeat.
+STEADY_S = 8.0
+
+# The default number of clusters per setup. With more, two CPUs would distort the results.
+DEFAULT_PARALLEL_CLUSTERS = 5
 
 
-def plans(
-    token_ms: int, runs: int, servers: Iterable[str], wanted: Iterable[str], at_once: int, nodes: Collection[str] = COLUMNS
-) -> Iterator[tuple[Kind, Plan]]:
-    """The clusters with this token timeout and these kinds of nodes. `wanted` has parts of names of faults; empty: all faults."""
-    parts = tuple(wanted)
-    faults = tuple(fault for fault in FAULTS if not parts or any(part in fault.name for part in parts))
-    for kind, settings, arbitrator in _kinds(token_ms, tuple(servers)):
-        if kind.nodes not in nodes:
+def build_plans(
+    token_ms: int,
+    runs: int,
+    servers: Iterable[str],
+    fault_filters: Iterable[str],
+    parallel_clusters: int,
+    node_types: Collection[str] = VARIANTS_BY_NODES,
+) -> Iterator[tuple[Setup, Plan]]:
+    """Yield a plan for each cluster, distributing the runs of a setup over its clusters.
+
+    A fault is included if its name contains one of `fault_filters`, or if there are no filters.
+    """
+    faults = _select_faults(tuple(fault_filters))
+    cluster_count = min(runs, parallel_clusters)
+    for setup, settings, arbitrator in _list_setups(token_ms, tuple(servers)):
+        if setup.node_type not in node_types:
             continue
-        pause_s = (STEADY_SECONDS, STEADY_SECONDS + heartbeat_s(settings))
-        clusters = min(runs, at_once)
-        for number in range(clusters):
-            rounds = [_at_moment(faults, (run + 0.5) / runs) for run in range(number, runs, clusters)]
-            turned = tuple(fault for each in rounds for fault in _turned(each, number))
-            yield kind, Plan(f"{kind}, {number + 1}", settings, 2, arbitrator, turned, pause_s)
+        pause_s = (STEADY_S, STEADY_S + heartbeat_s(settings))
+        for index in range(cluster_count):
+            schedule: list[Fault] = []
+            for run in range(index, runs, cluster_count):
+                # Spread the runs evenly over a heartbeat, so that even a few give a fair mean.
+                phase = (run + 0.5) / runs
+                schedule += [replace(fault, moment=phase) for fault in _rotate(faults, index)]
+            name = f"{setup}, {index + 1}"
+            yield setup, Plan(name, settings, 2, arbitrator, tuple(schedule), pause_s)
 
 
-def _kinds(token_ms: int, servers: tuple[str, ...]) -> Iterator[tuple[Kind, Settings, Callable[[Switch, Path], Arbitrator]]]:
-    for nodes, timeout_ms in TIMEOUTS_MS.items():
+def _select_faults(filters: tuple[str, ...]) -> tuple[Fault, ...]:
+    if not filters:
+        return FAULTS
+    return tuple(fault for fault in FAULTS if any(text in fault.name for text in filters))
+
+
+def _list_setups(
+    token_ms: int, servers: tuple[str, ...]
+) -> Iterator[tuple[Setup, Settings, ArbitratorFactory]]:
+    for node_type, timeout_ms in DEVICE_TIMEOUTS_MS.items():
         for server in servers:
-            yield Kind(token_ms, nodes, server), Settings(token_ms=token_ms, timeout_ms=timeout_ms), ARBITRATORS[server]
+            settings = Settings(token_ms=token_ms, timeout_ms=timeout_ms)
+            yield Setup(token_ms, node_type, server), settings, ARBITRATOR_FACTORIES[server]
     if "safe" in servers:
-        for place, own in OUR_DAEMONS.items():
-            yield Kind(token_ms, OUR_DAEMON, place), Settings(token_ms=token_ms, own_daemons=own), ARBITRATORS["safe"]
+        for placement, node_ids in NODE_IDS_BY_PLACEMENT.items():
+            setup = Setup(token_ms, THIRDVOTE_NODES, placement)
+            settings = Settings(token_ms=token_ms, own_daemons=node_ids)
+            yield setup, settings, ARBITRATOR_FACTORIES["safe"]
 
 
-def _at_moment(faults: tuple[Fault, ...], moment: float) -> tuple[Fault, ...]:
-    """The runs of a fault are spread evenly over a heartbeat, so that a few of them have a mean that can be compared."""
-    return tuple(replace(fault, moment=moment) for fault in faults)
+def _rotate(faults: tuple[Fault, ...], cluster_index: int) -> tuple[Fault, ...]:
+    """Start each cluster at a different fault, so that their load peaks do not coincide."""
+    offset = cluster_index * 3 % max(1, len(faults))
+    return faults[offset:] + faults[:offset]
 
 
-def _turned(faults: tuple[Fault, ...], by: int) -> tuple[Fault, ...]:
-    """Clusters of one kind start with different faults, so that they do not all load the machine at the same time."""
-    first = by * 3 % max(1, len(faults))
-    return faults[first:] + faults[:first]
+def measure(token_ms: int, arguments: argparse.Namespace) -> list[tuple[Setup, Result]]:
+    """Run all selected setups with one token timeout, in parallel."""
+    setups_by_name = {}
+    plans = []
+    for setup, plan in build_plans(
+        token_ms,
+        runs=arguments.runs,
+        servers=arguments.server or SERVERS,
+        fault_filters=arguments.fault or (),
+        parallel_clusters=arguments.at_once,
+        node_types=[NODE_TYPES[choice] for choice in arguments.nodes or NODE_TYPES],
+    ):
+        setups_by_name[plan.name] = setup
+        plans.append(plan)
+    with tempfile.TemporaryDirectory(prefix="thirdvote-handover-") as directory:
+        results = run_in_parallel(plans, Path(directory), _log_result)
+    return [(setups_by_name[result.plan.name], result) for result in results]
 
 
-def measure(token_ms: int, arguments: argparse.Namespace) -> list[tuple[Kind, Result]]:
-    nodes = [NODES[each] for each in arguments.nodes or NODES]
-    chosen = list(plans(token_ms, arguments.runs, arguments.server or SERVERS, arguments.fault or (), arguments.at_once, nodes))
-    kinds = {plan.name: kind for kind, plan in chosen}
-    with tempfile.TemporaryDirectory(prefix="thirdvote-handover-") as folder:
-        results = run_side_by_side([plan for _, plan in chosen], Path(folder), say_result)
-    return [(kinds[result.plan.name], result) for result in results]
+def save_tables(tables: dict[str, Table]) -> None:
+    """Merge the tables into the stored results, and update the documentation."""
+    stored = json.loads(HANDOVER_PATH.read_text(encoding="utf-8"))
+    for title, table in tables.items():
+        stored_table = stored["tables"].setdefault(title, {})
+        for label, row in table.items():
+            stored_table.setdefault(label, {}).update(row)
+
+    # This run replaces any earlier run of the same command.
+    invocation = describe_invocation("bench.handover")
+    command = _extract_command(invocation)
+    other_runs = [run for run in stored["runs"] if _extract_command(run) != command]
+    stored["runs"] = [*other_runs, invocation]
+
+    text = json.dumps(stored, indent=1, ensure_ascii=False)
+    HANDOVER_PATH.write_text(text + "\n", encoding="utf-8")
+    documents.main()
 
 
-def write(tables: dict[str, Cells]) -> None:
-    """Figures that were not measured this time stay."""
-    kept = json.loads(HANDOVER.read_text(encoding="utf-8"))
-    for name, cells in tables.items():
-        rows = kept["tables"].setdefault(name, {})
-        for label, row in cells.items():
-            rows.setdefault(label, {}).update(row)
-    run = run_of("bench.handover")
-    command = run.partition("`,")[0]
-    others = [other for other in kept["runs"] if other.partition("`,")[0] != command]
-    kept["runs"] = [*others, run]
-    HANDOVER.write_text(json.dumps(kept, indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
-    pages.main()
+def _extract_command(invocation: str) -> str:
+    return invocation.partition("`,")[0]
 
 
-def say(text: str) -> None:
-    print(text, file=sys.stderr, flush=True)
+def _log(message: str) -> None:
+    print(message, file=sys.stderr, flush=True)
 
 
-def say_result(result: Result) -> None:
+def _log_result(result: Result) -> None:
     outcome = result.outcome
-    shown = (
-        f"{result.problem}".partition("\n")[0]
-        if outcome is None
-        else f"failover {outcome.handover_s:.2f} s, overlap {outcome.overlap_s:.2f} s"
+    if outcome is None:
+        summary = str(result.error).partition("\n")[0]
+    else:
+        summary = f"failover {outcome.handover_s:.2f} s, overlap {outcome.overlap_s:.2f} s"
+    _log(f"{result.plan.name}: {result.fault.name}: {summary}")
+
+
+def _parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m bench.handover", description=__doc__)
+    parser.add_argument(
+        "--runs", type=int, default=5, help="runs of each fault (default: %(default)s)"
     )
-    say(f"{result.plan.name}: {result.fault.name}: {shown}")
+    parser.add_argument(
+        "--token",
+        type=int,
+        choices=TOKEN_TIMEOUTS_MS,
+        action="append",
+        help="only this token timeout, in ms",
+    )
+    parser.add_argument(
+        "--server", choices=SERVERS, action="append", help="only this arbitrator (may be repeated)"
+    )
+    parser.add_argument(
+        "--nodes",
+        choices=NODE_TYPES,
+        action="append",
+        help="only nodes of this kind (may be repeated)",
+    )
+    parser.add_argument(
+        "--fault",
+        action="append",
+        help="only faults with this text in their name (may be repeated)",
+    )
+    parser.add_argument(
+        "--at-once",
+        type=int,
+        default=DEFAULT_PARALLEL_CLUSTERS,
+        help="clusters of each kind at the same time (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--write", action="store_true", help="put what was measured into bench/README.md"
+    )
+    return parser.parse_args()
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m bench.handover", description=__doc__)
-    parser.add_argument("--runs", type=int, default=5, help="runs of each fault (default: %(default)s)")
-    parser.add_argument("--token", type=int, choices=TOKENS_MS, action="append", help="only this token timeout, in ms")
-    parser.add_argument("--server", choices=SERVERS, action="append", help="only this arbitrator (may be repeated)")
-    parser.add_argument("--nodes", choices=NODES, action="append", help="only nodes of this kind (may be repeated)")
-    parser.add_argument("--fault", action="append", help="only faults with this text in their name (may be repeated)")
-    parser.add_argument(
-        "--at-once", type=int, default=CLUSTERS_AT_ONCE, help="clusters of each kind at the same time (default: %(default)s)"
-    )
-    parser.add_argument("--write", action="store_true", help="put what was measured into bench/README.md")
-    arguments = parser.parse_args()
-    if reason := why_no_nodes():
-        say(f"error: {reason}")
+    arguments = _parse_arguments()
+    if reason := get_nodes_skip_reason():
+        _log(f"error: {reason}")
         return 1
-    started = time.monotonic()
-    table = Table.of(result for token_ms in arguments.token or TOKENS_MS for result in measure(token_ms, arguments))
-    tables = table.tables()
-    print("\n\n".join(f"{name}\n\n{markdown(cells)}" for name, cells in tables.items()))
+
+    started_at = time.monotonic()
+    results = []
+    for token_ms in arguments.token or TOKEN_TIMEOUTS_MS:
+        results += measure(token_ms, arguments)
+    report = Report(results)
+    tables = report.build_tables()
+    print("\n\n".join(f"{title}\n\n{format_markdown(table)}" for title, table in tables.items()))
     if arguments.write:
-        write(tables)
-    say(f"took {time.monotonic() - started:.0f} s")
-    missed = list(table.missed())
-    for text in missed:
-        say(f"missed: {text}")
-    return 1 if missed else 0
+        save_tables(tables)
+    _log(f"took {time.monotonic() - started_at:.0f} s")
+
+    missed_targets = list(report.find_missed_targets())
+    for message in missed_targets:
+        _log(f"missed: {message}")
+    return 1 if missed_targets else 0
 
 
 if __name__ == "__main__":

@@ -1,4 +1,9 @@
-"""Turns the results of `bench.handover` into tables, and compares them with the targets."""
+"""Summarize the results of `bench.handover` as tables, and check them against the targets.
+
+The *failover* time runs from a fault until the surviving partition has quorum. The *overlap* is the
+time during which two partitions have quorum. The *detection* time is the part of the failover that
+Corosync itself needs to form the survivors' ring.
+"""
 
 from __future__ import annotations
 
@@ -6,226 +11,291 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from tests.e2e.lab.faults import ARBITRATORS, TWO_NODES, UNREACHABLE_AND_HUNG
+from tests.e2e.lab.faults import ARBITRATOR_FAULTS, TWO_NODE_FAULTS, UNREACHABLE_AND_HUNG
 from tests.e2e.lab.fleet import Result
 from tests.e2e.lab.scene import Outcome
 from tests.e2e.lab.settings import QUICK_TOKEN_MS
-from tests.e2e.lab.watch import OVERLAP_RESOLUTION_SECONDS
-from thirdvote.quorum_device import ADVISED_TIMEOUT_MS, TOKEN_MS
+from tests.e2e.lab.watch import OVERLAP_RESOLUTION_S
+from thirdvote.core.portable.quorum_device import DEFAULT_TOKEN_MS, RECOMMENDED_TIMEOUT_MS
 
-FAULTS = (*TWO_NODES, *ARBITRATORS, UNREACHABLE_AND_HUNG)
-NOT_PROMISED = frozenset({UNREACHABLE_AND_HUNG.name})
-POWER_CUTS = ("node 1 without power", "node 2 without power")
-ISOLATED = ("node 1 isolated (cable)", "node 2 isolated (packets dropped)")
+FAULTS = (*TWO_NODE_FAULTS, *ARBITRATOR_FAULTS, UNREACHABLE_AND_HUNG)
+POWER_CUT_FAULTS = ("node 1 without power", "node 2 without power")
+ISOLATION_FAULTS = ("node 1 isolated (cable)", "node 2 isolated (packets dropped)")
 
-TOKENS_MS = (TOKEN_MS, QUICK_TOKEN_MS)
+# thirdvote does not promise to prevent an overlap after these faults.
+UNGUARANTEED_FAULTS = frozenset({UNREACHABLE_AND_HUNG.name})
 
-DEFAULT, ADVISED, OUR_DAEMON = "no setting", f"`timeout: {ADVISED_TIMEOUT_MS}`", "our daemon"
-"""The nodes: as `pvecm qdevice setup` leaves them, with the timeout that the pasted command sets, and with `thirdvote node`."""
+TOKEN_TIMEOUTS_MS = (DEFAULT_TOKEN_MS, QUICK_TOKEN_MS)
 
-SERVERS, PLACES = ("stock", "safe", "fast"), ("on both", "on node 1", "on node 2")
-COLUMNS = {DEFAULT: SERVERS, ADVISED: SERVERS, OUR_DAEMON: PLACES}
-"""What is compared for each kind of nodes: arbitrators for nodes with the stock daemon, or the nodes that have our daemon."""
+# How the nodes are set up: as `pvecm qdevice setup` leaves them, with the timeout that the
+# enrolment command sets, or with `thirdvote node` instead of the stock daemon.
+DEFAULT_NODES = "no setting"
+TUNED_NODES = f"`timeout: {RECOMMENDED_TIMEOUT_MS}`"
+THIRDVOTE_NODES = "our daemon"
 
-ROWS = {
-    (DEFAULT, "stock"): "corosync-qnetd",
-    (DEFAULT, "safe"): "thirdvote",
-    (DEFAULT, "fast"): 'thirdvote, `handover = "fast"`',
-    (ADVISED, "stock"): f"corosync-qnetd, {ADVISED}",
-    (ADVISED, "safe"): f"thirdvote, {ADVISED}",
-    (ADVISED, "fast"): f'thirdvote, {ADVISED}, `handover = "fast"`',
-    (OUR_DAEMON, "on both"): "`thirdvote node` on both nodes",
-    (OUR_DAEMON, "on node 1"): "`thirdvote node` on node 1 only",
-    (OUR_DAEMON, "on node 2"): "`thirdvote node` on node 2 only",
+# With the stock daemon, the arbitrator varies. "stock" is corosync-qnetd, and the others are
+# thirdvote's handover policies. With `thirdvote node`, the nodes that run it vary.
+SERVERS = ("stock", "safe", "fast")
+DAEMON_PLACEMENTS = ("on both", "on node 1", "on node 2")
+VARIANTS_BY_NODES = {
+    DEFAULT_NODES: SERVERS,
+    TUNED_NODES: SERVERS,
+    THIRDVOTE_NODES: DAEMON_PLACEMENTS,
 }
 
+SETUP_LABELS = {
+    (DEFAULT_NODES, "stock"): "corosync-qnetd",
+    (DEFAULT_NODES, "safe"): "thirdvote",
+    (DEFAULT_NODES, "fast"): 'thirdvote, `handover = "fast"`',
+    (TUNED_NODES, "stock"): f"corosync-qnetd, {TUNED_NODES}",
+    (TUNED_NODES, "safe"): f"thirdvote, {TUNED_NODES}",
+    (TUNED_NODES, "fast"): f'thirdvote, {TUNED_NODES}, `handover = "fast"`',
+    (THIRDVOTE_NODES, "on both"): "`thirdvote node` on both nodes",
+    (THIRDVOTE_NODES, "on node 1"): "`thirdvote node` on node 1 only",
+    (THIRDVOTE_NODES, "on node 2"): "`thirdvote node` on node 2 only",
+}
 
-EMPTY = "–"
-COROSYNC = "Corosync's own detection"
-POWER_CUT, RATIO, OVERLAP = "power cut: quorum after", "compared with corosync-qnetd", "isolated node: overlap"
+# The baselines that a failover time is compared with.
+QNETD = "corosync-qnetd"
+DETECTION = "Corosync's own detection"
 
-Cells = dict[str, dict[str, str]]
-"""A table: for each row the text of each column."""
+POWER_CUT_COLUMN = "power cut: quorum after"
+RATIO_COLUMN = "compared with corosync-qnetd"
+OVERLAP_COLUMN = "isolated node: overlap"
+RATIOS_TITLE = "power cuts, compared with the targets"
+MISSING = "–"
+
+# The text of each cell, keyed by row label and then by column label.
+Table = dict[str, dict[str, str]]
 
 
-RATIOS = "power cuts, compared with the targets"
-
-
-def power_cuts(token_ms: int) -> str:
+def power_cuts_title(token_ms: int) -> str:
+    """Return the title of the table that compares the setups after the loss of a node."""
     return f"power cuts, token {token_ms}"
 
 
-def all_faults(token_ms: int) -> str:
+def all_faults_title(token_ms: int) -> str:
+    """Return the title of the table that has a row for each fault."""
     return f"all faults, token {token_ms}"
 
 
-class Kind(NamedTuple):
-    """One kind of cluster. `nodes` is a key of COLUMNS, and `column` one of its values."""
+class Setup(NamedTuple):
+    """A cluster configuration. `variant` is one of `VARIANTS_BY_NODES[node_type]`."""
 
     token_ms: int
-    nodes: str
-    column: str
+    node_type: str
+    variant: str
 
     @property
-    def stock(self) -> Kind:
-        """The same nodes at corosync-qnetd. Our daemon replaces a stock daemon without settings."""
-        return Kind(self.token_ms, DEFAULT if self.nodes == OUR_DAEMON else self.nodes, "stock")
+    def with_qnetd(self) -> Setup:
+        """The equivalent setup with corosync-qnetd and the stock daemon.
+
+        `thirdvote node` is compared with a stock daemon without settings, which it replaces.
+        """
+        node_type = DEFAULT_NODES if self.node_type == THIRDVOTE_NODES else self.node_type
+        return Setup(self.token_ms, node_type, "stock")
 
     def __str__(self) -> str:
-        return f"token {self.token_ms}, {self.nodes}, {self.column}"
+        return f"token {self.token_ms}, {self.node_type}, {self.variant}"
 
 
 class Target(NamedTuple):
-    """A survivor's mean failover after a power cut, as a multiple of corosync-qnetd's or of Corosync's own detection."""
+    """A limit on the mean failover after a power cut, as a multiple of `QNETD` or `DETECTION`."""
 
-    kind: Kind
-    times: float
-    against: str
+    setup: Setup
+    max_ratio: float
+    baseline: str
 
 
-QNETD = "corosync-qnetd"
 TARGETS = (
-    Target(Kind(TOKEN_MS, DEFAULT, "safe"), 1.4, QNETD),
-    Target(Kind(TOKEN_MS, ADVISED, "safe"), 1.4, QNETD),
-    Target(Kind(TOKEN_MS, OUR_DAEMON, "on both"), 1.05, QNETD),
-    Target(Kind(TOKEN_MS, OUR_DAEMON, "on both"), 1.2, COROSYNC),
-    Target(Kind(TOKEN_MS, DEFAULT, "fast"), 1.3, COROSYNC),
-    Target(Kind(QUICK_TOKEN_MS, DEFAULT, "safe"), 1.4, QNETD),
-    Target(Kind(QUICK_TOKEN_MS, ADVISED, "safe"), 1.8, COROSYNC),
-    Target(Kind(QUICK_TOKEN_MS, OUR_DAEMON, "on both"), 1.2, COROSYNC),
-    Target(Kind(QUICK_TOKEN_MS, DEFAULT, "fast"), 1.3, COROSYNC),
+    Target(Setup(DEFAULT_TOKEN_MS, DEFAULT_NODES, "safe"), 1.4, QNETD),
+    Target(Setup(DEFAULT_TOKEN_MS, TUNED_NODES, "safe"), 1.4, QNETD),
+    Target(Setup(DEFAULT_TOKEN_MS, THIRDVOTE_NODES, "on both"), 1.05, QNETD),
+    Target(Setup(DEFAULT_TOKEN_MS, THIRDVOTE_NODES, "on both"), 1.2, DETECTION),
+    Target(Setup(DEFAULT_TOKEN_MS, DEFAULT_NODES, "fast"), 1.3, DETECTION),
+    Target(Setup(QUICK_TOKEN_MS, DEFAULT_NODES, "safe"), 1.4, QNETD),
+    Target(Setup(QUICK_TOKEN_MS, TUNED_NODES, "safe"), 1.8, DETECTION),
+    Target(Setup(QUICK_TOKEN_MS, THIRDVOTE_NODES, "on both"), 1.2, DETECTION),
+    Target(Setup(QUICK_TOKEN_MS, DEFAULT_NODES, "fast"), 1.3, DETECTION),
 )
 
 
 @dataclass(frozen=True)
 class Summary:
-    """One figure over several runs, in seconds."""
+    """The mean and range of a duration over several runs, in seconds."""
 
     mean: float
-    least: float
-    most: float
+    minimum: float
+    maximum: float
 
     @classmethod
-    def of(cls, values: Iterable[float]) -> Summary | None:
-        known = list(values)
-        return cls(sum(known) / len(known), min(known), max(known)) if known else None
+    def from_values(cls, values: Iterable[float]) -> Summary | None:
+        """Summarize the values, or return None if there are none."""
+        samples = list(values)
+        if not samples:
+            return None
+        return cls(sum(samples) / len(samples), min(samples), max(samples))
 
     def __str__(self) -> str:
-        if self.most < OVERLAP_RESOLUTION_SECONDS:
+        if self.maximum < OVERLAP_RESOLUTION_S:
             return "0"
-        mean, least, most = (f"{value:.1f}" for value in (self.mean, self.least, self.most))
-        return mean if least == most else f"{mean} ({least} to {most})"
+        mean = f"{self.mean:.1f}"
+        minimum = f"{self.minimum:.1f}"
+        maximum = f"{self.maximum:.1f}"
+        return mean if minimum == maximum else f"{mean} ({minimum} to {maximum})"
 
 
-@dataclass
-class Table:
-    outcomes: dict[tuple[Kind, str], list[Outcome]]
-    """The results by kind and by name of the fault."""
+class Report:
+    """The results of all runs, grouped by setup and by the name of the fault."""
 
-    failed: dict[tuple[Kind, str], int]
-
-    @classmethod
-    def of(cls, results: Iterable[tuple[Kind, Result]]) -> Table:
-        table = cls({}, {})
-        for kind, result in results:
-            key = (kind, result.fault.name)
+    def __init__(self, results: Iterable[tuple[Setup, Result]]) -> None:
+        self._outcomes: dict[tuple[Setup, str], list[Outcome]] = {}
+        self._failure_counts: dict[tuple[Setup, str], int] = {}
+        for setup, result in results:
+            key = (setup, result.fault.name)
             if result.outcome is not None:
-                table.outcomes.setdefault(key, []).append(result.outcome)
+                self._outcomes.setdefault(key, []).append(result.outcome)
             else:
-                table.failed[key] = table.failed.get(key, 0) + 1
+                self._failure_counts[key] = self._failure_counts.get(key, 0) + 1
+
+    def build_tables(self) -> dict[str, Table]:
+        """Return two tables for each measured token timeout, and the ratios for the targets."""
+        measured = {setup.token_ms for setup, _ in (*self._outcomes, *self._failure_counts)}
+        token_timeouts_ms = [token_ms for token_ms in TOKEN_TIMEOUTS_MS if token_ms in measured]
+        tables = {}
+        for token_ms in token_timeouts_ms:
+            tables[power_cuts_title(token_ms)] = _drop_missing(self._power_cuts_table(token_ms))
+        for token_ms in token_timeouts_ms:
+            tables[all_faults_title(token_ms)] = _drop_missing(self._all_faults_table(token_ms))
+        tables[RATIOS_TITLE] = self._ratios_table()
+        return tables
+
+    def find_missed_targets(self) -> Iterator[str]:
+        """Yield a message for each forbidden overlap, failed run or slow failover."""
+        for (setup, fault), outcomes in self._outcomes.items():
+            is_safe_setup = setup.variant in ("safe", *DAEMON_PLACEMENTS)
+            is_guaranteed = is_safe_setup and fault not in UNGUARANTEED_FAULTS
+            overlap_s = max(outcome.overlap_s for outcome in outcomes)
+            if is_guaranteed and overlap_s > OVERLAP_RESOLUTION_S:
+                yield f"{setup}, {fault}: two sides had quorum for {overlap_s:.2f} s"
+
+        for (setup, fault), count in self._failure_counts.items():
+            if setup.variant != "stock":
+                yield f"{setup}, {fault}: failed {count} times"
+
+        for setup, max_ratio, baseline in TARGETS:
+            failover = self._failover(setup, *POWER_CUT_FAULTS)
+            ratio = self._ratio(setup, baseline)
+            if failover is None or ratio is None:
+                continue
+            if ratio > max_ratio:
+                yield (
+                    f"{setup}, power cuts: {failover.mean:.1f} s, {ratio:.2f} times {baseline}; "
+                    f"the target is {max_ratio}"
+                )
+
+    def _power_cuts_table(self, token_ms: int) -> Table:
+        table = {}
+        for (node_type, variant), label in SETUP_LABELS.items():
+            setup = Setup(token_ms, node_type, variant)
+            failover = _format_summary(self._failover(setup, *POWER_CUT_FAULTS))
+            overlap = _format_summary(self._overlap(setup, *ISOLATION_FAULTS))
+            ratio = self._ratio(setup, QNETD)
+            table[label] = {
+                POWER_CUT_COLUMN: failover + self._failure_suffix(setup, *POWER_CUT_FAULTS),
+                RATIO_COLUMN: MISSING if ratio is None else f"{ratio:.2f} x",
+                OVERLAP_COLUMN: overlap + self._failure_suffix(setup, *ISOLATION_FAULTS),
+            }
+        detection = self._detection(token_ms, VARIANTS_BY_NODES, *POWER_CUT_FAULTS)
+        table[DETECTION] = {POWER_CUT_COLUMN: _format_summary(detection)}
         return table
 
-    def _of(self, kind: Kind, faults: Iterable[str]) -> Iterator[Outcome]:
-        return (outcome for fault in faults for outcome in self.outcomes.get((kind, fault), ()))
+    def _all_faults_table(self, token_ms: int) -> Table:
+        table = {}
+        for fault in FAULTS:
+            row = {
+                label: self._format_fault_cell(Setup(token_ms, node_type, variant), fault.name)
+                for (node_type, variant), label in SETUP_LABELS.items()
+            }
+            row[DETECTION] = _format_mean(self._detection(token_ms, VARIANTS_BY_NODES, fault.name))
+            table[fault.name] = row
+        return table
 
-    def handover(self, kind: Kind, *faults: str) -> Summary | None:
-        return Summary.of(outcome.handover_s for outcome in self._of(kind, faults))
+    def _ratios_table(self) -> Table:
+        table: Table = {}
+        for setup, _, baseline in TARGETS:
+            ratio = self._ratio(setup, baseline)
+            if ratio is not None:
+                table.setdefault(str(setup), {})[baseline] = f"{ratio:.2f}"
+        return table
 
-    def overlap(self, kind: Kind, *faults: str) -> Summary | None:
-        return Summary.of(outcome.overlap_s for outcome in self._of(kind, faults))
+    def _format_fault_cell(self, setup: Setup, fault: str) -> str:
+        """Format the mean failover, followed by the mean overlap if there was any."""
+        text = _format_mean(self._failover(setup, fault))
+        overlap = _format_mean(self._overlap(setup, fault))
+        if overlap not in ("0", MISSING):
+            text += f" / {overlap}"
+        return text + self._failure_suffix(setup, fault)
 
-    def detection(self, token_ms: int, nodes: Iterable[str], *faults: str) -> Summary | None:
-        """Corosync's own time to form the survivors' ring. It does not depend on the arbitrator, so all columns count."""
-        kinds = [Kind(token_ms, each, column) for each in nodes for column in COLUMNS[each]]
-        known = [outcome.detected_s for kind in kinds for outcome in self._of(kind, faults)]
-        return Summary.of(seconds for seconds in known if seconds is not None)
+    def _failure_suffix(self, setup: Setup, *faults: str) -> str:
+        count = sum(self._failure_counts.get((setup, fault), 0) for fault in faults)
+        return f", {count} failed" if count else ""
 
-    def tables(self) -> dict[str, Cells]:
-        """For each token timeout that was measured: how long a lost node stops the other one, and a row for each fault."""
-        tokens = [token for token in TOKENS_MS if any(kind.token_ms == token for kind, _ in (*self.outcomes, *self.failed))]
-        found = {power_cuts(token_ms): _cells(self._losses(token_ms)) for token_ms in tokens}
-        found |= {all_faults(token_ms): _cells(self._all_faults(token_ms)) for token_ms in tokens}
-        ratios = {(str(kind), against): ratio for kind, _, against in TARGETS if (ratio := self._ratio(kind, against)) is not None}
-        return found | {RATIOS: {kind: {to: f"{ratio:.2f}" for (each, to), ratio in ratios.items() if each == kind} for kind, _ in ratios}}
+    def _select(self, setup: Setup, faults: Iterable[str]) -> Iterator[Outcome]:
+        for fault in faults:
+            yield from self._outcomes.get((setup, fault), ())
 
-    def _losses(self, token_ms: int) -> Iterator[list[str]]:
-        kinds = [Kind(token_ms, nodes, column) for nodes, column in ROWS]
-        yield ["", *ROWS.values(), COROSYNC]
-        cuts = [_shown(self.handover(kind, *POWER_CUTS)) + self._failures(kind, *POWER_CUTS) for kind in kinds]
-        yield [POWER_CUT, *cuts, _shown(self.detection(token_ms, COLUMNS, *POWER_CUTS))]
-        yield [RATIO, *(self._to_stock(kind) for kind in kinds), EMPTY]
-        overlaps = [_shown(self.overlap(kind, *ISOLATED)) + self._failures(kind, *ISOLATED) for kind in kinds]
-        yield [OVERLAP, *overlaps, EMPTY]
+    def _failover(self, setup: Setup, *faults: str) -> Summary | None:
+        return Summary.from_values(outcome.handover_s for outcome in self._select(setup, faults))
 
-    def _to_stock(self, kind: Kind) -> str:
-        ratio = self._ratio(kind, QNETD)
-        return EMPTY if ratio is None else f"{ratio:.2f} x"
+    def _overlap(self, setup: Setup, *faults: str) -> Summary | None:
+        return Summary.from_values(outcome.overlap_s for outcome in self._select(setup, faults))
 
-    def _all_faults(self, token_ms: int) -> Iterator[list[str]]:
-        faults = [fault.name for fault in FAULTS]
-        yield ["", *faults]
-        for (nodes, column), label in ROWS.items():
-            yield [label, *(self._means(Kind(token_ms, nodes, column), fault) for fault in faults)]
-        yield [COROSYNC, *(_mean(self.detection(token_ms, COLUMNS, fault)) for fault in faults)]
+    def _detection(self, token_ms: int, node_types: Iterable[str], *faults: str) -> Summary | None:
+        """Summarize the detection time over all variants, since no arbitrator affects it."""
+        outcomes: list[Outcome] = []
+        for node_type in node_types:
+            for variant in VARIANTS_BY_NODES[node_type]:
+                outcomes += self._select(Setup(token_ms, node_type, variant), faults)
+        return Summary.from_values(
+            outcome.detected_s for outcome in outcomes if outcome.detected_s is not None
+        )
 
-    def _means(self, kind: Kind, fault: str) -> str:
-        overlap = _mean(self.overlap(kind, fault))
-        return _mean(self.handover(kind, fault)) + ("" if overlap in ("0", EMPTY) else f" / {overlap}") + self._failures(kind, fault)
-
-    def _failures(self, kind: Kind, *faults: str) -> str:
-        failed = sum(self.failed.get((kind, fault), 0) for fault in faults)
-        return f", {failed} failed" if failed else ""
-
-    def missed(self) -> Iterator[str]:
-        """Describes each target that is not met."""
-        for (kind, fault), outcomes in self.outcomes.items():
-            overlap = max(outcome.overlap_s for outcome in outcomes)
-            if kind.column in ("safe", *PLACES) and fault not in NOT_PROMISED and overlap > OVERLAP_RESOLUTION_SECONDS:
-                yield f"{kind}, {fault}: two sides had quorum for {overlap:.2f} s"
-        yield from (f"{kind}, {fault}: failed {times} times" for (kind, fault), times in self.failed.items() if kind.column != "stock")
-        for kind, times, against in TARGETS:
-            ours, ratio = self.handover(kind, *POWER_CUTS), self._ratio(kind, against)
-            if ours is not None and ratio is not None and ratio > times:
-                yield f"{kind}, power cuts: {ours.mean:.1f} s, {ratio:.2f} times {against}; the target is {times}"
-
-    def _ratio(self, kind: Kind, against: str) -> float | None:
-        ours = self.handover(kind, *POWER_CUTS)
-        other = self.handover(kind.stock, *POWER_CUTS) if against == QNETD else self.detection(kind.token_ms, [kind.nodes], *POWER_CUTS)
-        return None if ours is None or other is None else ours.mean / other.mean
+    def _ratio(self, setup: Setup, baseline: str) -> float | None:
+        """Return the mean failover after a power cut, as a multiple of the baseline."""
+        failover = self._failover(setup, *POWER_CUT_FAULTS)
+        if baseline == QNETD:
+            reference = self._failover(setup.with_qnetd, *POWER_CUT_FAULTS)
+        else:
+            reference = self._detection(setup.token_ms, [setup.node_type], *POWER_CUT_FAULTS)
+        if failover is None or reference is None:
+            return None
+        return failover.mean / reference.mean
 
 
-def _shown(summary: Summary | None) -> str:
-    return EMPTY if summary is None else str(summary)
+def _format_summary(summary: Summary | None) -> str:
+    return MISSING if summary is None else str(summary)
 
 
-def _mean(summary: Summary | None) -> str:
-    return EMPTY if summary is None else str(Summary(summary.mean, summary.mean, summary.mean))
+def _format_mean(summary: Summary | None) -> str:
+    return MISSING if summary is None else str(Summary.from_values([summary.mean]))
 
 
-def _cells(columns: Iterable[list[str]]) -> Cells:
-    """The first column has the names of the rows. Cells without a figure are left out."""
-    labels, *others = columns
-    rows = zip(labels[1:], *(column[1:] for column in others), strict=True)
-    found = {label: {column[0]: cell for column, cell in zip(others, cells, strict=True) if cell != EMPTY} for label, *cells in rows}
-    return {label: cells for label, cells in found.items() if cells}
+def _drop_missing(table: Table) -> Table:
+    """Remove cells and rows without a value, so that they do not overwrite stored results."""
+    filtered = {}
+    for label, row in table.items():
+        cells = {column: text for column, text in row.items() if text != MISSING}
+        if cells:
+            filtered[label] = cells
+    return filtered
 
 
-def markdown(cells: Cells, columns: Iterable[str] = ()) -> str:
-    """A table with these columns, or with all that have a figure."""
-    chosen = tuple(columns) or tuple(dict.fromkeys(column for row in cells.values() for column in row))
-    rows = [
-        ["", *chosen],
-        ["---"] * (len(chosen) + 1),
-        *([label, *(row.get(column, EMPTY) for column in chosen)] for label, row in cells.items()),
-    ]
-    return "\n".join(f"| {' | '.join(row)} |" for row in rows)
+def format_markdown(table: Table, columns: Iterable[str] = ()) -> str:
+    """Format a table with the given columns, or by default with all that occur in it."""
+    all_columns = dict.fromkeys(column for row in table.values() for column in row)
+    header = list(columns) or list(all_columns)
+    lines = [["", *header], ["---"] * (len(header) + 1)]
+    for label, row in table.items():
+        lines.append([label, *(row.get(column, MISSING) for column in header)])
+    return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)

@@ -1,4 +1,4 @@
-"""Describes the machine and the programs that were measured."""
+"""Describe the machine that a benchmark runs on, and measure its baseline latency."""
 
 from __future__ import annotations
 
@@ -22,113 +22,120 @@ from bench.process import KIB
 
 GIB = 1 << 30
 
-LATENCY = "/dev/cpu_dma_latency"
-"""The kernel limits its wake-up latency to the value that a process has written here, as long as the file is open."""
+# While this file is open, the kernel limits the CPUs' wake-up latency to the value written to it.
+CPU_LATENCY_PATH = "/dev/cpu_dma_latency"
+
+ROUND_TRIP_COUNT = 1_000
+ROUND_TRIP_MESSAGE = bytes(20)
+
+# The same pause as between the probe's echoes, because an idle virtual CPU is slow to wake up.
+ROUND_TRIP_INTERVAL_S = 0.001
 
 
-def describe(command: str, place: Path) -> dict[str, str]:
-    """`place` is a folder on the disk that the servers use."""
-    processor = _field(Path("/proc/cpuinfo"), "model name")
-    memory = int(_field(Path("/proc/meminfo"), "MemTotal").split()[0]) * KIB / GIB
+def describe_environment(command: str, directory: Path) -> dict[str, str]:
+    """Describe a run's date, hardware and software. `directory` is on the servers' disk."""
+    cpu_model = _read_field(Path("/proc/cpuinfo"), "model name")
+    memory_kib = int(_read_field(Path("/proc/meminfo"), "MemTotal").split()[0])
+    memory_gib = memory_kib * KIB / GIB
+    disk = _describe_file_system(directory)
+    distribution = platform.freedesktop_os_release().get("PRETTY_NAME", "?")
+    openssl = " ".join(ssl.OPENSSL_VERSION.split()[:2])
     return {
         "date": f"{datetime.now(UTC):%Y-%m-%d}",
         "command": f"`{command}`",
-        "machine": f"{os.cpu_count()} cores of {processor}, {memory:.0f} GiB; {_disk(place)}",
-        "system": f"{platform.freedesktop_os_release().get('PRETTY_NAME', '?')}, Linux {platform.release()}",
-        "thirdvote": f"Python {platform.python_version()}, {' '.join(ssl.OPENSSL_VERSION.split()[:2])}, {_uvloop()}",
-        "corosync-qnetd": _qnetd(),
+        "machine": f"{os.cpu_count()} cores of {cpu_model}, {memory_gib:.0f} GiB; {disk}",
+        "system": f"{distribution}, Linux {platform.release()}",
+        "thirdvote": f"Python {platform.python_version()}, {openssl}, {_describe_uvloop()}",
+        "corosync-qnetd": _query_qnetd_version(),
     }
 
 
-def run_of(module: str) -> str:
-    """The command that was typed for `module`, without `--write`, and when and where it ran."""
-    about = describe(shlex.join(["python", "-m", module, *(word for word in sys.argv[1:] if word != "--write")]), Path("/"))
-    return f"{about['command']}, {about['date']}, {about['machine']}, {about['system']}"
+def describe_invocation(module: str) -> str:
+    """Return one line with this process's command (without `--write`), the date and the machine."""
+    arguments = [argument for argument in sys.argv[1:] if argument != "--write"]
+    details = describe_environment(shlex.join(["python", "-m", module, *arguments]), Path("/"))
+    return f"{details['command']}, {details['date']}, {details['machine']}, {details['system']}"
 
 
 @contextmanager
-def processors_awake() -> Iterator[bool]:
-    """Keeps the processors awake between two messages, since a virtual processor takes longer to wake up than to answer. Yields whether the
-    kernel allowed it; it needs root.
+def keep_cpus_awake() -> Iterator[bool]:
+    """Keep the CPUs from sleeping, and yield whether that was possible. It requires root.
+
+    A virtual CPU takes longer to wake up than a server takes to reply.
     """
     try:
-        descriptor = os.open(LATENCY, os.O_WRONLY)
+        descriptor = os.open(CPU_LATENCY_PATH, os.O_WRONLY)
     except OSError:
         yield False
         return
     try:
-        os.write(descriptor, bytes(4))  # no latency at all is allowed
+        os.write(descriptor, bytes(4))  # a 32-bit zero, which allows no latency
         yield True
     finally:
         os.close(descriptor)
 
 
-def _field(path: Path, name: str) -> str:
+def measure_loopback_round_trip_s() -> float:
+    """Return the median round-trip time to a trivial echo server, which no real server can beat."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        child_pid = os.fork()
+        if child_pid == 0:
+            _serve_echoes_and_exit(server)
+        with socket.create_connection(server.getsockname()) as client:
+            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            median_s = statistics.median(_time_round_trip(client) for _ in range(ROUND_TRIP_COUNT))
+    os.waitpid(child_pid, 0)
+    return median_s
+
+
+def _time_round_trip(client: socket.socket) -> float:
+    time.sleep(ROUND_TRIP_INTERVAL_S)
+    started_at = time.perf_counter()
+    client.sendall(ROUND_TRIP_MESSAGE)
+    client.recv(len(ROUND_TRIP_MESSAGE))
+    return time.perf_counter() - started_at
+
+
+def _serve_echoes_and_exit(server: socket.socket) -> None:
+    try:
+        connection, _ = server.accept()
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        while data := connection.recv(len(ROUND_TRIP_MESSAGE)):
+            connection.sendall(data)
+    finally:
+        os._exit(0)
+
+
+def _read_field(path: Path, name: str) -> str:
     for line in path.read_text(encoding="utf-8").splitlines():
-        found, _, value = line.partition(":")
-        if found.strip() == name:
+        key, _, value = line.partition(":")
+        if key.strip() == name:
             return value.strip()
     return "unknown"
 
 
-def _disk(place: Path) -> str:
-    """The file system of `place`."""
-    mounts = [line.split()[:3] for line in Path("/proc/mounts").read_text(encoding="utf-8").splitlines()]
-    device, _, kind = max((each for each in mounts if place.is_relative_to(each[1])), key=lambda each: len(each[1]))
-    return f"{kind} on {device}"
+def _describe_file_system(directory: Path) -> str:
+    """Return the type and device of the innermost mount that contains the directory."""
+    mounts = []
+    for line in Path("/proc/mounts").read_text(encoding="utf-8").splitlines():
+        device, mount_point, file_system = line.split()[:3]
+        if directory.is_relative_to(mount_point):
+            mounts.append((mount_point, f"{file_system} on {device}"))
+    _, description = max(mounts, key=lambda mount: len(mount[0]))
+    return description
 
 
-def _uvloop() -> str:
+def _describe_uvloop() -> str:
     try:
         return f"uvloop {version('uvloop')}"
     except PackageNotFoundError:
         return "no uvloop"
 
 
-def _qnetd() -> str:
-    """Asks the package manager, since the program does not print its version."""
+def _query_qnetd_version() -> str:
+    """Query the package manager, because corosync-qnetd does not print its version."""
     if shutil.which("dpkg-query") is None:
         return "unknown"
-    said = subprocess.run(["dpkg-query", "-W", "-f", "${Version}", "corosync-qnetd"], capture_output=True, text=True, check=False)
-    return said.stdout or "not installed"
-
-
-# ---- the shortest time in which a server can answer
-
-EXCHANGES = 1_000
-PAUSE_S = 0.001
-"""Pause between two messages, the same as between echoes. A virtual processor that has slept takes long to wake up."""
-
-MESSAGE = bytes(20)
-
-
-def exchange_s() -> float:
-    """Median round trip over loopback to a process that returns what it receives."""
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        process = os.fork()
-        if process == 0:
-            _answer(server)
-        with socket.create_connection(server.getsockname()) as client:
-            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            found = statistics.median(_ask(client) for _ in range(EXCHANGES))
-    os.waitpid(process, 0)
-    return found
-
-
-def _ask(client: socket.socket) -> float:
-    time.sleep(PAUSE_S)
-    start = time.perf_counter()
-    client.sendall(MESSAGE)
-    client.recv(len(MESSAGE))
-    return time.perf_counter() - start
-
-
-def _answer(server: socket.socket) -> None:
-    """Runs in a process of its own until the connection ends."""
-    try:
-        accepted, _ = server.accept()
-        accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        while data := accepted.recv(len(MESSAGE)):
-            accepted.sendall(data)
-    finally:
-        os._exit(0)
+    command = ["dpkg-query", "-W", "-f", "${Version}", "corosync-qnetd"]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    return result.stdout or "not installed"

@@ -1,4 +1,4 @@
-"""The tables of bench/README.md, from the figures in bench/figures that the measuring programs have written."""
+"""Format the stored results in bench/figures as the tables that `bench.documents` inserts."""
 
 from __future__ import annotations
 
@@ -10,146 +10,219 @@ from typing import Any
 
 from bench import idle, restart, scale, soak_report
 from bench.handover_table import (
-    ADVISED,
-    COROSYNC,
-    DEFAULT,
-    OUR_DAEMON,
-    POWER_CUT,
-    RATIOS,
-    ROWS,
+    DEFAULT_NODES,
+    DETECTION,
+    POWER_CUT_COLUMN,
+    RATIOS_TITLE,
+    SETUP_LABELS,
     TARGETS,
-    TOKENS_MS,
-    all_faults,
-    markdown,
-    power_cuts,
+    THIRDVOTE_NODES,
+    TOKEN_TIMEOUTS_MS,
+    TUNED_NODES,
+    Table,
+    all_faults_title,
+    format_markdown,
+    power_cuts_title,
 )
-from bench.page import BLOCKS, size, table, times
+from bench.performance_tables import FORMATTERS, format_sizes, format_table, format_times
 from bench.probe import ECHO
-from bench.results import MEDIAN, QNETD, SAFE, Results
+from bench.results import MEDIAN, QNETD, THIRDVOTE_SAFE, Results
 
-FIGURES = Path(__file__).with_name("figures")
-PERFORMANCE, SOAK, HANDOVER, PAUSES, APART, ABUSE, STEPS = (
-    FIGURES / f"{name}.json" for name in ("performance", "soak", "handover", "pauses", "apart", "abuse", "steps")
+RESULTS_DIRECTORY = Path(__file__).with_name("figures")
+ABUSE_PATH = RESULTS_DIRECTORY / "abuse.json"
+APART_PATH = RESULTS_DIRECTORY / "apart.json"
+HANDOVER_PATH = RESULTS_DIRECTORY / "handover.json"
+LOOP_TURNS_PATH = RESULTS_DIRECTORY / "loop_turns.json"
+PAUSES_PATH = RESULTS_DIRECTORY / "pauses.json"
+PERFORMANCE_PATH = RESULTS_DIRECTORY / "performance.json"
+SOAK_PATH = RESULTS_DIRECTORY / "soak.json"
+STEPS_PATH = RESULTS_DIRECTORY / "steps.json"
+
+# Both arbitrators with each corosync.conf, and then `thirdvote node`.
+MAIN_SETUPS = (
+    SETUP_LABELS[DEFAULT_NODES, "stock"],
+    SETUP_LABELS[DEFAULT_NODES, "safe"],
+    SETUP_LABELS[TUNED_NODES, "stock"],
+    SETUP_LABELS[TUNED_NODES, "safe"],
+    SETUP_LABELS[THIRDVOTE_NODES, "on both"],
 )
 
-COMPARED = (
-    ROWS[DEFAULT, "stock"], ROWS[DEFAULT, "safe"], ROWS[ADVISED, "stock"], ROWS[ADVISED, "safe"], ROWS[OUR_DAEMON, "on both"],
-    ROWS[DEFAULT, "fast"], COROSYNC,
-)  # fmt: skip
-"""The clusters that the tables of all faults compare. More have been measured."""
+# The stored results contain more setups than the tables of all faults show.
+ALL_FAULTS_COLUMNS = (*MAIN_SETUPS, SETUP_LABELS[DEFAULT_NODES, "fast"], DETECTION)
+
+# The faults in the summary table, and their row labels.
+SUMMARY_LABELS_BY_FAULT = {
+    "node 1 isolated (cable)": "a node keeps running without a network",
+    "split, then the holder's path is silent": (
+        "the nodes lose contact, then the side with the vote becomes unreachable"
+    ),
+    "split, then the holder's daemon is killed": (
+        "the nodes lose contact, then the daemon with the vote is killed"
+    ),
+    "daemon killed, then split": "a daemon is killed, then the nodes lose contact",
+}
 
 
 @cache
-def _read(path: Path) -> Any:
+def _load_json(path: Path) -> Any:
     return json.loads(path.read_text(encoding="utf-8"))
 
 
 @cache
-def _results() -> Results:
-    return Results.from_json(PERFORMANCE.read_text(encoding="utf-8"))
+def _load_performance() -> Results:
+    return Results.from_json(PERFORMANCE_PATH.read_text(encoding="utf-8"))
 
 
-def _handover(name: str, columns: tuple[str, ...] = ()) -> str:
-    return markdown(_read(HANDOVER)["tables"][name], columns)
+def _load_handover_table(title: str) -> Table:
+    table: Table = _load_json(HANDOVER_PATH)["tables"][title]
+    return table
 
 
-SUMMARY = {
-    "a node keeps running without a network": "node 1 isolated (cable)",
-    "the nodes lose contact, then the side with the vote becomes unreachable": "split, then the holder's path is silent",
-    "the nodes lose contact, then the daemon with the vote is killed": "split, then the holder's daemon is killed",
-    "a daemon is killed, then the nodes lose contact": "daemon killed, then split",
-}
+def _format_performance(name: str) -> str:
+    return FORMATTERS[name](_load_performance())
 
 
-SAME_NODES = ((DEFAULT, "stock"), (DEFAULT, "safe"), (ADVISED, "stock"), (ADVISED, "safe"), (OUR_DAEMON, "on both"))
-"""Both programs with the same corosync.conf, and then our daemon."""
+def _format_power_cuts(token_ms: int) -> str:
+    return format_markdown(_load_handover_table(power_cuts_title(token_ms)))
 
 
-def _handover_summary() -> str:
-    """What an administrator asks first, at Corosync's default token timeout."""
-    cuts, faults = (_read(HANDOVER)["tables"][name(TOKENS_MS[0])] for name in (power_cuts, all_faults))
-    kinds = [ROWS[kind] for kind in SAME_NODES]
-    rows = [["a node loses power", *(cuts[kind][POWER_CUT].split()[0] for kind in kinds)]]
-    rows += [[text, *(faults[fault][kind] for kind in kinds)] for text, fault in SUMMARY.items()]
-    return table(["", *kinds[:-1], "`thirdvote node`"], rows)
+def _format_all_faults(token_ms: int) -> str:
+    return format_markdown(_load_handover_table(all_faults_title(token_ms)), ALL_FAULTS_COLUMNS)
 
 
-def _tokens() -> str:
-    """How long a power cut takes at each token timeout: the mean, the shortest and the longest."""
-    cuts = [_read(HANDOVER)["tables"][power_cuts(token_ms)] for token_ms in TOKENS_MS]
-    rows = [[name, *(each[name][POWER_CUT] for each in cuts)] for name in (*(ROWS[kind] for kind in SAME_NODES), COROSYNC)]
-    return table(["seconds until the other node has quorum", *(f"`token: {token_ms}`" for token_ms in TOKENS_MS)], rows)
+def _format_handover_summary() -> str:
+    """Format the most important faults, at Corosync's default token timeout."""
+    token_ms = TOKEN_TIMEOUTS_MS[0]
+    power_cuts = _load_handover_table(power_cuts_title(token_ms))
+    all_faults = _load_handover_table(all_faults_title(token_ms))
+    # Keep only the mean of a cell such as "8.0 (7.0 to 9.0)".
+    means = [power_cuts[setup][POWER_CUT_COLUMN].split()[0] for setup in MAIN_SETUPS]
+    rows = [["a node loses power", *means]]
+    for fault, label in SUMMARY_LABELS_BY_FAULT.items():
+        rows.append([label, *(all_faults[fault][setup] for setup in MAIN_SETUPS)])
+    return format_table(["", *MAIN_SETUPS[:-1], "`thirdvote node`"], rows)
 
 
-def _comparison() -> str:
-    """What each of the servers takes of its host."""
+def _format_token_timeouts() -> str:
+    """Format the mean and range of the failover after a power cut, at each token timeout."""
+    tables = [_load_handover_table(power_cuts_title(token_ms)) for token_ms in TOKEN_TIMEOUTS_MS]
     rows = []
-    for text, what, clusters, show in (
-        ("time for an echo, with 1,000 clusters", f"{ECHO}, {MEDIAN}", 1_000, times),
-        ("start", f"{restart.START}, {MEDIAN}", 0, times),
-        ("memory, idle", scale.IDLE, 0, lambda values: size(values[0])),
-        ("memory, idle, with page and enrolment", idle.ALL_PROCESSES, 0, lambda values: size(values[0])),
-    ):
-        rows.append([text, *(show([_results().get(server, what, clusters)]) for server in (QNETD, SAFE))])
-    return table(["", "corosync-qnetd", "thirdvote"], rows)
+    for label in (*MAIN_SETUPS, DETECTION):
+        rows.append([label, *(table[label][POWER_CUT_COLUMN] for table in tables)])
+    columns = [f"`token: {token_ms}`" for token_ms in TOKEN_TIMEOUTS_MS]
+    return format_table(["seconds until the other node has quorum", *columns], rows)
 
 
-def _steps() -> str:
-    """When Corosync decides on quorum after a ring has changed, without the rarest 2 in 100 on each side."""
-
-    def span(seconds: list[float]) -> str:
-        rare = len(seconds) // 50
-        return f"{seconds[rare]:.1f} to {seconds[-1 - rare]:.1f}"
-
-    rows = ([name, str(len(run["survivor"])), span(run["lost"]), span(run["survivor"])] for name, run in _read(STEPS).items())
-    return table(["", "failovers", "lost node's quorum ended after its ring had changed, s", "survivor's began, s"], rows)
-
-
-def _runs() -> str:
-    return "\n".join(f"- {run}" for run in _read(HANDOVER)["runs"])
-
-
-def _handover_targets() -> str:
+def _format_comparison() -> str:
+    """Format the main performance results of corosync-qnetd and thirdvote."""
+    results = _load_performance()
+    row_definitions = (
+        ("time for an echo, with 1,000 clusters", f"{ECHO}, {MEDIAN}", 1_000, format_times),
+        ("start", f"{restart.START_TIME}, {MEDIAN}", 0, format_times),
+        ("memory, idle", scale.IDLE_MEMORY, 0, format_sizes),
+        ("memory, idle, with page and enrolment", idle.TOTAL_MEMORY, 0, format_sizes),
+    )
     rows = []
-    for kind, most, against in TARGETS:
-        ratio = _read(HANDOVER)["tables"][RATIOS][str(kind)][against]
-        rows.append(
-            [ROWS[kind.nodes, kind.column], str(kind.token_ms), against, f"{most:g}", ratio, "kept" if float(ratio) <= most else "missed"]
-        )
-    return table(["cluster", "`token`", "compared with", "at most", "is", ""], rows)
+    for label, metric, clusters, format_cell in row_definitions:
+        qnetd = format_cell([results.get(QNETD, metric, clusters)])
+        thirdvote = format_cell([results.get(THIRDVOTE_SAFE, metric, clusters)])
+        rows.append([label, qnetd, thirdvote])
+    return format_table(["", "corosync-qnetd", "thirdvote"], rows)
 
 
-def _pauses() -> str:
-    """How long a node that is left alone has no quorum when the arbitrator pauses."""
-    timeouts = _read(PAUSES)["timeouts"]
-    pauses = next(iter(timeouts.values()))
-    rows = [[f"`{timeout_ms}`", *(cells[pause] for pause in pauses)] for timeout_ms, cells in timeouts.items()]
-    return table(["`timeout`", *(f"pause of {pause} s" for pause in pauses)], rows) + f"\n\n{_read(PAUSES)['run']}"
+def _format_steps() -> str:
+    """Format how long after a ring change Corosync decides on quorum."""
+    header = [
+        "",
+        "failovers",
+        "lost node's quorum ended after its ring had changed, s",
+        "survivor's began, s",
+    ]
+    rows = []
+    for name, run in _load_json(STEPS_PATH).items():
+        lost_range = _format_trimmed_range(run["lost"])
+        survivor_range = _format_trimmed_range(run["survivor"])
+        rows.append([name, str(len(run["survivor"])), lost_range, survivor_range])
+    return format_table(header, rows)
 
 
-def _apart() -> str:
-    """Whether the vote moves when the arbitrator is restarted while the nodes are apart."""
-    servers = _read(APART)["servers"]
-    rows = [[figure, *(figures[figure] for figures in servers.values())] for figure in next(iter(servers.values()))]
-    return table(["", *servers], rows) + f"\n\n{_read(APART)['run']}"
+def _format_trimmed_range(sorted_times: list[float]) -> str:
+    """Format the range of the values, without the lowest and highest 2%."""
+    outlier_count = len(sorted_times) // 50
+    return f"{sorted_times[outlier_count]:.1f} to {sorted_times[-1 - outlier_count]:.1f}"
 
 
-def _abuse(name: str) -> str:
-    return "\n".join(_read(ABUSE)[name])
+def _format_handover_runs() -> str:
+    return "\n".join(f"- {run}" for run in _load_json(HANDOVER_PATH)["runs"])
 
 
+def _format_handover_targets() -> str:
+    ratios = _load_handover_table(RATIOS_TITLE)
+    rows = []
+    for setup, max_ratio, baseline in TARGETS:
+        label = SETUP_LABELS[setup.node_type, setup.variant]
+        ratio = ratios[str(setup)][baseline]
+        state = "kept" if float(ratio) <= max_ratio else "missed"
+        rows.append([label, str(setup.token_ms), baseline, f"{max_ratio:g}", ratio, state])
+    return format_table(["cluster", "`token`", "compared with", "at most", "is", ""], rows)
+
+
+def _format_pauses() -> str:
+    """Format how long a lone node is inquorate when the arbitrator pauses."""
+    stored = _load_json(PAUSES_PATH)
+    timeouts = stored["timeouts"]
+    pauses = list(next(iter(timeouts.values())))
+    header = ["`timeout`", *(f"pause of {pause} s" for pause in pauses)]
+    rows = []
+    for timeout_ms, cells in timeouts.items():
+        rows.append([f"`{timeout_ms}`", *(cells[pause] for pause in pauses)])
+    return format_table(header, rows) + f"\n\n{stored['run']}"
+
+
+def _format_apart() -> str:
+    """Format how often the vote moves when the arbitrator restarts during a split."""
+    stored = _load_json(APART_PATH)
+    servers = stored["servers"]
+    rows = []
+    for metric in next(iter(servers.values())):
+        rows.append([metric, *(values[metric] for values in servers.values())])
+    return format_table(["", *servers], rows) + f"\n\n{stored['run']}"
+
+
+def _format_loop_turns() -> str:
+    """Format the longest turn of the event loop for each phase and fleet."""
+    stored = _load_json(LOOP_TURNS_PATH)
+    fleets = stored["fleets"]
+    rows = []
+    for phase in next(iter(fleets.values())):
+        rows.append([phase, *(f"{1_000 * turns[phase]:.0f}" for turns in fleets.values())])
+    return format_table(["longest turn, ms", *fleets], rows) + f"\n\n{stored['run']}"
+
+
+def _format_soak() -> str:
+    return soak_report.format_report(_load_json(SOAK_PATH))
+
+
+def _format_abuse(section: str) -> str:
+    return "\n".join(_load_json(ABUSE_PATH)[section])
+
+
+# Keyed by the name in the `<!-- make docs: NAME -->` marker.
 PARTS: dict[str, Callable[[], str]] = {
-    **{name: partial(lambda make: make(_results()), make) for name, make in BLOCKS.items()},
-    **{f"power-cuts-{token_ms}": partial(_handover, power_cuts(token_ms)) for token_ms in TOKENS_MS},
-    **{f"all-faults-{token_ms}": partial(_handover, all_faults(token_ms), COMPARED) for token_ms in TOKENS_MS},
-    "handover-summary": _handover_summary,
-    "tokens": _tokens,
-    "comparison": _comparison,
-    "handover-runs": _runs,
-    "steps": _steps,
-    "handover-targets": _handover_targets,
-    "pauses": _pauses,
-    "apart": _apart,
-    "soak": lambda: soak_report.page(_read(SOAK)),
-    **{f"abuse-{name}": partial(_abuse, name) for name in ("summary", "network", "machine")},
+    **{name: partial(_format_performance, name) for name in FORMATTERS},
+    **{f"power-cuts-{ms}": partial(_format_power_cuts, ms) for ms in TOKEN_TIMEOUTS_MS},
+    **{f"all-faults-{ms}": partial(_format_all_faults, ms) for ms in TOKEN_TIMEOUTS_MS},
+    "handover-summary": _format_handover_summary,
+    "tokens": _format_token_timeouts,
+    "comparison": _format_comparison,
+    "handover-runs": _format_handover_runs,
+    "steps": _format_steps,
+    "handover-targets": _format_handover_targets,
+    "pauses": _format_pauses,
+    "apart": _format_apart,
+    "loop-turns": _format_loop_turns,
+    "soak": _format_soak,
+    "abuse-summary": partial(_format_abuse, "summary"),
+    "abuse-network": partial(_format_abuse, "network"),
+    "abuse-machine": partial(_format_abuse, "machine"),
 }

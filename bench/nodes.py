@@ -1,29 +1,44 @@
-"""What the made-up nodes of all generators have in common: pairs, rings and reports."""
+"""The identity and Corosync state of the simulated two-node clusters."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 
-from thirdvote.protocol.node_session import CorosyncState, Identity
-from thirdvote.types import Algorithm, ClusterName, NodeId, NodeInfo, RingId, TieBreaker, TieBreakerMode, TlsSupport
+from thirdvote.core.protocol.client_session import CorosyncState, NodeIdentity
+from thirdvote.types import (
+    Algorithm,
+    ClusterName,
+    NodeId,
+    NodeInfo,
+    RingId,
+    TieBreaker,
+    TieBreakerMode,
+    TlsSupport,
+)
 
-PLAIN, TLS = "plain", "tls"
-"""Kinds of connections, as arguments of the generators."""
+# Connection types, as command-line arguments of the load generators.
+PLAIN = "plain"
+TLS = "tls"
 
+# The longest heartbeat that the servers allow. It keeps thousands of connected nodes quiet while
+# another node's messages are timed.
 HEARTBEAT_MS = 120_000
-"""The longest heartbeat that servers allow, so that thousands of connected nodes are silent while a message is timed."""
 
+# How long a stock node allows from the start of a connection until it has joined.
 CONNECT_TIMEOUT_S = 8.0
-"""A stock node's timeout from the start of a connection until it has joined."""
 
-BOTH = (NodeInfo(NodeId(1)), NodeInfo(NodeId(2)))
-COMMON_RING = RingId(NodeId(1), 1)
-TOGETHER = CorosyncState(COMMON_RING, BOTH, BOTH, BOTH, quorate=True)
+# Corosync numbers its rings in steps of this size.
+RING_STEP = 4
+
+BOTH_NODES = (NodeInfo(NodeId(1)), NodeInfo(NodeId(2)))
+INITIAL_RING = RingId(NodeId(1), 1)
+INITIAL_STATE = CorosyncState(INITIAL_RING, BOTH_NODES, BOTH_NODES, BOTH_NODES, quorate=True)
 
 
-def identity_of(pair: str, node_id: int, *, tls: bool) -> Identity:
-    return Identity(
-        ClusterName(pair.encode()),
+def build_identity(cluster: str, node_id: int, *, tls: bool) -> NodeIdentity:
+    """Return the identity of a node that uses `ffsplit` and the longest heartbeat."""
+    return NodeIdentity(
+        ClusterName(cluster.encode()),
         NodeId(node_id),
         Algorithm.FFSPLIT,
         TieBreaker(TieBreakerMode.LOWEST),
@@ -33,8 +48,8 @@ def identity_of(pair: str, node_id: int, *, tls: bool) -> Identity:
     )
 
 
-def alone(node_id: int, before: CorosyncState) -> CorosyncState:
-    """The node's next ring, in which it is alone."""
-    me = tuple(info for info in BOTH if info.node_id == node_id)
-    ring_id = RingId(NodeId(node_id), before.ring_id.sequence + 4)
-    return replace(before, ring_id=ring_id, members=me)
+def next_state_alone(node_id: int, previous: CorosyncState) -> CorosyncState:
+    """Return the state after the node has formed a new ring that contains only itself."""
+    members = tuple(info for info in BOTH_NODES if info.node_id == node_id)
+    ring_id = RingId(NodeId(node_id), previous.ring_id.sequence + RING_STEP)
+    return replace(previous, ring_id=ring_id, members=members)

@@ -1,4 +1,8 @@
-"""The measured figures: a value for each server, quantity and number of clusters, in seconds, bytes or as a count."""
+"""The results of `python -m bench`, and their JSON form in bench/figures/performance.json.
+
+A result is identified by a server, a metric and a number of clusters. Its value is in seconds or
+bytes, or is a count. The names of servers and metrics are also JSON keys and table labels.
+"""
 
 from __future__ import annotations
 
@@ -7,74 +11,101 @@ import statistics
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-QNETD, AS_STOCK, SAFE = "corosync-qnetd", "thirdvote, stock", "thirdvote, safe"
-SERVERS = (QNETD, AS_STOCK, SAFE)
+QNETD = "corosync-qnetd"
+THIRDVOTE_STOCK = "thirdvote, stock"
+THIRDVOTE_SAFE = "thirdvote, safe"
+SERVERS = (QNETD, THIRDVOTE_STOCK, THIRDVOTE_SAFE)
 
-MEDIAN, P99, LONGEST = PARTS = ("median", "99th percentile", "longest")
-"""Three figures that describe many measured times."""
-
+MEDIAN = "median"
+P99 = "99th percentile"
+LONGEST = "longest"
+STATISTICS = (MEDIAN, P99, LONGEST)
 
 CURVE_STEPS = 50
 
 
 @dataclass(slots=True)
 class Results:
-    """`about` describes the machine and the programs. `not_reached` has a sentence for each measurement that a server did not finish."""
+    """All measurements of one or more runs."""
 
-    about: dict[str, str] = field(default_factory=dict)
-    not_reached: list[str] = field(default_factory=list)
-    figures: dict[tuple[str, str, int], float] = field(default_factory=dict)
+    # A description of the machine and of the measured programs.
+    environment: dict[str, str] = field(default_factory=dict)
+    # A message for each measurement that did not finish.
+    failures: list[str] = field(default_factory=list)
+    # Keyed by server, metric and number of clusters.
+    values: dict[tuple[str, str, int], float] = field(default_factory=dict)
+    # Evenly spaced quantiles of a duration, keyed by metric and then by server. None is a timeout.
     curves: dict[str, dict[str, list[float | None]]] = field(default_factory=dict)
-    """For each quantity and server, times in even steps from the shortest to the longest. None is a timeout."""
 
-    def add(self, server: str, what: str, value: float, clusters: int = 0) -> None:
-        self.figures[server, what, clusters] = value
+    def add(self, server: str, metric: str, value: float, clusters: int = 0) -> None:
+        self.values[server, metric, clusters] = value
 
-    def add_times(self, server: str, what: str, times: Sequence[float], clusters: int = 0) -> None:
-        """Adds three figures, named `what` with MEDIAN, P99 and LONGEST."""
+    def add_times(
+        self, server: str, metric: str, times: Sequence[float], clusters: int = 0
+    ) -> None:
+        """Add the `STATISTICS` of a sample, as metrics such as "echo, median"."""
         ordered = sorted(times)
-        self.add(server, f"{what}, {MEDIAN}", statistics.median(ordered), clusters)
-        self.add(server, f"{what}, {P99}", ordered[min(len(ordered) - 1, int(len(ordered) * 0.99))], clusters)
-        self.add(server, f"{what}, {LONGEST}", ordered[-1], clusters)
+        p99_index = min(len(ordered) - 1, int(len(ordered) * 0.99))
+        self.add(server, f"{metric}, {MEDIAN}", statistics.median(ordered), clusters)
+        self.add(server, f"{metric}, {P99}", ordered[p99_index], clusters)
+        self.add(server, f"{metric}, {LONGEST}", ordered[-1], clusters)
 
-    def add_curve(self, server: str, what: str, times: Sequence[float | None]) -> None:
-        known = sorted(time for time in times if time is not None)
-        ordered = [*map(_short, known), *(None for _ in times[len(known) :])]
-        steps = min(len(ordered) - 1, CURVE_STEPS)
-        self.curves.setdefault(what, {})[server] = [ordered[step * (len(ordered) - 1) // max(steps, 1)] for step in range(steps + 1)]
+    def add_curve(self, server: str, metric: str, times: Sequence[float | None]) -> None:
+        """Add the distribution of a sample. Timeouts (None) sort last."""
+        finished = sorted(_round(time) for time in times if time is not None)
+        timeouts = [None] * times.count(None)
+        ordered = [*finished, *timeouts]
+        last_index = len(ordered) - 1
+        steps = min(last_index, CURVE_STEPS)
+        curve = [ordered[step * last_index // max(steps, 1)] for step in range(steps + 1)]
+        self.curves.setdefault(metric, {})[server] = curve
 
-    def get(self, server: str, what: str, clusters: int = 0) -> float | None:
-        return self.figures.get((server, what, clusters))
+    def get(self, server: str, metric: str, clusters: int = 0) -> float | None:
+        return self.values.get((server, metric, clusters))
 
-    def clusters(self, wanted: str) -> list[int]:
-        """The numbers of clusters for which this was measured."""
-        return sorted({clusters for _, what, clusters in self.figures if what == wanted})
+    def cluster_counts(self, metric: str) -> list[int]:
+        """Return the numbers of clusters at which a metric was measured, on any server."""
+        return sorted({clusters for _, name, clusters in self.values if name == metric})
 
-    def with_newer(self, newer: Results) -> Results:
-        """These figures, but those that were measured again replace the old ones."""
-        details = (f"{name}: {text}" for name, text in newer.about.items() if name != "command" and self.about.get(name) != text)
-        about = {**self.about, newer.about["command"]: "; ".join(details)}
-        not_reached = list(dict.fromkeys([*self.not_reached, *newer.not_reached]))
-        curves = {what: {**self.curves.get(what, {}), **newer.curves.get(what, {})} for what in {**self.curves, **newer.curves}}
-        return Results(about, not_reached, {**self.figures, **newer.figures}, curves)
+    def merged_with(self, newer: Results) -> Results:
+        """Return a copy in which the values of a newer, partial run replace the old ones."""
+        # The newer run gets one entry, under its command, that lists what was different.
+        differences = [
+            f"{name}: {text}"
+            for name, text in newer.environment.items()
+            if name != "command" and self.environment.get(name) != text
+        ]
+        environment = self.environment | {newer.environment["command"]: "; ".join(differences)}
+        failures = list(dict.fromkeys(self.failures + newer.failures))
+        curves = {
+            metric: self.curves.get(metric, {}) | newer.curves.get(metric, {})
+            for metric in self.curves | newer.curves
+        }
+        return Results(environment, failures, self.values | newer.values, curves)
 
     def to_json(self) -> str:
-        figures: dict[str, dict[str, dict[str, float]]] = {}
-        for (server, what, clusters), value in self.figures.items():
-            figures.setdefault(what, {}).setdefault(server, {})[str(clusters)] = _short(value)
-        found = {"about": self.about, "not reached": self.not_reached, "figures": figures, "curves": self.curves}
-        return json.dumps(found, indent=1, ensure_ascii=False) + "\n"
+        by_metric: dict[str, dict[str, dict[str, float]]] = {}
+        for (server, metric, clusters), value in self.values.items():
+            by_metric.setdefault(metric, {}).setdefault(server, {})[str(clusters)] = _round(value)
+        document = {
+            "about": self.environment,
+            "not reached": self.failures,
+            "figures": by_metric,
+            "curves": self.curves,
+        }
+        return json.dumps(document, indent=1, ensure_ascii=False) + "\n"
 
     @classmethod
     def from_json(cls, text: str) -> Results:
-        found = json.loads(text)
-        results = cls(found["about"], found["not reached"], curves=found["curves"])
-        for what, servers in found["figures"].items():
-            for server, values in servers.items():
-                for clusters, value in values.items():
-                    results.add(server, what, value, int(clusters))
+        document = json.loads(text)
+        results = cls(document["about"], document["not reached"], curves=document["curves"])
+        for metric, by_server in document["figures"].items():
+            for server, by_clusters in by_server.items():
+                for clusters, value in by_clusters.items():
+                    results.add(server, metric, value, int(clusters))
         return results
 
 
-def _short(value: float) -> float:
+def _round(value: float) -> float:
+    """Round to four significant digits."""
     return float(f"{value:.4g}")

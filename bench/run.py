@@ -1,4 +1,4 @@
-"""What each part of the bench receives: how much to measure, and where to put the results."""
+"""The workload sizes of `python -m bench`, and the context that each of its parts receives."""
 
 from __future__ import annotations
 
@@ -12,96 +12,98 @@ from bench.results import Results
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """Clusters have two nodes each. All times are in seconds."""
+    """How much each part measures. Every cluster has two nodes."""
 
-    tiers: Mapping[int, float]
-    """Numbers of connected clusters, and how long the last of them may take to join."""
-    restart: int
-    """Connected clusters when the server is restarted."""
-    degraded: int
-    """How many of these have only one node."""
-    restart_s: float
-    """Timeout until all are back."""
-    grow_s: float
-    """Timeout for the clusters of all other parts to join."""
-    echoes: int
-    decisions: int
-    echoes_s: float
-    decisions_s: float
-    """Time for the decisions of one number of clusters."""
-    memory: int
-    """Clusters for each kind of connection."""
-    starts: int
-    ledger_s: float
-    beside: int
-    """Connected clusters while other processes are switched on."""
-    group: int
-    """Connected clusters when the leader of several arbitrators changes."""
-    group_s: float
-    """Timeout for these to join, or to have their votes back."""
-    joins: int
-    dashboard: int
-    """Clusters that the dashboard shows, and how long they are quiet."""
-    quiet_s: float
+    # The cluster counts of `bench.scale`, each with a timeout for the added clusters to join.
+    scale_timeouts_s: Mapping[int, float]
+    # The timeout for clusters to join, in the parts that have no timeout of their own.
+    grow_timeout_s: float
+
+    # Sampling ends at the count or at the time limit, whichever comes first.
+    echo_count: int
+    echo_limit_s: float
+    decision_count: int
+    decision_limit_s: float
+
+    restart_clusters: int
+    # How many of those clusters have lost one node before the restart.
+    restart_degraded_clusters: int
+    # The timeout for all nodes to get their vote back.
+    restart_timeout_s: float
+    start_count: int
+
+    # The clusters for each type of connection.
+    memory_clusters: int
+    ledger_duration_s: float
+    beside_clusters: int
+
+    group_clusters: int
+    # The timeout for those clusters to join, or to get their vote back from a new leader.
+    group_timeout_s: float
+    group_join_count: int
+
+    dashboard_clusters: int
+    dashboard_idle_s: float
 
 
-FULL = Plan(
-    tiers={1: 20.0, 10: 20.0, 100: 60.0, 1_000: 150.0, 5_000: 90.0},
-    restart=1_000,
-    degraded=20,
-    restart_s=90.0,
-    grow_s=150.0,
-    echoes=2_000,
-    decisions=200,
-    echoes_s=6.0,
-    decisions_s=20.0,
-    memory=500,
-    starts=10,
-    ledger_s=2.0,
-    beside=100,
-    group=5_000,
-    group_s=400.0,
-    joins=500,
-    dashboard=500,
-    quiet_s=30.0,
+FULL_PLAN = Plan(
+    scale_timeouts_s={1: 20.0, 10: 20.0, 100: 60.0, 1_000: 150.0, 5_000: 90.0},
+    grow_timeout_s=150.0,
+    echo_count=2_000,
+    echo_limit_s=6.0,
+    decision_count=200,
+    decision_limit_s=20.0,
+    restart_clusters=1_000,
+    restart_degraded_clusters=20,
+    restart_timeout_s=90.0,
+    start_count=10,
+    memory_clusters=500,
+    ledger_duration_s=2.0,
+    beside_clusters=100,
+    group_clusters=5_000,
+    group_timeout_s=400.0,
+    group_join_count=500,
+    dashboard_clusters=500,
+    dashboard_idle_s=30.0,
 )
-QUICK = Plan(
-    tiers={1: 20.0, 10: 20.0, 100: 30.0},
-    restart=100,
-    degraded=5,
-    restart_s=30.0,
-    grow_s=20.0,
-    echoes=300,
-    decisions=20,
-    echoes_s=1.0,
-    decisions_s=1.0,
-    memory=50,
-    starts=2,
-    ledger_s=0.5,
-    beside=10,
-    group=10,
-    group_s=60.0,
-    joins=20,
-    dashboard=20,
-    quiet_s=3.0,
+QUICK_PLAN = Plan(
+    scale_timeouts_s={1: 20.0, 10: 20.0, 100: 30.0},
+    grow_timeout_s=20.0,
+    echo_count=300,
+    echo_limit_s=1.0,
+    decision_count=20,
+    decision_limit_s=1.0,
+    restart_clusters=100,
+    restart_degraded_clusters=5,
+    restart_timeout_s=30.0,
+    start_count=2,
+    memory_clusters=50,
+    ledger_duration_s=0.5,
+    beside_clusters=10,
+    group_clusters=10,
+    group_timeout_s=60.0,
+    group_join_count=20,
+    dashboard_clusters=20,
+    dashboard_idle_s=3.0,
 )
 
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """`servers` are names from `results.SERVERS`. `say` shows progress."""
+    """The context of one benchmark run."""
 
     plan: Plan
+    # The servers to compare, from `results.SERVERS`.
     servers: tuple[str, ...]
     results: Results
-    place: Path
-    say: Callable[[str], None]
-    _numbers: Iterator[int] = field(default_factory=itertools.count)
+    directory: Path
+    log: Callable[[str], None]
+    _path_numbers: Iterator[int] = field(default_factory=itertools.count)
 
-    def folder(self) -> Path:
-        """A new folder."""
-        return self.place / str(next(self._numbers))
+    def allocate_path(self) -> Path:
+        """Return an unused path in the run's directory, without creating it."""
+        return self.directory / str(next(self._path_numbers))
 
-    def not_reached(self, text: str) -> None:
-        self.say(text)
-        self.results.not_reached.append(text)
+    def record_failure(self, message: str) -> None:
+        self.log(message)
+        self.results.failures.append(message)

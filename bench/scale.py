@@ -1,60 +1,76 @@
-"""Measures what a message costs with more and more connected clusters."""
+"""Measure latency, CPU time and memory as the number of connected clusters grows."""
 
 from __future__ import annotations
 
 import asyncio
 
-from bench.machine import processors_awake
+from bench.machine import keep_cpus_awake
 from bench.probe import ECHO
-from bench.process import processor_time, proportional, resident
+from bench.process import cpu_time_s, proportional_bytes, resident_bytes
 from bench.run import Run
-from bench.servers import Server, make_server, started
-from bench.worker import TooSlow, Worker, worker
+from bench.servers import Server, create_server, running
+from bench.worker import Worker, WorkerTimeoutError, run_worker
 
-PROCESSOR = "processor time of an echo"
-IDLE, IDLE_PROPORTIONAL, MEMORY = "memory, idle", "memory, idle, proportional", "memory"
+# Metric names.
+ECHO_CPU_TIME = "processor time of an echo"
+IDLE_MEMORY = "memory, idle"
+IDLE_PROPORTIONAL_MEMORY = "memory, idle, proportional"
+MEMORY = "memory"
 
+# The pause between a change of load and the next measurement.
 SETTLE_S = 1.0
-"""Pause after a change, before anything is measured."""
 
-PATIENCE_S = 60.0
-"""Additional time for one answer, beyond that of a sample."""
+# The timeout for a reply, in addition to any time that the command is meant to take.
+REPLY_TIMEOUT_S = 60.0
 
 
 async def measure(run: Run) -> None:
+    """Measure each server while it is idle, and then at each of the plan's cluster counts."""
     for name in run.servers:
-        async with started(make_server(name, run.folder())) as server:
+        async with running(create_server(name, run.allocate_path())) as server:
             await asyncio.sleep(SETTLE_S)
-            run.results.add(name, IDLE, resident(server.pid))
-            run.results.add(name, IDLE_PROPORTIONAL, proportional(server.pid))
-            async with worker("crowd", server.port, server.security) as crowd:
-                await _tiers(run, server, crowd)
+            run.results.add(name, IDLE_MEMORY, resident_bytes(server.pid))
+            run.results.add(name, IDLE_PROPORTIONAL_MEMORY, proportional_bytes(server.pid))
+            async with run_worker("crowd", server.port, server.security) as crowd:
+                await _measure_growing_load(run, server, crowd)
 
 
-async def _tiers(run: Run, server: Server, crowd: Worker) -> None:
-    for clusters, patience_s in run.plan.tiers.items():
+async def _measure_growing_load(run: Run, server: Server, crowd: Worker) -> None:
+    for clusters, timeout_s in run.plan.scale_timeouts_s.items():
         try:
-            seconds = await crowd.ask("grow", clusters - 1, within_s=patience_s)
-            run.say(f"{server.name}: {clusters:,} clusters, the last of them in after {seconds:.1f} s")
+            elapsed_s = await crowd.call("grow", clusters - 1, timeout_s=timeout_s)
+            run.log(
+                f"{server.name}: {clusters:,} clusters, the last of them in after {elapsed_s:.1f} s"
+            )
             await sample(run, server, clusters)
-        except TooSlow as problem:
-            run.not_reached(f"{server.name}, {clusters:,} clusters: {problem}")
+        except WorkerTimeoutError as error:
+            run.record_failure(f"{server.name}, {clusters:,} clusters: {error}")
             return
 
 
 async def sample(run: Run, server: Server, clusters: int) -> None:
-    """Measures with so many connected clusters. One of them is the measuring client's own pair."""
-    plan, results = run.plan, run.results
+    """Measure a server under its current load. `clusters` includes the probe's own cluster."""
+    plan = run.plan
+    results = run.results
     await asyncio.sleep(SETTLE_S)
-    async with worker("probe", server.port, server.security) as probe:
-        await probe.ask("pair", within_s=PATIENCE_S)
-        results.add(server.name, MEMORY, resident(server.pid), clusters)
-        with processors_awake():
-            before = processor_time(server.pid)
-            echoes = await probe.ask("echoes", plan.echoes, plan.echoes_s, within_s=plan.echoes_s + PATIENCE_S)
-            results.add(server.name, PROCESSOR, (processor_time(server.pid) - before) / len(echoes), clusters)
+    async with run_worker("probe", server.port, server.security) as probe:
+        await probe.call("pair", timeout_s=REPLY_TIMEOUT_S)
+        results.add(server.name, MEMORY, resident_bytes(server.pid), clusters)
+
+        with keep_cpus_awake():
+            cpu_before_s = cpu_time_s(server.pid)
+            timeout_s = plan.echo_limit_s + REPLY_TIMEOUT_S
+            echoes = await probe.call(
+                "echoes", plan.echo_count, plan.echo_limit_s, timeout_s=timeout_s
+            )
+            cpu_per_echo_s = (cpu_time_s(server.pid) - cpu_before_s) / len(echoes)
+            results.add(server.name, ECHO_CPU_TIME, cpu_per_echo_s, clusters)
             results.add_times(server.name, ECHO, echoes, clusters)
-            await probe.ask("leave", within_s=PATIENCE_S)
-            decisions = await probe.ask("decisions", plan.decisions, plan.decisions_s, within_s=plan.decisions_s + PATIENCE_S)
-        for what, times in decisions.items():
-            results.add_times(server.name, what, times, clusters)
+            await probe.call("leave", timeout_s=REPLY_TIMEOUT_S)
+
+            timeout_s = plan.decision_limit_s + REPLY_TIMEOUT_S
+            decisions = await probe.call(
+                "decisions", plan.decision_count, plan.decision_limit_s, timeout_s=timeout_s
+            )
+        for metric, times in decisions.items():
+            results.add_times(server.name, metric, times, clusters)

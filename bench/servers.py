@@ -1,4 +1,4 @@
-"""The measured servers, each with a folder and a port of its own."""
+"""Start and stop the servers under test, each with its own directory and port."""
 
 from __future__ import annotations
 
@@ -17,38 +17,41 @@ from pathlib import Path
 from typing import Any
 
 from bench.nodes import PLAIN, TLS
-from bench.results import AS_STOCK, QNETD, SAFE
-from tests.free_port import free_port
-from tests.service_manager import ServiceManager
-from thirdvote.protocol.codec import HEADER, encode
-from thirdvote.protocol.messages import Preinit
+from bench.results import QNETD, THIRDVOTE_SAFE, THIRDVOTE_STOCK
+from tests.support.fakes.systemd import FakeSystemd
+from tests.support.ports import free_port
+from thirdvote.core.protocol.codec import HEADER, encode
+from thirdvote.core.protocol.messages import Preinit
 from thirdvote.types import ClusterName
 
 START_TIMEOUT_S = 30.0
+
+# corosync-qnetd takes seconds to close thousands of connections.
 STOP_TIMEOUT_S = 30.0
-"""corosync-qnetd takes seconds to close thousands of connections."""
 
-KNOCK_S = 0.002
-"""Pause before the next attempt to reach a starting server. It limits how exactly a start is measured."""
+# How often a starting server is polled. This limits the precision of the measured start time.
+POLL_INTERVAL_S = 0.002
 
-HANDOVER = {AS_STOCK: "stock", SAFE: "safe"}
+HANDOVER_BY_SERVER = {THIRDVOTE_STOCK: "stock", THIRDVOTE_SAFE: "safe"}
 
 
 class BenchError(Exception):
-    """The bench cannot continue. The text says why."""
+    """A benchmark cannot continue."""
 
 
 @dataclass(slots=True)
 class Server:
-    """`command` returns the command line for a port and an existing folder."""
+    """A server process, which can be restarted on the same port and with the same data."""
 
     name: str
-    command: Callable[[int, Path], list[str]]
-    folder: Path
+    # Returns the command line for a port and an existing directory.
+    build_command: Callable[[int, Path], list[str]]
+    directory: Path
     tls: bool
+    # A free port is chosen at the first start if this is 0.
     port: int = 0
-    manager: ServiceManager | None = None
-    """Holds the port during a restart, like systemd."""
+    # A fake systemd that keeps the listening socket open during a restart.
+    manager: FakeSystemd | None = None
     process: asyncio.subprocess.Process | None = field(default=None, repr=False)
 
     @property
@@ -58,32 +61,37 @@ class Server:
 
     @property
     def security(self) -> str:
-        """The kind of connection, for the command lines of the generators."""
+        """The connection type, as `bench.crowd` and `bench.probe` expect it in their arguments."""
         return TLS if self.tls else PLAIN
 
-    async def begin(self) -> None:
-        """Returns when the process exists. It may not accept connections yet."""
+    async def spawn(self) -> None:
+        """Create the process, without waiting until it accepts connections."""
         self.port = self.port or free_port()
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("THIRDVOTE_")}
-        with (self.folder / "log").open("ab") as log:
-            command = self.command(self.port, self.folder)
-            passed: dict[str, Any] = {}
+        environment = {
+            name: value for name, value in os.environ.items() if not name.startswith("THIRDVOTE_")
+        }
+        with (self.directory / "log").open("ab") as log:
+            command = self.build_command(self.port, self.directory)
+            spawn_options: dict[str, Any] = {}
             if self.manager is not None:
                 environment |= self.manager.environment
-                command, passed = self.manager.start(command)
-            self.process = await asyncio.create_subprocess_exec(*command, stdout=log, stderr=log, env=environment, **passed)
+                command, spawn_options = self.manager.start(command)
+            self.process = await asyncio.create_subprocess_exec(
+                *command, stdout=log, stderr=log, env=environment, **spawn_options
+            )
 
-    async def start(self, patience_s: float = START_TIMEOUT_S) -> float:
-        """Returns when the server answers a node, with the seconds since the process began."""
-        start = time.monotonic()
-        await self.begin()
+    async def start(self, timeout_s: float = START_TIMEOUT_S) -> float:
+        """Spawn the process, wait until it replies to a node, and return the elapsed seconds."""
+        started_at = time.monotonic()
+        await self.spawn()
         assert self.process is not None
-        while not await _answers(self.port):
-            if self.process.returncode is not None or time.monotonic() > start + patience_s:
+        while not await _is_responding(self.port):
+            if self.process.returncode is not None or time.monotonic() > started_at + timeout_s:
                 await self.stop()
-                raise BenchError(f"{self.name} does not start: {(self.folder / 'log').read_text(errors='replace')[-2_000:]}")
-            await asyncio.sleep(KNOCK_S)
-        return time.monotonic() - start
+                log_tail = (self.directory / "log").read_text(errors="replace")[-2_000:]
+                raise BenchError(f"{self.name} does not start: {log_tail}")
+            await asyncio.sleep(POLL_INTERVAL_S)
+        return time.monotonic() - started_at
 
     async def kill(self) -> None:
         assert self.process is not None
@@ -97,60 +105,80 @@ class Server:
         try:
             await asyncio.wait_for(self.process.wait(), STOP_TIMEOUT_S)
         except TimeoutError:
-            self.process.kill()
-            await self.process.wait()
+            await self.kill()
 
 
 @asynccontextmanager
-async def started(server: Server, patience_s: float = START_TIMEOUT_S) -> AsyncIterator[Server]:
+async def running(server: Server, timeout_s: float = START_TIMEOUT_S) -> AsyncIterator[Server]:
+    """Start a server, and stop it at the end of the block."""
     try:
-        await server.start(patience_s)
+        await server.start(timeout_s)
         yield server
     finally:
         await server.stop()
 
 
-def is_stock_there() -> bool:
-    """Returns whether Debian's corosync-qnetd and certutil are installed."""
+def is_qnetd_installed() -> bool:
+    """Return whether both corosync-qnetd and certutil are installed."""
     return shutil.which("corosync-qnetd") is not None and shutil.which("certutil") is not None
 
 
-def make_server(name: str, folder: Path, *, tls: bool = True) -> Server:
-    """Makes one of `results.SERVERS`. All of them require TLS, but no client certificate."""
+def create_server(name: str, directory: Path, *, tls: bool = True) -> Server:
+    """Prepare one of `results.SERVERS`. None of them requires a client certificate."""
     if name != QNETD:
-        return our_server(folder, "--handover", HANDOVER[name], name=name, tls=tls)
-    folder.mkdir(parents=True)
-    database = folder / "nssdb"
+        handover = HANDOVER_BY_SERVER[name]
+        return create_thirdvote(directory, "--handover", handover, name=name, tls=tls)
+    directory.mkdir(parents=True)
+    _create_nss_database(directory)
+    return Server(name, partial(_qnetd_command, tls=tls), directory, tls)
+
+
+def create_thirdvote(
+    directory: Path, *options: str, name: str = THIRDVOTE_SAFE, tls: bool = True
+) -> Server:
+    """Prepare `thirdvote serve`. Enrolment and the dashboard are off unless `options` set them."""
+    directory.mkdir(parents=True)
+    return Server(name, partial(_thirdvote_command, options=options, tls=tls), directory, tls)
+
+
+def _create_nss_database(directory: Path) -> None:
+    """Create the CA and the server certificate of corosync-qnetd."""
+    database = directory / "nssdb"
     database.mkdir()
-    noise = folder / "noise"
+    noise = directory / "noise"
     noise.write_bytes(os.urandom(40))
     common = ["-d", f"sql:{database}", "-z", str(noise), "-v", "12", "-k", "rsa", "-g", "2048"]
+    authority = ["-n", "QNet CA", "-s", "CN=QNet CA", "-x", "-t", "CTu,u,u"]
+    server = ["-n", "QNetd Cert", "-s", "CN=Qnetd Server", "-c", "QNet CA", "-t", "u,u,u"]
     _run("certutil", "-N", "-d", f"sql:{database}", "--empty-password")
-    _run("certutil", "-S", "-n", "QNet CA", "-s", "CN=QNet CA", "-x", "-t", "CTu,u,u", "-m", "1", *common)
-    _run("certutil", "-S", "-n", "QNetd Cert", "-s", "CN=Qnetd Server", "-c", "QNet CA", "-t", "u,u,u", "-m", "2", *common)
-    return Server(name, partial(_stock_command, tls=tls), folder, tls)
+    _run("certutil", "-S", *authority, "-m", "1", *common)
+    _run("certutil", "-S", *server, "-m", "2", *common)
 
 
-def our_server(folder: Path, *options: str, name: str = SAFE, tls: bool = True) -> Server:
-    """`options` of `thirdvote serve` replace the defaults of the bench, which switch off all other processes."""
-    folder.mkdir(parents=True)
-    return Server(name, partial(_our_command, options=options, tls=tls), folder, tls)
+def _qnetd_command(port: int, directory: Path, tls: bool) -> list[str]:
+    address = ["-l", "127.0.0.1", "-p", str(port)]
+    security = ["-s", "on" if tls else "off", "-c", "off"]
+    paths = (
+        f"nss_db_dir={directory / 'nssdb'},lock_file={directory / 'lock'}"
+        f",local_socket_file={directory / 'socket'}"
+    )
+    return ["corosync-qnetd", "-f", *address, *security, "-S", paths]
 
 
-def _stock_command(port: int, folder: Path, tls: bool) -> list[str]:
-    files = f"nss_db_dir={folder / 'nssdb'},lock_file={folder / 'lock'},local_socket_file={folder / 'socket'}"
-    return ["corosync-qnetd", "-f", "-l", "127.0.0.1", "-p", str(port), "-s", "on" if tls else "off", "-c", "off", "-S", files]
+def _thirdvote_command(
+    port: int, directory: Path, options: tuple[str, ...], tls: bool
+) -> list[str]:
+    command = [sys.executable, "-m", "thirdvote", "serve"]
+    command += ["--data", str(directory / "data"), "--control", str(directory / "control")]
+    command += ["--listen", f"127.0.0.1:{port}"]
+    # Match the configuration of corosync-qnetd, for a fair comparison.
+    command += ["--tls", "on" if tls else "off", "--client-cert", "off", "--late-answers", "off"]
+    command += ["--enroll-ssh", "off", "--enroll-https", "off", "--dashboard", "off"]
+    return [*command, *options]
 
 
-def _our_command(port: int, folder: Path, options: tuple[str, ...], tls: bool) -> list[str]:
-    place = ["--data", str(folder / "data"), "--control", str(folder / "control"), "--listen", f"127.0.0.1:{port}"]
-    alike = ["--tls", "on" if tls else "off", "--client-cert", "off", "--late-answers", "off"]
-    alone = ["--enroll-ssh", "off", "--enroll-https", "off", "--dashboard", "off"]
-    return [sys.executable, "-m", "thirdvote", "serve", *place, *alike, *alone, *options]
-
-
-async def _answers(port: int) -> bool:
-    """Asks as a node would, since a server may accept connections before it can answer."""
+async def _is_responding(port: int) -> bool:
+    """Send a PREINIT, because a server may accept connections before it can reply."""
     try:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
     except OSError:

@@ -1,4 +1,9 @@
-"""Runs an arbitrator for a week on fast clocks, and checks that nothing grows and that its clusters get their votes."""
+"""Runs an arbitrator for a week on fast clocks, and checks that nothing grows and that its clusters
+get their votes.
+"""
+
+# libfaketime speeds up the clocks of the arbitrator and of `bench.soak_nodes`, but not of this
+# process. "Simulated" times are measured by those clocks.
 
 from __future__ import annotations
 
@@ -18,229 +23,134 @@ from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from bench.measurements import SOAK
-from bench.process import KIB, processor_time, proportional, resident, waiting_time
-from bench.soak_nodes import NAMES, TALKERS, name_of
-from bench.soak_report import ARBITRATOR, DASHBOARD, HOURS, LIVES, RECORDS, draw, table
-from scripts import pages
-from tests.arbitrator_process import ArbitratorProcess, arbitrator_process
-from tests.free_port import free_port
+from bench import documents
+from bench.measurements import SOAK_PATH
+from bench.process import KIB, cpu_time_s, cpu_wait_s, proportional_bytes, resident_bytes
+from bench.soak_nodes import ECHO_NODE_COUNT, NAME_SUFFIXES, cluster_name
+from bench.soak_report import (
+    ARBITRATOR,
+    DASHBOARD,
+    HOURS,
+    LEDGER_RECORDS,
+    TOTAL_CONNECTIONS,
+    analyze,
+    draw_chart,
+)
+from tests.support.ports import free_port
+from tests.support.servers.arbitrator_process import ArbitratorProcess, arbitrator_process
 from thirdvote.control_client import ControlClient
 from thirdvote.errors import UserError
 
-LIBRARY = "/usr/$LIB/faketime/libfaketimeMT.so.1"
-"""From Debian's package `libfaketime`. The loader replaces $LIB."""
+# From Debian's package `libfaketime`. The dynamic loader expands $LIB.
+FAKETIME_LIBRARY = "/usr/$LIB/faketime/libfaketimeMT.so.1"
 
-HOURS_USUAL, SPEED_USUAL, CLUSTERS_USUAL = 168.0, 100.0, 8
-"""A week takes an hour and 41 minutes."""
+# With these defaults, a simulated week takes 1 hour and 41 minutes.
+DEFAULT_HOURS = 168.0
+DEFAULT_SPEED = 100.0
+DEFAULT_CLUSTERS = 8
 
-ROWS_KEPT = 800
-"""Most values that are kept of each series."""
+# In real time.
+POLL_INTERVAL_S = 2.0
 
-RELEASED_SHARE = 0.3
-"""Share of lost nodes that an operator releases."""
+MAX_SERIES_LENGTH = 800
+PROGRESS_REPORT_COUNT = 20
 
-REPORTS = 20
-"""Number of progress reports."""
+# How much of the arbitrator's log is printed if the run crashes.
+LOG_TAIL_LINES = 20
 
-LOG_LINES = 20
-"""Lines of the log that are shown if the arbitrator has died."""
+# The chance that the operator releases a powered-off node at each poll.
+RELEASE_PROBABILITY = 0.3
 
-SAMPLE_S = 2.0
-"""Seconds between two samples, in real time."""
+# The machine is overloaded if the processes spent this fraction of the recent polls waiting for a
+# CPU. The window spans several polls, because a delay is reported seconds after its cause.
+OVERLOAD_WAIT_RATIO = 0.2
+OVERLOAD_WINDOW_POLLS = 10
 
-BUSY_SAMPLES, BUSY_SHARE = 10, 0.2
-"""Samples that decide whether the machine is busy, as a delay is reported seconds after its cause, and the limit of waiting time."""
+# The time for all processes to adopt a new clock speed. libfaketime rereads it once a second.
+SPEED_CHANGE_DELAY_S = 2.0
 
-CLOCK_S = 2.0
-"""Time for every process to notice a new clock speed: each looks once a second."""
+# Low limits, so that the databases reach their final size before their growth is measured.
+RETENTION_LIMITS = {"history_events": 4_000, "history_per_cluster": 100, "dashboard_events": 4_000}
 
-LIMITS = {"history_events": 4_000, "history_per_cluster": 100, "dashboard_events": 4_000}
-"""Low limits, so that stored data has reached its final size before growth is measured."""
+# These timeouts are scaled with the clocks, because the I/O that they limit does not get faster.
+IO_TIMEOUT_LIMITS = ("before_init_s", "control_idle_s", "ipc_idle_s")
 
-NOT_IN_TIME = "certificates were not ready after"
-"""Reading certificates may take a minute on the fast clocks, which is less than a real second. After that, the old ones are used."""
-
-TIMES_OF_THE_NETWORK = ("before_init_s", "control_idle_s", "ipc_idle_s")
-"""Limits for work that is no faster than usual, since only the clocks are."""
+# This error is counted, but does not fail the run. Reloading the certificates times out after a
+# simulated minute, which is less than a real second, and the old ones then stay in use.
+CERTIFICATE_TIMEOUT_TEXT = "certificates were not ready after"
 
 
 @dataclass(slots=True)
-class Story:
-    """The results of a run. `series` has equally many values of each name: hours on the fast clocks, KiB, processor seconds, counts."""
+class SoakResult:
+    """The results of a run. The field names are the keys of bench/figures/soak.json."""
 
+    # The command-line parameters.
     about: dict[str, float]
+    # Series of equal length, in simulated hours, KiB, CPU seconds or counts.
     series: dict[str, list[float]] = field(default_factory=dict)
+    # How often each event occurred.
     counts: dict[str, int] = field(default_factory=dict)
+    # Errors, each of which fails the run.
     troubles: list[str] = field(default_factory=list)
+    # The number of delays that were ignored because the machine was overloaded.
     excused: int = 0
-    """Delays while other programs used the processors."""
 
-    def next_row(self) -> float:
-        """Returns when the next row is due, in hours."""
-        return len(self.series.get(HOURS, ())) * self.about["hours"] / ROWS_KEPT
+    @property
+    def next_sample_hours(self) -> float:
+        """The simulated time at which the next sample is due."""
+        return len(self.series.get(HOURS, ())) * self.about["hours"] / MAX_SERIES_LENGTH
 
-    def judge(self, delays: list[str], is_busy: bool) -> list[str]:
-        """Returns the delays that the machine does not excuse."""
-        if is_busy:
-            self.excused += len(delays)
-            return []
-        return delays
+    def add_sample(self, sample: Mapping[str, float]) -> None:
+        """Append a value to every series.
+
+        A missing value repeats the previous one, and a new series is padded with its first value.
+        """
+        length = len(self.series.get(HOURS, ()))
+        for name, value in sample.items():
+            self.series.setdefault(name, [value] * length)
+        for name, values in self.series.items():
+            values.append(round(sample[name], 3) if name in sample else values[-1])
 
 
-class Machine:
-    """Watches whether some processes get enough processor time."""
+class LoadMonitor:
+    """Detects whether some processes are starved of CPU time."""
 
     def __init__(self, pids: tuple[int, ...]) -> None:
         self._pids = pids
-        self._waited: deque[tuple[float, float]] = deque([self._now()], maxlen=BUSY_SAMPLES)
+        self._readings = deque([self._read()], maxlen=OVERLOAD_WINDOW_POLLS)
 
-    def _now(self) -> tuple[float, float]:
-        return time.monotonic(), sum(map(waiting_time, self._pids))
+    def check_overload(self) -> bool:
+        """Take a reading, and return whether the machine was overloaded in the recent window."""
+        self._readings.append(self._read())
+        start, wait_at_start_s = self._readings[0]
+        end, wait_at_end_s = self._readings[-1]
+        return wait_at_end_s - wait_at_start_s > OVERLOAD_WAIT_RATIO * (end - start)
 
-    def is_busy(self) -> bool:
-        """Returns whether the processes waited for a processor for much of the last samples."""
-        self._waited.append(self._now())
-        (start, before), (end, after) = self._waited[0], self._waited[-1]
-        return after - before > BUSY_SHARE * (end - start)
-
-
-def main() -> int:
-    arguments = _read_arguments()
-    if not any(Path("/usr").glob(LIBRARY.removeprefix("/usr/").replace("$LIB", "lib*/**"))):
-        print("there is nothing that makes clocks run fast here: apt-get install libfaketime", file=sys.stderr)
-        return 2
-    print(f"seed {arguments.seed}", file=sys.stderr)
-    about = {name: getattr(arguments, name) for name in ("clusters", "speed", "seed", "hours")}
-    with tempfile.TemporaryDirectory(prefix="thirdvote-soak-") as place:
-        story = _soak(Path(place), Story(about))
-    found = asdict(story)
-    try:
-        rows, complaints = table(found)
-    except ValueError as error:
-        print(f"too short to say whether anything grows: {error}", file=sys.stderr)
-        return 2
-    if arguments.write:
-        SOAK.write_text(json.dumps(found) + "\n", encoding="utf-8")
-        draw(found["series"])
-        pages.main()
-    print(rows)
-    for complaint in complaints:
-        print(complaint, file=sys.stderr)
-    return 1 if complaints else 0
-
-
-def _read_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python -m bench.soak", description=__doc__)
-    parser.add_argument("--hours", type=float, default=HOURS_USUAL, help="by the clocks of the arbitrator and the nodes")
-    parser.add_argument("--speed", type=float, default=SPEED_USUAL, help="how many times as fast they run")
-    parser.add_argument("--clusters", type=int, default=CLUSTERS_USUAL, help="most of them of two nodes")
-    parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
-    parser.add_argument("--write", action="store_true", help="put the figures and their picture into bench/README.md")
-    return parser.parse_args()
-
-
-def _soak(place: Path, story: Story) -> Story:
-    speed = float(story.about["speed"])
-    clock = place / "clock"
-    clock.write_text("+0 x1")
-    fast = {"LD_PRELOAD": LIBRARY, "FAKETIME_TIMESTAMP_FILE": str(clock), "FAKETIME_CACHE_DURATION": "1"}
-    limits = {**LIMITS, **dict.fromkeys(TIMES_OF_THE_NETWORK, 10 * speed)}
-    _make_certificates(place, int(story.about["clusters"]))
-    port = free_port()
-    arbitrator = ArbitratorProcess(place, "--dashboard", f"127.0.0.1:{port}", limits=limits)
-    del arbitrator.environment["THIRDVOTE_DASHBOARD"]
-    arbitrator.environment |= fast
-    arbitrator.start()
-    try:
-        _wait_for_dashboard(arbitrator)
-        clock.write_text(f"+0 x{speed:g}")
-        time.sleep(CLOCK_S)
-        with _nodes(arbitrator, story.about, fast) as nodes, suppress(KeyboardInterrupt):
-            _watch(story, arbitrator, nodes, Operator(arbitrator, random.Random(story.about["seed"])))
-    except Exception:
-        print("the end of the arbitrator's log:", *arbitrator.log().splitlines()[-LOG_LINES:], sep="\n", file=sys.stderr)
-        raise
-    finally:
-        arbitrator.stop()
-        errors = [line for line in arbitrator.log().splitlines() if "Traceback" in line or " error " in line.lower()]
-        story.troubles += [line for line in errors if NOT_IN_TIME not in line]
-        story.counts["certificates were not read in time"] = sum(NOT_IN_TIME in line for line in errors)
-    return story
-
-
-def _wait_for_dashboard(arbitrator: ArbitratorProcess) -> None:
-    """The dashboard takes processor time to start, which is long on fast clocks."""
-    arbitrator.wait_for_log("dashboard")
-
-
-def _make_certificates(place: Path, clusters: int) -> None:
-    with arbitrator_process(place) as arbitrator:
-        authority = arbitrator.authority()
-    for number in range(clusters + TALKERS):
-        for spelling in range(len(NAMES)):
-            authority.issue(name_of(number, spelling))
-
-
-@contextmanager
-def _nodes(arbitrator: ArbitratorProcess, about: Mapping[str, float], fast: Mapping[str, str]) -> Iterator[subprocess.Popen[str]]:
-    place = (arbitrator.port, arbitrator.data / "pki" / "ca.crt", arbitrator.data.parent / "nodes", about["clusters"], about["seed"])
-    command = [sys.executable, "-m", "bench.soak_nodes", *map(str, place)]
-    process = subprocess.Popen(command, env=os.environ | fast, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-    try:
-        yield process
-    finally:
-        process.kill()
-        process.communicate()
-
-
-def _watch(story: Story, arbitrator: ArbitratorProcess, nodes: subprocess.Popen[str], operator: Operator) -> None:
-    assert nodes.stdin is not None
-    assert nodes.stdout is not None
-    hours, last_said = 0.0, 0.0
-    machine = Machine((arbitrator.pid, nodes.pid))
-    while hours < float(story.about["hours"]):
-        time.sleep(SAMPLE_S)
-        nodes.stdin.write("\n")
-        nodes.stdin.flush()
-        answer = json.loads(nodes.stdout.readline())
-        hours, story.counts = answer["hours"], answer["counts"]
-        troubles = answer["troubles"] + story.judge(answer["delays"], machine.is_busy())
-        story.troubles += [f"after {hours:.2f} h: {trouble}" for trouble in troubles]
-        try:
-            operator.do_something(answer["off"])
-        except UserError as error:
-            story.troubles.append(f"after {hours:.2f} h: the operator was told: {error}")
-        if hours >= story.next_row():
-            about_arbitrator = {**_of_process(ARBITRATOR, arbitrator.pid), **_sizes(arbitrator.data), **operator.seen}
-            _add(story.series, {HOURS: hours, LIVES: story.counts["connections"], **about_arbitrator, **_of_dashboard(arbitrator.pid)})
-        if hours > last_said + float(story.about["hours"]) / REPORTS or troubles:
-            last_said = hours
-            _say(story, troubles)
-    story.counts["what the operator asked for"] = operator.asked
-
-
-def _say(story: Story, troubles: Sequence[str]) -> None:
-    now = ", ".join(f"{name} {values[-1]:,.0f}" for name, values in story.series.items() if name != HOURS)
-    print(f"{story.series[HOURS][-1]:.1f} h: {now}", *troubles, sep="\n  ", file=sys.stderr)
+    def _read(self) -> tuple[float, float]:
+        return time.monotonic(), sum(map(cpu_wait_s, self._pids))
 
 
 class Operator:
-    """Reads everything now and then, releases lost nodes, and reloads the settings."""
+    """A simulated administrator who queries the arbitrator, reloads it, and releases nodes."""
 
-    def __init__(self, arbitrator: ArbitratorProcess, dice: random.Random) -> None:
-        self.asked = 0
-        self.seen: dict[str, float] = {}
-        """Number of clusters, connections and ledger records."""
-        self._arbitrator, self._dice = arbitrator, dice
+    def __init__(self, arbitrator: ArbitratorProcess, rng: random.Random) -> None:
+        self.action_count = 0
+        # The latest numbers of clusters, connections and ledger records.
+        self.gauges: dict[str, float] = {}
+        self._arbitrator = arbitrator
+        self._rng = rng
 
-    def do_something(self, off: Sequence[tuple[str, int]]) -> None:
-        """`off` are nodes without power, by cluster and number."""
-        self.asked += 1
+    def perform_next_action(self, powered_off_nodes: Sequence[tuple[str, int]]) -> None:
+        """Run the next command, and perhaps release a node, given as (cluster, node ID)."""
+        self.action_count += 1
         with ControlClient(self._arbitrator.control_path) as client:
             status = client.request({"command": "status"})["status"]
-            self.seen = {name: status[name] for name in ("clusters", "connections")} | {RECORDS: status["ledger"]["records"]}
-            match self.asked % 4:
+            self.gauges = {
+                "clusters": status["clusters"],
+                "connections": status["connections"],
+                LEDGER_RECORDS: status["ledger"]["records"],
+            }
+            match self.action_count % 4:
                 case 0:
                     client.request({"command": "certificates"})
                 case 1:
@@ -249,47 +159,230 @@ class Operator:
                     self._arbitrator.kill(signal.SIGHUP)
                 case _:
                     client.request({"command": "snapshot"})
-            if off and self._dice.random() < RELEASED_SHARE:
-                cluster, node = self._dice.choice(off)
-                with suppress(UserError):  # it may be released already
-                    client.request({"command": "release", "cluster": cluster, "node": node})
+            if powered_off_nodes and self._rng.random() < RELEASE_PROBABILITY:
+                cluster, node_id = self._rng.choice(powered_off_nodes)
+                with suppress(UserError):  # the node may have been released already
+                    client.request({"command": "release", "cluster": cluster, "node": node_id})
 
 
-def _add(series: dict[str, list[float]], now: Mapping[str, float]) -> None:
-    """A missing value is the same as the previous one. A new series starts with its first value."""
-    count = len(next(iter(series.values()), ()))
-    for name in {**series, **now}:
-        values = series.setdefault(name, [now.get(name, 0.0)] * count)
-        values.append(round(now[name], 3) if name in now else values[-1])
-
-
-def _of_process(name: str, pid: int) -> dict[str, float]:
-    place = Path(f"/proc/{pid}")
-    found = {
-        "resident": resident(pid) / KIB,
-        "proportional": proportional(pid) / KIB,
-        "processor": processor_time(pid),
-        "descriptors": len(list((place / "fd").iterdir())),
-        "threads": len(list((place / "task").iterdir())),
+def _run_soak(directory: Path, parameters: dict[str, float]) -> SoakResult:
+    result = SoakResult(parameters)
+    speed = float(parameters["speed"])
+    clock_file = directory / "clock"
+    clock_file.write_text("+0 x1")
+    faketime_environment = {
+        "LD_PRELOAD": FAKETIME_LIBRARY,
+        "FAKETIME_TIMESTAMP_FILE": str(clock_file),
+        "FAKETIME_CACHE_DURATION": "1",
     }
-    return {f"{name}: {what}": value for what, value in found.items()}
+    limits = {**RETENTION_LIMITS, **dict.fromkeys(IO_TIMEOUT_LIMITS, 10 * speed)}
+    _issue_certificates(directory, int(parameters["clusters"]))
+
+    dashboard_address = f"127.0.0.1:{free_port()}"
+    arbitrator = ArbitratorProcess(directory, "--dashboard", dashboard_address, limits=limits)
+    del arbitrator.environment["THIRDVOTE_DASHBOARD"]
+    arbitrator.environment |= faketime_environment
+    arbitrator.start()
+    try:
+        # Start at normal speed, because the dashboard's startup would seem very long otherwise.
+        arbitrator.wait_for_log("dashboard")
+        clock_file.write_text(f"+0 x{speed:g}")
+        time.sleep(SPEED_CHANGE_DELAY_S)
+        with (
+            _run_nodes(arbitrator, parameters, faketime_environment) as nodes,
+            suppress(KeyboardInterrupt),
+        ):
+            _monitor(result, arbitrator, nodes)
+    except Exception:
+        log_tail = arbitrator.log().splitlines()[-LOG_TAIL_LINES:]
+        print("the end of the arbitrator's log:", *log_tail, sep="\n", file=sys.stderr)
+        raise
+    finally:
+        arbitrator.stop()
+        _record_logged_errors(result, arbitrator.log())
+    return result
 
 
-def _of_dashboard(arbitrator: int) -> dict[str, float]:
-    """The child process of the dashboard, or None while it is being restarted."""
-    children = Path(f"/proc/{arbitrator}/task/{arbitrator}/children").read_text(encoding="ascii").split()
+def _record_logged_errors(result: SoakResult, log: str) -> None:
+    errors = [line for line in log.splitlines() if "Traceback" in line or " error " in line.lower()]
+    result.troubles += [line for line in errors if CERTIFICATE_TIMEOUT_TEXT not in line]
+    timeout_count = sum(CERTIFICATE_TIMEOUT_TEXT in line for line in errors)
+    result.counts["certificates were not read in time"] = timeout_count
+
+
+def _issue_certificates(directory: Path, clusters: int) -> None:
+    """Let an arbitrator create its CA, and issue a certificate for every cluster name."""
+    with arbitrator_process(directory) as arbitrator:
+        authority = arbitrator.authority()
+    for index in range(clusters + ECHO_NODE_COUNT):
+        for rename_count in range(len(NAME_SUFFIXES)):
+            authority.issue(cluster_name(index, rename_count))
+
+
+@contextmanager
+def _run_nodes(
+    arbitrator: ArbitratorProcess, parameters: Mapping[str, float], environment: Mapping[str, str]
+) -> Iterator[subprocess.Popen[str]]:
+    arguments = (
+        arbitrator.port,
+        arbitrator.data / "pki" / "ca.crt",
+        arbitrator.data.parent / "nodes",
+        parameters["clusters"],
+        parameters["seed"],
+    )
+    process = subprocess.Popen(
+        [sys.executable, "-m", "bench.soak_nodes", *map(str, arguments)],
+        env=os.environ | environment,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+    )
+    try:
+        yield process
+    finally:
+        process.kill()
+        process.communicate()
+
+
+def _monitor(
+    result: SoakResult, arbitrator: ArbitratorProcess, nodes: subprocess.Popen[str]
+) -> None:
+    """Poll the nodes and sample the arbitrator, until the simulated time is up."""
+    assert nodes.stdin is not None
+    assert nodes.stdout is not None
+    operator = Operator(arbitrator, random.Random(result.about["seed"]))
+    load_monitor = LoadMonitor((arbitrator.pid, nodes.pid))
+    total_hours = float(result.about["hours"])
+    hours = 0.0
+    last_progress_hours = 0.0
+    while hours < total_hours:
+        time.sleep(POLL_INTERVAL_S)
+        nodes.stdin.write("\n")
+        nodes.stdin.flush()
+        report = json.loads(nodes.stdout.readline())
+        hours = report["hours"]
+        result.counts = report["counts"]
+
+        errors = report["troubles"]
+        if load_monitor.check_overload():
+            result.excused += len(report["delays"])
+        else:
+            errors += report["delays"]
+        result.troubles += [f"after {hours:.2f} h: {message}" for message in errors]
+
+        try:
+            operator.perform_next_action(report["off"])
+        except UserError as error:
+            result.troubles.append(f"after {hours:.2f} h: the operator was told: {error}")
+
+        if hours >= result.next_sample_hours:
+            sample = {
+                HOURS: hours,
+                TOTAL_CONNECTIONS: result.counts["connections"],
+                **_sample_process(ARBITRATOR, arbitrator.pid),
+                **_sample_database_sizes(arbitrator.data),
+                **operator.gauges,
+                **_sample_dashboard(arbitrator.pid),
+            }
+            result.add_sample(sample)
+        if errors or hours > last_progress_hours + total_hours / PROGRESS_REPORT_COUNT:
+            last_progress_hours = hours
+            _print_progress(result, errors)
+    result.counts["what the operator asked for"] = operator.action_count
+
+
+def _print_progress(result: SoakResult, errors: Sequence[str]) -> None:
+    latest = ", ".join(
+        f"{name} {values[-1]:,.0f}" for name, values in result.series.items() if name != HOURS
+    )
+    print(f"{result.series[HOURS][-1]:.1f} h: {latest}", *errors, sep="\n  ", file=sys.stderr)
+
+
+def _sample_process(name: str, pid: int) -> dict[str, float]:
+    proc_directory = Path(f"/proc/{pid}")
+    sample = {
+        "resident": resident_bytes(pid) / KIB,
+        "proportional": proportional_bytes(pid) / KIB,
+        "processor": cpu_time_s(pid),
+        "descriptors": len(list((proc_directory / "fd").iterdir())),
+        "threads": len(list((proc_directory / "task").iterdir())),
+    }
+    return {f"{name}: {metric}": value for metric, value in sample.items()}
+
+
+def _sample_dashboard(arbitrator_pid: int) -> dict[str, float]:
+    """Sample the dashboard's process. The result is empty while it is being restarted."""
+    children_path = Path(f"/proc/{arbitrator_pid}/task/{arbitrator_pid}/children")
+    child_pids = children_path.read_text(encoding="ascii").split()
     with suppress(OSError, LookupError, IndexError):
-        return _of_process(DASHBOARD, int(children[0]))
+        return _sample_process(DASHBOARD, int(child_pids[0]))
     return {}
 
 
-def _sizes(data: Path) -> dict[str, float]:
-    """Sizes of the databases with their logs."""
-    found: Counter[str] = Counter()
-    for path in data.glob("*.db*"):
+def _sample_database_sizes(data_directory: Path) -> dict[str, float]:
+    """Return the size of each database in KiB, including its write-ahead log."""
+    sizes: Counter[str] = Counter()
+    for path in data_directory.glob("*.db*"):
+        database = re.sub(r"\.db.*", ".db", path.name)
         with suppress(FileNotFoundError):
-            found[re.sub(r"\.db.*", ".db", path.name)] += path.stat().st_size
-    return {name: size / KIB for name, size in found.items()}
+            sizes[database] += path.stat().st_size
+    return {database: size / KIB for database, size in sizes.items()}
+
+
+def _is_faketime_installed() -> bool:
+    pattern = FAKETIME_LIBRARY.removeprefix("/usr/").replace("$LIB", "lib*/**")
+    return any(Path("/usr").glob(pattern))
+
+
+def _parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m bench.soak", description=__doc__)
+    parser.add_argument(
+        "--hours",
+        type=float,
+        default=DEFAULT_HOURS,
+        help="by the clocks of the arbitrator and the nodes",
+    )
+    parser.add_argument(
+        "--speed", type=float, default=DEFAULT_SPEED, help="how many times as fast they run"
+    )
+    parser.add_argument(
+        "--clusters", type=int, default=DEFAULT_CLUSTERS, help="most of them of two nodes"
+    )
+    parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
+    parser.add_argument(
+        "--write",
+        action="store_true",
+        help="put the figures and their picture into bench/README.md",
+    )
+    return parser.parse_args()
+
+
+def main() -> int:
+    arguments = _parse_arguments()
+    if not _is_faketime_installed():
+        print(
+            "there is nothing that makes clocks run fast here: apt-get install libfaketime",
+            file=sys.stderr,
+        )
+        return 2
+    print(f"seed {arguments.seed}", file=sys.stderr)
+    parameters = {name: getattr(arguments, name) for name in ("clusters", "speed", "seed", "hours")}
+    with tempfile.TemporaryDirectory(prefix="thirdvote-soak-") as directory:
+        data = asdict(_run_soak(Path(directory), parameters))
+
+    try:
+        table, failures = analyze(data)
+    except ValueError as error:
+        print(f"too short to say whether anything grows: {error}", file=sys.stderr)
+        return 2
+    if arguments.write:
+        SOAK_PATH.write_text(json.dumps(data) + "\n", encoding="utf-8")
+        draw_chart(data["series"])
+        documents.main()
+    print(table)
+    for message in failures:
+        print(message, file=sys.stderr)
+    return 1 if failures else 0
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Shows the results of a soak: a table, complaints, and the picture for bench/README.md."""
+"""Detect resource leaks in the results of `bench.soak`, and format them for bench/README.md."""
 
 from __future__ import annotations
 
@@ -9,156 +9,191 @@ from math import sqrt
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from bench.page import number
-from bench.page import table as markdown
+from bench.performance_tables import format_number, format_table
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
-PICTURE = Path(__file__).with_name("images") / "soak.svg"
+CHART_PATH = Path(__file__).with_name("images") / "soak.svg"
 
-ARBITRATOR, DASHBOARD, LIVES = "arbitrator", "dashboard", "lives"
+# Prefixes of the series that describe a process.
+ARBITRATOR = "arbitrator"
+DASHBOARD = "dashboard"
+
+# Series names.
 HOURS = "hours"
-RECORDS = "ledger records"
+TOTAL_CONNECTIONS = "lives"
+LEDGER_RECORDS = "ledger records"
 
-DELAYS = "delays while others had the processors"
-
-PER_LIVES = 1_000
+EXCUSED_DELAYS_LABEL = "delays while others had the processors"
 
 KIB_PER_MIB = 1_024
 
+# Faster growth counts as a leak. In one simulated hour, each cluster has about 17 faults, which is
+# more than a real cluster has in a week.
+MAX_KIB_PER_HOUR = 64.0
+
+# Neighbouring samples are correlated, so the fit uses the means of this many blocks of samples.
+BLOCK_COUNT = 16
+
+# Growth is significant if it exceeds a limit by this many standard errors.
+SIGNIFICANT_ERRORS = 2.0
+
+# A `soak.SoakResult` in its JSON form.
+SoakData = Mapping[str, Any]
+
 
 @dataclass(frozen=True, slots=True)
-class Row:
-    """`most` is the growth in an hour that counts as a leak. None: the size is limited in other ways, and only shown."""
+class Resource:
+    """A series that is shown in the table."""
 
-    name: str
-    what: str
+    series_name: str
+    label: str
+    # "KiB" for a size, or "" for a count.
     unit: str = ""
-    most: float | None = 1.0
+    # None if the resource is bounded in another way, and so is not checked.
+    max_growth_per_hour: float | None = 1.0
 
 
-MEMORY_KIB_MOST = 64.0
-"""Growth in an hour that counts as a leak. In such an hour each cluster has about 17 faults, more than a real one in a week."""
-
-ROWS = (
-    Row(f"{ARBITRATOR}: resident", "arbitrator, resident memory", "KiB", MEMORY_KIB_MOST),
-    Row(f"{ARBITRATOR}: proportional", "arbitrator, proportional memory", "KiB", MEMORY_KIB_MOST),
-    Row(f"{ARBITRATOR}: descriptors", "arbitrator, open files"),
-    Row(f"{ARBITRATOR}: threads", "arbitrator, threads"),
-    Row(f"{DASHBOARD}: resident", "dashboard, resident memory", "KiB", MEMORY_KIB_MOST),
-    Row(f"{DASHBOARD}: proportional", "dashboard, proportional memory", "KiB", MEMORY_KIB_MOST),
-    Row(f"{DASHBOARD}: descriptors", "dashboard, open files"),
-    Row(RECORDS, "records in the ledger, at most one for each name", most=None),
-    Row("ledger.db", "`ledger.db` with its log", "KiB", None),
-    Row("history.db", "`history.db` with its log", "KiB", None),
-    Row("dashboard.db", "`dashboard.db` with its log", "KiB", None),
+RESOURCES = (
+    Resource(f"{ARBITRATOR}: resident", "arbitrator, resident memory", "KiB", MAX_KIB_PER_HOUR),
+    Resource(
+        f"{ARBITRATOR}: proportional", "arbitrator, proportional memory", "KiB", MAX_KIB_PER_HOUR
+    ),
+    Resource(f"{ARBITRATOR}: descriptors", "arbitrator, open files"),
+    Resource(f"{ARBITRATOR}: threads", "arbitrator, threads"),
+    Resource(f"{DASHBOARD}: resident", "dashboard, resident memory", "KiB", MAX_KIB_PER_HOUR),
+    Resource(
+        f"{DASHBOARD}: proportional", "dashboard, proportional memory", "KiB", MAX_KIB_PER_HOUR
+    ),
+    Resource(f"{DASHBOARD}: descriptors", "dashboard, open files"),
+    Resource(
+        LEDGER_RECORDS, "records in the ledger, at most one for each name", max_growth_per_hour=None
+    ),
+    Resource("ledger.db", "`ledger.db` with its log", "KiB", max_growth_per_hour=None),
+    Resource("history.db", "`history.db` with its log", "KiB", max_growth_per_hour=None),
+    Resource("dashboard.db", "`dashboard.db` with its log", "KiB", max_growth_per_hour=None),
 )
-
-Found = Mapping[str, Any]
-"""`soak.Story` as JSON."""
-
-
-def table(found: Found) -> tuple[str, list[str]]:
-    """Returns a table in Markdown, and a complaint for each thing that is wrong."""
-    series = found["series"]
-    rows, complaints = [], list(found["troubles"])
-    for row in ROWS:
-        values = series[row.name]
-        in_time, in_lives = growth(series[HOURS], values), growth(series[LIVES], values)
-        shown = [_amount(value, row.unit) for value in (values[len(values) // 2], values[-1])]
-        rows.append([row.what, *shown, _shown(in_time, 1, row.unit), _shown(in_lives, PER_LIVES, row.unit)])
-        if row.most is not None and in_time.is_above(row.most):
-            complaints.append(f"{row.what} grows by {_shown(in_time, 1, row.unit)} an hour")
-    return markdown(["", "half-way", "at the end", "growth an hour", "for each 1,000 connections"], rows), complaints
-
-
-def _amount(value: float, unit: str) -> str:
-    return f"{value / KIB_PER_MIB:.1f} MiB" if unit else f"{value:.0f}"
-
-
-def _shown(grown: Growth, times: int, unit: str) -> str:
-    return f"{number(grown.slope * times)} ± {number(grown.error * times)} {unit}".rstrip()
-
-
-def about(found: Found) -> str:
-    """The command that repeats the run."""
-    asked = found["about"]
-    options = " ".join(f"--{name} {asked[name]:g}" for name in ("clusters", "speed", "hours"))
-    return f"`python -m bench.soak {options} --seed {asked['seed']}`, {found['series'][HOURS][-1]:.1f} hours by the clocks:"
-
-
-def counts(found: Found) -> str:
-    happened = {**found["counts"], DELAYS: found["excused"]}
-    return markdown(["what has happened", "times"], [[name, f"{count:,}"] for name, count in sorted(happened.items(), key=_often)])
-
-
-def _often(item: tuple[str, int]) -> int:
-    return -item[1]
-
-
-def page(found: Found) -> str:
-    """The part of bench/README.md about it."""
-    rows, complaints = table(found)
-    verdict = (
-        "\n".join(["It fails:", "", *(f"- {complaint}" for complaint in complaints)]) if complaints else "Nothing grew beyond its limit."
-    )
-    return "\n\n".join([about(found), rows, verdict, counts(found)])
-
-
-def draw(series: Mapping[str, Sequence[float]]) -> None:
-    import matplotlib as mpl  # it takes a second to load, which nobody needs who only reads results
-    from matplotlib.figure import Figure
-
-    from bench.pictures import STYLE
-
-    with mpl.rc_context(STYLE):
-        figure = Figure(figsize=(9, 3.4), layout="constrained")
-        left, right = figure.subplots(1, 2)
-        _lines(left, series, {f"{ARBITRATOR}: resident": "arbitrator", f"{DASHBOARD}: resident": "dashboard"}, "resident memory")
-        _lines(right, series, {name: name for name in ("ledger.db", "history.db", "dashboard.db")}, "databases with their logs")
-        left.set_ylabel("MiB")
-        figure.savefig(PICTURE, transparent=True, metadata={"Date": None})
-
-
-def _lines(axes: Axes, series: Mapping[str, Sequence[float]], names: Mapping[str, str], title: str) -> None:
-    for name, label in names.items():
-        axes.plot(series[HOURS], [value / KIB_PER_MIB for value in series[name]], label=label)
-    axes.set(title=title, xlabel="hours by the clocks", ylim=(0, None))
-    axes.legend()
-
-
-# ---- whether a series grows
-
-BLOCKS = 16
-"""Neighbouring values are similar, so the error is computed from the means of this many stretches."""
-
-SURE = 2.0
-"""Standard errors that count as certain."""
 
 
 @dataclass(frozen=True, slots=True)
 class Growth:
-    """Growth per unit of time, with its standard error."""
+    """The slope of a fitted line, with its standard error."""
 
     slope: float
     error: float
 
-    def is_above(self, bound: float) -> bool:
-        """Returns whether the growth is certainly above `bound`."""
-        return self.slope - SURE * self.error > bound
+    def is_above(self, limit: float) -> bool:
+        """Return whether the slope is significantly above the limit."""
+        return self.slope - SIGNIFICANT_ERRORS * self.error > limit
 
 
-def growth(times: Sequence[float], values: Sequence[float]) -> Growth:
-    """Fits a line to the second half by least squares. Raises ValueError for fewer than BLOCKS values."""
+def fit_growth(times: Sequence[float], values: Sequence[float]) -> Growth:
+    """Fit a least-squares line to the second half of a series. The first half is the warm-up.
+
+    Raises:
+        ValueError: The second half has fewer than `BLOCK_COUNT` values.
+    """
     half = len(times) // 2
-    size = (len(times) - half) // BLOCKS
-    if not size:
+    block_size = (len(times) - half) // BLOCK_COUNT
+    if not block_size:
         raise ValueError(f"{len(times)} values are too few")
-    starts = range(len(times) - BLOCKS * size, len(times), size)
-    across = [statistics.fmean(times[start : start + size]) for start in starts]
-    up = [statistics.fmean(values[start : start + size]) for start in starts]
-    line = statistics.linear_regression(across, up)
-    left = sum((value - line.intercept - line.slope * time) ** 2 for time, value in zip(across, up, strict=True))
-    spread = sum((time - statistics.fmean(across)) ** 2 for time in across)
-    return Growth(line.slope, sqrt(left / (BLOCKS - 2) / spread))
+    starts = range(len(times) - BLOCK_COUNT * block_size, len(times), block_size)
+    xs = [statistics.fmean(times[start : start + block_size]) for start in starts]
+    ys = [statistics.fmean(values[start : start + block_size]) for start in starts]
+
+    slope, intercept = statistics.linear_regression(xs, ys)
+    squared_residuals = sum((y - intercept - slope * x) ** 2 for x, y in zip(xs, ys, strict=True))
+    squared_deviations = sum((x - statistics.fmean(xs)) ** 2 for x in xs)
+    return Growth(slope, sqrt(squared_residuals / (BLOCK_COUNT - 2) / squared_deviations))
+
+
+def analyze(data: SoakData) -> tuple[str, list[str]]:
+    """Return a Markdown table of the resources, and a message for each error and each leak."""
+    series = data["series"]
+    failures = list(data["troubles"])
+    rows = []
+    for resource in RESOURCES:
+        values = series[resource.series_name]
+        hourly = fit_growth(series[HOURS], values)
+        per_connection = fit_growth(series[TOTAL_CONNECTIONS], values)
+        hourly_text = _format_growth(hourly, resource.unit)
+        rows.append(
+            [
+                resource.label,
+                _format_amount(values[len(values) // 2], resource.unit),
+                _format_amount(values[-1], resource.unit),
+                hourly_text,
+                _format_growth(per_connection, resource.unit, factor=1_000),
+            ]
+        )
+        limit = resource.max_growth_per_hour
+        if limit is not None and hourly.is_above(limit):
+            failures.append(f"{resource.label} grows by {hourly_text} an hour")
+    header = ["", "half-way", "at the end", "growth an hour", "for each 1,000 connections"]
+    return format_table(header, rows), failures
+
+
+def format_report(data: SoakData) -> str:
+    """Format the soak test's section of bench/README.md."""
+    table, failures = analyze(data)
+    if failures:
+        verdict = "\n".join(["It fails:", "", *(f"- {message}" for message in failures)])
+    else:
+        verdict = "Nothing grew beyond its limit."
+    return "\n\n".join([_format_command(data), table, verdict, _format_event_counts(data)])
+
+
+def _format_amount(value: float, unit: str) -> str:
+    return f"{value / KIB_PER_MIB:.1f} MiB" if unit else f"{value:.0f}"
+
+
+def _format_growth(growth: Growth, unit: str, factor: int = 1) -> str:
+    slope = format_number(growth.slope * factor)
+    error = format_number(growth.error * factor)
+    return f"{slope} ± {error} {unit}".rstrip()
+
+
+def _format_command(data: SoakData) -> str:
+    """Format the command that repeats the run, and the simulated duration."""
+    parameters = data["about"]
+    options = " ".join(f"--{name} {parameters[name]:g}" for name in ("clusters", "speed", "hours"))
+    return (
+        f"`python -m bench.soak {options} --seed {parameters['seed']}`, "
+        f"{data['series'][HOURS][-1]:.1f} hours by the clocks:"
+    )
+
+
+def _format_event_counts(data: SoakData) -> str:
+    counts = {**data["counts"], EXCUSED_DELAYS_LABEL: data["excused"]}
+    events = sorted(counts, key=lambda event: counts[event], reverse=True)
+    rows = [[event, f"{counts[event]:,}"] for event in events]
+    return format_table(["what has happened", "times"], rows)
+
+
+def draw_chart(series: Mapping[str, Sequence[float]]) -> None:
+    """Plot memory and database sizes over time, and write the chart to `CHART_PATH`."""
+    # matplotlib takes a second to import, and the rest of this module does not need it.
+    import matplotlib as mpl
+    from matplotlib.figure import Figure
+
+    from bench.charts import STYLE
+
+    memory_labels = {f"{ARBITRATOR}: resident": "arbitrator", f"{DASHBOARD}: resident": "dashboard"}
+    database_labels = {name: name for name in ("ledger.db", "history.db", "dashboard.db")}
+    with mpl.rc_context(STYLE):
+        figure = Figure(figsize=(9, 3.4), layout="constrained")
+        left, right = figure.subplots(1, 2)
+        _plot_sizes(left, series, memory_labels, "resident memory")
+        _plot_sizes(right, series, database_labels, "databases with their logs")
+        left.set_ylabel("MiB")
+        figure.savefig(CHART_PATH, transparent=True, metadata={"Date": None})
+
+
+def _plot_sizes(
+    axes: Axes, series: Mapping[str, Sequence[float]], labels: Mapping[str, str], title: str
+) -> None:
+    for name, label in labels.items():
+        axes.plot(series[HOURS], [size_kib / KIB_PER_MIB for size_kib in series[name]], label=label)
+    axes.set(title=title, xlabel="hours by the clocks", ylim=(0, None))
+    axes.legend()

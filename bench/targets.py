@@ -1,4 +1,4 @@
-"""The targets for speed and memory, and whether they are met."""
+"""The performance targets that `python -m bench` checks."""
 
 from __future__ import annotations
 
@@ -6,80 +6,111 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from bench import idle, restart, scale
-from bench.probe import AGAIN, DECISION, ECHO
-from bench.results import AS_STOCK, MEDIAN, P99, QNETD, SAFE, Results
+from bench.probe import ECHO, VOTE_AFTER_PEER_STOP, VOTE_AFTER_RING_CHANGE
+from bench.process import MIB
+from bench.results import MEDIAN, P99, QNETD, THIRDVOTE_SAFE, THIRDVOTE_STOCK, Results
 
-COMPARED_AT = 1_000
-"""Clusters of two nodes, all with TLS."""
+# The load at which thirdvote is compared with corosync-qnetd: two-node clusters, all with TLS.
+COMPARISON_CLUSTERS = 1_000
 
-COMPARED_DECISION = {AS_STOCK: DECISION, SAFE: AGAIN}
-"""After a node has stopped, `safe` waits on purpose, so its speed is measured at a later change of the ring."""
+# `safe` delays the vote on purpose after a node has stopped, so a later ring change is used.
+DECISION_METRIC_BY_SERVER = {
+    THIRDVOTE_STOCK: VOTE_AFTER_PEER_STOP,
+    THIRDVOTE_SAFE: VOTE_AFTER_RING_CHANGE,
+}
 
-FLAT_FROM, FLAT_TO = 10, 5_000
-FLAT_MAX = 1.5
+# The factor by which latency may grow between a small and a large load.
+SMALL_LOAD_CLUSTERS = 10
+LARGE_LOAD_CLUSTERS = 5_000
+MAX_SLOWDOWN = 1.5
 
-IDLE_MIB_MAX = 32.0
-"""As much as a small computer with other tasks can spare."""
-ALL_MIB_MAX = 50.0
-"""For all processes together, on a Raspberry Pi that has other things to do."""
-FIRST_ANSWER_S_MAX = 2.0
-"""A person waits for it."""
-MIB = 1 << 20
+# What a small computer with other tasks, such as a Raspberry Pi, can spare for the arbitrator
+# process, and for all processes together.
+MAX_IDLE_MEMORY_MIB = 32.0
+MAX_TOTAL_MEMORY_MIB = 50.0
 
-KEPT = "kept"
+# A user is waiting for this response.
+MAX_FIRST_SSH_RESPONSE_S = 2.0
+
+TARGET_MET = "kept"
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """`value` is None if a figure is missing."""
+    """An upper limit, and the measured value (None if a measurement is missing)."""
 
-    what: str
+    description: str
     server: str
-    most: float
+    limit: float
     value: float | None
 
     @property
     def state(self) -> str:
         if self.value is None:
             return "not measured"
-        return KEPT if self.value <= self.most else "missed"
+        return TARGET_MET if self.value <= self.limit else "missed"
 
 
-def ratio(first: float | None, second: float | None) -> float | None:
-    return None if first is None or second is None or not second else first / second
+def ratio(numerator: float | None, denominator: float | None) -> float | None:
+    """Return the quotient, or None if a value is missing or the denominator is zero."""
+    if numerator is None or not denominator:
+        return None
+    return numerator / denominator
 
 
-def memory_of_a_node(results: Results, server: str, clusters: int) -> float | None:
-    """Bytes for each node, compared with the smallest number of clusters."""
-    first, last = results.get(server, scale.MEMORY, 1), results.get(server, scale.MEMORY, clusters)
-    return None if first is None or last is None or clusters == 1 else (last - first) / (2 * (clusters - 1))
+def bytes_per_node(results: Results, server: str, clusters: int) -> float | None:
+    """Return the memory per additional node, relative to a server with a single cluster."""
+    baseline = results.get(server, scale.MEMORY, 1)
+    loaded = results.get(server, scale.MEMORY, clusters)
+    if baseline is None or loaded is None or clusters == 1:
+        return None
+    return (loaded - baseline) / (2 * (clusters - 1))
 
 
-def targets(results: Results) -> list[Target]:
-    return [*_beside_the_stock_server(results), *_flat(results), *_idle(results)]
+def evaluate_targets(results: Results) -> list[Target]:
+    """Return every target, with its value in these results."""
+    return [*_comparison_targets(results), *_scaling_targets(results), *_idle_targets(results)]
 
 
-def _beside_the_stock_server(results: Results) -> Iterator[Target]:
-    for server in (AS_STOCK, SAFE):
-        decision = COMPARED_DECISION[server]
-        for what, most in ((f"{decision}, {MEDIAN}", 0.05), (f"{decision}, {P99}", 0.1), (f"{ECHO}, {MEDIAN}", 0.1)):
-            found = ratio(results.get(server, what, COMPARED_AT), results.get(QNETD, what, COMPARED_AT))
-            yield Target(f"{what}, compared with corosync-qnetd", server, most, found)
-        back = ratio(results.get(server, restart.ALL_BACK, COMPARED_AT), results.get(QNETD, restart.ALL_BACK, COMPARED_AT))
-        yield Target(f"{restart.ALL_BACK}, compared with corosync-qnetd", server, 0.2, back)
-        memory = ratio(memory_of_a_node(results, server, COMPARED_AT), memory_of_a_node(results, QNETD, COMPARED_AT))
-        yield Target("memory of a node, compared with corosync-qnetd", server, 0.35, memory)
+def _comparison_targets(results: Results) -> Iterator[Target]:
+    for server, decision in DECISION_METRIC_BY_SERVER.items():
+        limits = {
+            f"{decision}, {MEDIAN}": 0.05,
+            f"{decision}, {P99}": 0.1,
+            f"{ECHO}, {MEDIAN}": 0.1,
+            restart.TOTAL_RECOVERY: 0.2,
+        }
+        for metric, limit in limits.items():
+            time_ratio = ratio(
+                results.get(server, metric, COMPARISON_CLUSTERS),
+                results.get(QNETD, metric, COMPARISON_CLUSTERS),
+            )
+            yield Target(f"{metric}, compared with corosync-qnetd", server, limit, time_ratio)
+        memory_ratio = ratio(
+            bytes_per_node(results, server, COMPARISON_CLUSTERS),
+            bytes_per_node(results, QNETD, COMPARISON_CLUSTERS),
+        )
+        yield Target("memory of a node, compared with corosync-qnetd", server, 0.35, memory_ratio)
 
 
-def _flat(results: Results) -> Iterator[Target]:
-    for server in (AS_STOCK, SAFE):
-        for what in (f"{ECHO}, {MEDIAN}", f"{COMPARED_DECISION[server]}, {MEDIAN}"):
-            growth = ratio(results.get(server, what, FLAT_TO), results.get(server, what, FLAT_FROM))
-            yield Target(f"{what}, with {FLAT_TO:,} clusters compared with {FLAT_FROM}", server, FLAT_MAX, growth)
+def _scaling_targets(results: Results) -> Iterator[Target]:
+    for server, decision in DECISION_METRIC_BY_SERVER.items():
+        for metric in (f"{ECHO}, {MEDIAN}", f"{decision}, {MEDIAN}"):
+            slowdown = ratio(
+                results.get(server, metric, LARGE_LOAD_CLUSTERS),
+                results.get(server, metric, SMALL_LOAD_CLUSTERS),
+            )
+            description = (
+                f"{metric}, with {LARGE_LOAD_CLUSTERS:,} clusters "
+                f"compared with {SMALL_LOAD_CLUSTERS}"
+            )
+            yield Target(description, server, MAX_SLOWDOWN, slowdown)
 
 
-def _idle(results: Results) -> Iterator[Target]:
-    for what, most in ((scale.IDLE, IDLE_MIB_MAX), (idle.ALL_PROCESSES, ALL_MIB_MAX)):
-        found = results.get(SAFE, what)
-        yield Target(f"{what}, MiB", SAFE, most, None if found is None else found / MIB)
-    yield Target(f"{idle.FIRST_ANSWER}, s", SAFE, FIRST_ANSWER_S_MAX, results.get(SAFE, idle.FIRST_ANSWER))
+def _idle_targets(results: Results) -> Iterator[Target]:
+    server = THIRDVOTE_SAFE
+    limits_mib = {scale.IDLE_MEMORY: MAX_IDLE_MEMORY_MIB, idle.TOTAL_MEMORY: MAX_TOTAL_MEMORY_MIB}
+    for metric, limit_mib in limits_mib.items():
+        yield Target(f"{metric}, MiB", server, limit_mib, ratio(results.get(server, metric), MIB))
+    response_s = results.get(server, idle.FIRST_SSH_RESPONSE)
+    yield Target(f"{idle.FIRST_SSH_RESPONSE}, s", server, MAX_FIRST_SSH_RESPONSE_S, response_s)

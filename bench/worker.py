@@ -1,4 +1,8 @@
-"""Runs a module of the bench in another process, controlled by lines of JSON."""
+"""Run a load generator (`bench.crowd` or `bench.probe`) in a child process.
+
+The parent writes each command to the worker's stdin as a line of JSON, `[name, *arguments]`. The
+worker prints the result as another line of JSON.
+"""
 
 from __future__ import annotations
 
@@ -11,45 +15,54 @@ from typing import Any
 
 from bench.servers import BenchError
 
-LINE_BYTES_MAX = 1 << 22
-"""Enough for ten thousand times as text."""
+# Enough for a result with ten thousand durations.
+MAX_LINE_BYTES = 1 << 22
 
 
-class TooSlow(BenchError):
-    """A server did not finish in time."""
+class WorkerTimeoutError(BenchError):
+    """A command timed out, usually because the server under test is too slow."""
 
 
 class Worker:
+    """The parent's handle on a worker process."""
+
     def __init__(self, process: asyncio.subprocess.Process) -> None:
         self._process = process
 
-    async def ask(self, name: str, *arguments: object, within_s: float) -> Any:
-        """Raises TooSlow. The worker cannot be used after that."""
-        self.begin(name, *arguments)
-        return await self.answer(name, within_s)
+    async def call(self, command: str, *arguments: object, timeout_s: float) -> Any:
+        """Run a command and return its result.
 
-    def begin(self, name: str, *arguments: object) -> None:
-        """Starts something that another event ends. `answer` has to follow."""
+        Raises:
+            WorkerTimeoutError: No result arrived in time. The worker is unusable afterwards.
+        """
+        self.send_command(command, *arguments)
+        return await self.read_result(command, timeout_s)
+
+    def send_command(self, command: str, *arguments: object) -> None:
+        """Start a command without waiting. Collect its result with `read_result`."""
         assert self._process.stdin is not None
-        self._process.stdin.write(json.dumps([name, *arguments]).encode() + b"\n")
+        self._process.stdin.write(json.dumps([command, *arguments]).encode() + b"\n")
 
-    async def answer(self, name: str, within_s: float) -> Any:
+    async def read_result(self, command: str, timeout_s: float) -> Any:
+        """Return the next result. `command` is used only in error messages."""
         assert self._process.stdout is not None
         try:
-            line = await asyncio.wait_for(self._process.stdout.readline(), within_s)
+            line = await asyncio.wait_for(self._process.stdout.readline(), timeout_s)
         except TimeoutError:
-            raise TooSlow(f"{name}: not done within {within_s:.0f} s") from None
+            raise WorkerTimeoutError(f"{command}: not done within {timeout_s:.0f} s") from None
         if not line:
-            raise BenchError(f"{name}: the generator ended by itself")
+            raise BenchError(f"{command}: the generator ended by itself")
         return json.loads(line)
 
 
 @asynccontextmanager
-async def worker(module: str, *arguments: object) -> AsyncIterator[Worker]:
-    """Runs `module` of `bench` in a process that ends with the block."""
+async def run_worker(module: str, *arguments: object) -> AsyncIterator[Worker]:
+    """Run `python -m bench.<module>`, and kill it at the end of the block."""
     pipe = asyncio.subprocess.PIPE
     command = [sys.executable, "-m", f"bench.{module}", *map(str, arguments)]
-    process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe, limit=LINE_BYTES_MAX)
+    process = await asyncio.create_subprocess_exec(
+        *command, stdin=pipe, stdout=pipe, limit=MAX_LINE_BYTES
+    )
     try:
         yield Worker(process)
     finally:
@@ -58,8 +71,8 @@ async def worker(module: str, *arguments: object) -> AsyncIterator[Worker]:
         await process.wait()
 
 
-def answer_lines(commands: Mapping[str, Callable[..., object]]) -> None:
-    """The other end of `worker`, for modules that handle one request after the other."""
+def serve_commands(handlers: Mapping[str, Callable[..., object]]) -> None:
+    """Execute commands from stdin until it is closed. This is a synchronous worker's main loop."""
     while line := sys.stdin.readline():
-        name, *arguments = json.loads(line)
-        print(json.dumps(commands[name](*arguments)), flush=True)
+        command, *arguments = json.loads(line)
+        print(json.dumps(handlers[command](*arguments)), flush=True)

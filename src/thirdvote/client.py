@@ -1,4 +1,4 @@
-"""A typed client for the arbitrator's API. It needs only the standard library.
+"""A typed client for the arbitrator's HTTP API, using only the standard library.
 
     >>> from thirdvote.client import Client
     >>> arbitrator = Client("http://127.0.0.1:5480", token=TOKEN)
@@ -9,8 +9,8 @@
     >>> [holder.node for holder in arbitrator.cluster("office").cluster.holders]
     []
 
-`thirdvote dashboard token` on the arbitrator's host prints the token. All errors are UserError; its `hint` says what to do. If there is no
-such cluster, it is NotFound.
+To get a token, run `thirdvote dashboard token` on the arbitrator's host. Failures are raised as
+`UserError`, whose `hint` suggests what to do. An unknown cluster raises its subclass `NotFound`.
 """
 
 from __future__ import annotations
@@ -29,87 +29,119 @@ from urllib.parse import quote, urlencode, urlsplit
 from thirdvote.api import acts, operations, shapes
 from thirdvote.api.codec import from_json, to_json
 from thirdvote.api.operations import PREFIX, AnyOperation, Operation
-from thirdvote.errors import NotFound, UserError, explained
+from thirdvote.errors import NotFound, UserError, convert_os_error
 
 T = TypeVar("T")
 
+# A message from `Client.stream`. None means that the dashboard responds but the arbitrator doesn't.
 Change = shapes.Status | shapes.ClusterChanges | shapes.Event | None
-"""A message of the stream. None: the arbitrator does not answer, but the dashboard does."""
 
+# A point in time. It must include its UTC offset.
 Time = datetime | str
-"""A time with its offset from UTC."""
 
+# The timeout of each socket operation. The stream sends data at least every 15 s.
 TIMEOUT_S = 30.0
-"""Limit for each piece of an answer. The stream sends something every 15 s."""
 
-RETRY_S, RETRY_FOR_S = 2.0, 300.0
-"""How often, and for how long, a lost stream is connected again. A restart of the arbitrator's host takes no longer."""
+# How often and for how long a lost stream is reconnected. This outlasts a reboot of the server.
+RETRY_S = 2.0
+RETRY_FOR_S = 300.0
 
-AUTHORITY_NAME, SERVER_NAME = "QNet CA", "Qnetd Server"
-"""The arbitrator's certificate is for this name, not for the address of its host."""
+# The common names of the arbitrator's CA and of its server certificate. The latter is a fixed
+# name, not the host's address.
+AUTHORITY_NAME = "QNet CA"
+SERVER_NAME = "Qnetd Server"
 
 
-class _Denied(UserError):
-    """The dashboard answers, but not with this token. Another try would not help."""
+class _AuthError(UserError):
+    """The dashboard rejected the token, so retrying would not help."""
+
+
+_ERRORS_BY_STATUS = {401: _AuthError, 403: _AuthError, 404: NotFound}
 
 
 class Client:
-    """`url` is the address of the dashboard. `token` is one to look or one to act.
+    """A client for one arbitrator. Each request uses a new connection.
 
-    `ca` is a file with the authority that signed the dashboard's certificate, such as `pki/ca.crt` in the arbitrator's data directory.
-    Without it, the authorities of the system are trusted.
+    Args:
+        url: The address of the dashboard, which serves the API.
+        token: An API token. Methods that change something need one with write access.
+        ca: A PEM file with the CA that signed the dashboard's certificate, such as `pki/ca.crt`
+            in the arbitrator's data directory. By default, the system's CAs are trusted.
+        timeout_s: The timeout of each socket operation.
     """
 
-    def __init__(self, url: str, token: str | None = None, ca: str | None = None, timeout_s: float = TIMEOUT_S) -> None:
+    def __init__(
+        self,
+        url: str,
+        token: str | None = None,
+        ca: str | None = None,
+        timeout_s: float = TIMEOUT_S,
+    ) -> None:
         parts = urlsplit(url)
         if parts.scheme not in ("http", "https") or not parts.hostname:
-            shown = url.partition("?")[0].rpartition("@")[2]  # without the token of a link, or a password
-            raise UserError(f"{shown!r:.100} is not the address of a dashboard", "an example: http://127.0.0.1:5480")
-        self._host, self._port, self._path = parts.hostname, parts.port, parts.path.rstrip("/")
-        self._tls = _context(ca) if parts.scheme == "https" else None
-        token = (token or "").strip()  # one that was read from a file has a line end
-        if not re.fullmatch("[!-~]*", token):  # the error must not show it, as that of http.client would
-            raise UserError("the token has characters that no token has", "give only the token that `thirdvote dashboard token` prints")
-        self._headers = {"Accept": "application/json"} | ({"Authorization": f"Bearer {token}"} if token else {})
+            # Keep a password, or a token in the query string, out of the message.
+            without_query = url.partition("?")[0]
+            redacted = without_query.rpartition("@")[2]
+            raise UserError(
+                f"{redacted!r:.100} is not the address of a dashboard",
+                "an example: http://127.0.0.1:5480",
+            )
+        self._host = parts.hostname
+        self._port = parts.port
+        self._base_path = parts.path.rstrip("/")
+        self._tls_context = _create_tls_context(ca) if parts.scheme == "https" else None
         self._timeout_s = timeout_s
 
-    # ---- the present
+        # A token that was read from a file may end with a newline.
+        token = (token or "").strip()
+        # `http.client` would reject an invalid header with an error that reveals the token.
+        if not re.fullmatch("[!-~]*", token):
+            raise UserError(
+                "the token has characters that no token has",
+                "give only the token that `thirdvote dashboard token` prints",
+            )
+        self._headers = {"Accept": "application/json"}
+        if token:
+            self._headers["Authorization"] = f"Bearer {token}"
 
     def status(self) -> shapes.Status:
-        return self._get(operations.STATUS)
+        """Return the state of the arbitrator itself."""
+        return self._request(operations.STATUS)
 
     def clusters(self, health: Iterable[shapes.Health] = ()) -> Iterator[shapes.ClusterView]:
-        """All clusters, sorted by name, or only those in the condition `health`. Each page is requested when it is needed."""
-        wanted, after = [each.value for each in health], None
+        """Yield clusters in name order, optionally filtered by health. Pages are fetched lazily."""
+        health_values = [state.value for state in health]
+        after = None
         while True:
-            page = self._get(operations.CLUSTERS, query={"health": wanted, "after": after})
+            query = {"health": health_values, "after": after}
+            page: shapes.ClusterPage = self._request(operations.CLUSTERS, query=query)
             yield from page.clusters
-            if (after := page.next) is None:
+            after = page.next
+            if after is None:
                 return
 
     def cluster(self, name: str) -> shapes.ClusterView:
-        return self._get(operations.ONE_CLUSTER, name)
+        """Return one cluster, or raise `NotFound`."""
+        return self._request(operations.ONE_CLUSTER, name)
 
     def plan(self, name: str) -> dict[str, Any]:
-        """The effects of every possible failure. docs/reference.md explains the answer."""
-        return self._get(operations.PLAN, name)
+        """Return the effect of each possible failure on a cluster. See docs/reference.md."""
+        return self._request(operations.PLAN, name)
 
     def certificates(self) -> tuple[shapes.Certificate, ...]:
-        """The certificates of the arbitrator and of all connected nodes. Those that expire first come first."""
-        return self._get(operations.CERTIFICATES)
+        """Return the certificates of the arbitrator and all connected nodes, by expiry date."""
+        return self._request(operations.CERTIFICATES)
 
     def enrolment(self) -> shapes.Enrolment:
-        """How new clusters can connect now."""
-        return self._get(operations.ENROLMENT)
+        """Return the ways in which a new cluster can currently obtain its certificate."""
+        return self._request(operations.ENROLMENT)
 
     def notifications(self) -> tuple[shapes.Notified, ...]:
-        """The notification services, and whether they work."""
-        return self._get(operations.NOTIFICATIONS)
-
-    # ---- the past
+        """Return the delivery status of each notification service."""
+        return self._request(operations.NOTIFICATIONS)
 
     def events(self, **selection: Any) -> Iterator[shapes.Event]:
-        """Events, the newest first. `selection` is as for `event_pages`."""
+        """Yield past events, newest first. Takes the same arguments as `event_pages`."""
         for page in self.event_pages(**selection):
             yield from page.events
 
@@ -125,186 +157,253 @@ class Client:
         text: str | None = None,
         limit: int = 1_000,
     ) -> Iterator[shapes.EventPage]:
-        """Pages of `limit` events, the newest first, with the gaps between them. Each page is requested when it is needed."""
-        asked = {"cluster": cluster, "node": node, "since": _iso(since), "until": _iso(until), "level": level.value, "event": [*kinds]}
+        """Yield pages of up to `limit` events, newest first. Pages are fetched lazily.
+
+        Unlike `events`, this also shows the gaps in the history.
+        """
+        query = {
+            "cluster": cluster,
+            "node": node,
+            "since": _format_time(since),
+            "until": _format_time(until),
+            "level": level.value,
+            "event": list(kinds),
+            "text": text,
+            "limit": limit,
+        }
         before = None
         while True:
-            page = self._get(operations.EVENTS, query={**asked, "text": text, "limit": limit, "before": before})
+            page = self._request(operations.EVENTS, query={**query, "before": before})
             yield page
-            if (before := page.older) is None:
+            before = page.older
+            if before is None:
                 return
 
     def round_trips(
         self, name: str, since: Time | None = None, until: Time | None = None, points: int = 288
     ) -> tuple[shapes.RoundTrip, ...]:
-        """Round-trip times between the nodes and the arbitrator. Without `since`, those of the last day."""
-        return self._get(operations.ROUND_TRIPS, name, {"since": _iso(since), "until": _iso(until), "points": points})
+        """Return the round-trip times of a cluster's nodes, by default for the last day."""
+        query = {"since": _format_time(since), "until": _format_time(until), "points": points}
+        return self._request(operations.ROUND_TRIPS, name, query=query)
 
     def stream(self) -> Iterator[Change]:
-        """The state of everything, then every change, without end. A lost connection is made again; UserError if that fails too long."""
-        last, lost_at = "", 0.0
+        """Yield the complete state, and then each change, forever. Reconnects automatically.
+
+        Raises:
+            UserError: If the first connection fails, the token is rejected, or the stream stays
+                down for longer than `RETRY_FOR_S`.
+        """
+        last_event_id = ""
+        failing_since = None
         while True:
             try:
-                for position, change in self._messages(last):
-                    last, lost_at = position, 0.0
+                for event_id, change in self._read_stream(last_event_id):
+                    last_event_id = event_id
+                    failing_since = None
                     yield change
-            except (NotFound, _Denied):
+            except (NotFound, _AuthError):
                 raise
             except UserError:
-                lost_at = lost_at or time.monotonic()
-                if not last or time.monotonic() - lost_at > RETRY_FOR_S:
+                if failing_since is None:
+                    failing_since = time.monotonic()
+                if not last_event_id or time.monotonic() - failing_since > RETRY_FOR_S:
                     raise
             time.sleep(RETRY_S)
 
-    # ---- actions, which need a token to act
-
     def open_window(self, asked: shapes.OpenWindow | None = None) -> shapes.OpenedWindow:
-        """Opens a window in which nodes can enrol by SSH."""
-        return self._do(acts.OPEN_WINDOW, asked or shapes.OpenWindow())
+        """Open an enrolment window: a period in which a cluster can enroll over HTTPS or SSH."""
+        return self._request(acts.OPEN_WINDOW, body=asked or shapes.OpenWindow())
 
     def close_windows(self, window: int | None = None) -> shapes.ClosedWindows:
-        """Closes one window, or all."""
-        return self._do(acts.CLOSE_WINDOWS, None, query={"window": window})
+        """Close the given enrolment window, or all of them."""
+        return self._request(acts.CLOSE_WINDOWS, query={"window": window})
 
     def make_token(self, asked: shapes.MakeToken) -> shapes.JoinToken:
-        """Makes a token for `thirdvote join`."""
-        return self._do(acts.MAKE_TOKEN, asked)
+        """Create a token for `thirdvote join`."""
+        return self._request(acts.MAKE_TOKEN, body=asked)
 
     def release(self, name: str, nodes: Iterable[int]) -> shapes.Released:
-        """Counts lost nodes as off, because you say so. If one still runs, both sides may write to the same storage."""
-        return self._do(acts.RELEASE, shapes.Release(nodes=tuple(nodes)), name)
+        """Declare that lost nodes are powered off, so that the vote can move sooner.
+
+        If one of them is in fact running, two partitions may write to the same storage.
+        """
+        return self._request(acts.RELEASE, name, body=shapes.Release(nodes=tuple(nodes)))
 
     def name_node(self, name: str, node: int, called: str) -> shapes.Named:
-        """Gives a node a name for people. An empty one forgets the one that was given before."""
-        return self._do(acts.NAME_NODE, shapes.NameNode(node=node, name=called), name)
+        """Set the display name of a node in cluster `name`. An empty `called` removes it."""
+        return self._request(acts.NAME_NODE, name, body=shapes.NameNode(node=node, name=called))
 
     def forget(self, name: str) -> None:
-        """Removes a cluster without connected nodes from the list."""
-        self._do(acts.FORGET, None, name)
+        """Remove a cluster that has no connected nodes from the list of clusters."""
+        self._request(acts.FORGET, name)
 
     def forget_arbitrator(self, number: str) -> None:
-        """Removes an arbitrator that will not come back from the list of the group. `number` is its `id` in the status."""
-        self._do(acts.FORGET_ARBITRATOR, None, number)
+        """Remove a retired arbitrator from the group's list. `number` is its `id` in the status."""
+        self._request(acts.FORGET_ARBITRATOR, number)
 
     def test_notifications(self) -> tuple[shapes.Notified, ...]:
-        """Sends a test message to every notification service. `problem` says which ones failed."""
-        return self._do(acts.TEST_NOTIFICATIONS, None)
+        """Send a test message to every notification service. Failures have `problem` set."""
+        return self._request(acts.TEST_NOTIFICATIONS)
 
     def revoke(self, asked: shapes.Revoke) -> shapes.Revoked:
-        """Revokes certificates."""
-        return self._do(acts.REVOKE, asked)
+        """Revoke one certificate, or all certificates of a cluster."""
+        return self._request(acts.REVOKE, body=asked)
 
-    # ---- requests
-
-    def _get(self, operation: Operation[T], name: str = "", query: Mapping[str, Any] | None = None) -> T:
-        return self._ask(operation, None, name, query or {})
-
-    def _do(self, operation: Operation[T], body: Any, name: str = "", query: Mapping[str, Any] | None = None) -> T:
-        return self._ask(operation, None if body is None else json.dumps(to_json(body)), name, query or {})
-
-    def _ask(self, operation: Operation[T], body: str | None, name: str, query: Mapping[str, Any]) -> T:
-        with closing(self._connection()) as connection:
-            try:
-                found: Any = json.loads(self._answer(connection, operation, body, name, query, {}).read())
-            except (OSError, HTTPException, ValueError) as error:
-                raise self._lost(error) from None
-        return found if operation.answer is None else from_json(operation.answer, found)
-
-    def _messages(self, last: str) -> Iterator[tuple[str, Change]]:
-        """The messages of one stream, each with the id from which a later stream continues."""
-        with closing(self._connection()) as connection:
-            try:
-                answer = self._answer(connection, operations.STREAM, None, "", {}, {"Last-Event-ID": last} if last else {})
-                fields: dict[str, str] = {}
-                for line in answer:
-                    name, _, value = line.decode().rstrip("\n").partition(": ")
-                    fields[name] = value
-                    if not name:
-                        last = fields.get("id", last)
-                        if fields.get("event") in operations.STREAM.events:
-                            yield last, from_json(operations.STREAM.events[fields["event"]], json.loads(fields["data"]))
-                        fields = {}
-            except (OSError, HTTPException, ValueError) as error:
-                raise self._lost(error) from None
-
-    def _answer(
+    def _request(
         self,
-        connection: HTTPConnection,
+        operation: Operation[T],
+        path_argument: str = "",
+        *,
+        query: Mapping[str, Any] | None = None,
+        body: Any = None,
+    ) -> T:
+        """Perform an operation. `path_argument` replaces the placeholder in its path."""
+        encoded_body = None if body is None else json.dumps(to_json(body))
+        with closing(self._create_connection()) as connection:
+            try:
+                target = self._build_target(operation, path_argument, query)
+                connection.request(operation.method, target, encoded_body, self._headers)
+                payload: Any = json.loads(self._get_response(connection).read())
+            except (OSError, HTTPException, ValueError) as error:
+                raise self._connection_error(error) from None
+        return payload if operation.answer is None else from_json(operation.answer, payload)
+
+    def _read_stream(self, last_event_id: str) -> Iterator[tuple[str, Change]]:
+        """Yield the messages of one connection, each with the event ID from which to resume."""
+        operation = operations.STREAM
+        headers = dict(self._headers)
+        if last_event_id:
+            headers["Last-Event-ID"] = last_event_id
+        with closing(self._create_connection()) as connection:
+            try:
+                connection.request(operation.method, self._build_target(operation), None, headers)
+                for fields in _parse_server_sent_events(self._get_response(connection)):
+                    last_event_id = fields.get("id", last_event_id)
+                    if fields.get("event") in operation.events:
+                        model = operation.events[fields["event"]]
+                        yield last_event_id, from_json(model, json.loads(fields["data"]))
+            except (OSError, HTTPException, ValueError) as error:
+                raise self._connection_error(error) from None
+
+    def _build_target(
+        self,
         operation: AnyOperation,
-        body: str | None,
-        name: str,
-        query: Mapping[str, Any],
-        headers: Mapping[str, str],
-    ) -> HTTPResponse:
-        """Sends a request. Raises UserError if the answer is an error."""
-        path = self._path + PREFIX + re.sub(r"{\w+}", lambda _: _segment(name), operation.path)
-        given = urlencode({key: value for key, value in query.items() if value is not None}, doseq=True)
-        connection.request(operation.method, f"{path}?{given}" if given else path, body, {**self._headers, **headers})
-        answer = connection.getresponse()
-        if answer.status != 200:
-            raise self._problem(answer)
-        return answer
+        path_argument: str = "",
+        query: Mapping[str, Any] | None = None,
+    ) -> str:
+        """Return the path and query string of a request. Parameters that are None are omitted."""
+        route = re.sub(r"{\w+}", lambda _: _quote_segment(path_argument), operation.path)
+        path = self._base_path + PREFIX + route
+        parameters = {key: value for key, value in (query or {}).items() if value is not None}
+        query_string = urlencode(parameters, doseq=True)
+        return f"{path}?{query_string}" if query_string else path
 
-    def _connection(self) -> HTTPConnection:
-        if self._tls is None:
+    def _create_connection(self) -> HTTPConnection:
+        if self._tls_context is None:
             return HTTPConnection(self._host, self._port, timeout=self._timeout_s)
-        return _Secured(self._host, self._port, timeout=self._timeout_s, context=self._tls)
+        return _PinnedNameConnection(
+            self._host, self._port, timeout=self._timeout_s, context=self._tls_context
+        )
 
-    def _problem(self, answer: HTTPResponse) -> UserError:
-        text = answer.read()
+    def _get_response(self, connection: HTTPConnection) -> HTTPResponse:
+        response = connection.getresponse()
+        if response.status != 200:
+            raise self._read_error(response)
+        return response
+
+    def _read_error(self, response: HTTPResponse) -> UserError:
+        body = response.read()
         try:
-            found = from_json(shapes.Problem, json.loads(text))
+            problem = from_json(shapes.Problem, json.loads(body))
         except (ValueError, UserError):
-            if self._tls is None and answer.status == 400 and b"HTTPS" in text:  # proxies say so, too
-                hint = "write https:// in its address, and set ca to the file pki/ca.crt from the arbitrator's data directory"
-                return UserError(f"the dashboard at {self._host} speaks HTTPS only", hint)
-            return UserError(f"{self._host} answers with {answer.status} {answer.reason}", "check the address of the dashboard")
-        return _KIND_OF.get(found.status, UserError)(found.detail, found.hint)
+            # Both the dashboard and reverse proxies respond like this to HTTP on an HTTPS port.
+            demands_https = response.status == 400 and b"HTTPS" in body
+            if demands_https and self._tls_context is None:
+                return UserError(
+                    f"the dashboard at {self._host} speaks HTTPS only",
+                    "write https:// in its address, "
+                    "and set ca to the file pki/ca.crt from the arbitrator's data directory",
+                )
+            return UserError(
+                f"{self._host} answers with {response.status} {response.reason}",
+                "check the address of the dashboard",
+            )
+        error_class = _ERRORS_BY_STATUS.get(problem.status, UserError)
+        return error_class(problem.detail, problem.hint)
 
-    def _lost(self, error: Exception) -> UserError:
+    def _connection_error(self, error: Exception) -> UserError:
         if isinstance(error, ssl.SSLCertVerificationError):
-            hint = "set ca to the file pki/ca.crt from the arbitrator's data directory"
-            return UserError(f"the certificate of {self._host} is not trusted ({error.verify_message})", hint)
+            return UserError(
+                f"the certificate of {self._host} is not trusted ({error.verify_message})",
+                "set ca to the file pki/ca.crt from the arbitrator's data directory",
+            )
         if isinstance(error, ssl.SSLError):
             reason = (error.reason or str(error)).lower().replace("_", " ")
-            hint = "where only its own host can open the page, the address begins with http://"
-            return UserError(f"no TLS connection to the dashboard at {self._host} is possible ({reason})", hint)
-        reason = (getattr(error, "strerror", None) or str(error) or type(error).__name__).lower()
-        return UserError(f"the dashboard at {self._host} does not answer ({reason})", "check that the dashboard is on, and its port")
+            return UserError(
+                f"no TLS connection to the dashboard at {self._host} is possible ({reason})",
+                "where only its own host can open the page, the address begins with http://",
+            )
+        reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
+        return UserError(
+            f"the dashboard at {self._host} does not answer ({reason.lower()})",
+            "check that the dashboard is on, and its port",
+        )
 
 
-_KIND_OF = {401: _Denied, 403: _Denied, 404: NotFound}
-"""The errors of answers with these statuses."""
+class _PinnedNameConnection(HTTPSConnection):
+    """An HTTPS connection that expects `SERVER_NAME` if it trusts the arbitrator's own CA.
 
+    That CA also issues the nodes' certificates, which must not be accepted as the server's.
+    """
 
-class _Secured(HTTPSConnection):
-    """If the arbitrator's own authority is trusted, the certificate must be for SERVER_NAME: nodes have certificates of it, too."""
-
-    def __init__(self, host: str, port: int | None, timeout: float, context: ssl.SSLContext) -> None:
+    def __init__(
+        self, host: str, port: int | None, timeout: float, context: ssl.SSLContext
+    ) -> None:
         super().__init__(host, port, timeout=timeout, context=context)
-        subjects = [authority["subject"] for authority in context.get_ca_certs()]
-        self._is_own = ((("commonName", AUTHORITY_NAME),),) in subjects
-        self._secured_by = context
+        self._tls_context = context
+        # `ssl` represents a subject as a tuple of RDNs, each a tuple of (type, value) pairs.
+        arbitrator_ca_subject = ((("commonName", AUTHORITY_NAME),),)
+        trusted_subjects = [authority["subject"] for authority in context.get_ca_certs()]
+        self._trusts_arbitrator_ca = arbitrator_ca_subject in trusted_subjects
 
     def connect(self) -> None:
         HTTPConnection.connect(self)
-        self.sock = self._secured_by.wrap_socket(self.sock, server_hostname=SERVER_NAME if self._is_own else self.host)
+        expected_name = SERVER_NAME if self._trusts_arbitrator_ca else self.host
+        self.sock = self._tls_context.wrap_socket(self.sock, server_hostname=expected_name)
 
 
-def _context(ca: str | None) -> ssl.SSLContext:
+def _create_tls_context(ca: str | None) -> ssl.SSLContext:
     if ca is None:
         return ssl.create_default_context()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # `ca` may be an intermediate authority
-    with explained(f"{ca} cannot be used as a certificate authority", "name a file in PEM format"):
+    # `ca` may be an intermediate CA.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    with convert_os_error(
+        f"{ca} cannot be used as a certificate authority", "name a file in PEM format"
+    ):
         context.load_verify_locations(ca)
     return context
 
 
-def _segment(name: str) -> str:
-    """A cluster's name as a segment of the path, where . and .. have another meaning."""
-    return quote(name.replace(".", r"\x2e") if name in (".", "..") else name, safe="")
+def _parse_server_sent_events(lines: Iterable[bytes]) -> Iterator[dict[str, str]]:
+    """Yield the fields of each event. A line without a field name ends an event."""
+    fields: dict[str, str] = {}
+    for line in lines:
+        name, _, value = line.decode().rstrip("\n").partition(": ")
+        if name:
+            fields[name] = value
+        else:
+            yield fields
+            fields = {}
 
 
-def _iso(time: Time | None) -> str | None:
-    return time.isoformat() if isinstance(time, datetime) else time
+def _quote_segment(name: str) -> str:
+    """Encode a name as a URL path segment."""
+    # These would be interpreted as relative paths.
+    if name in (".", ".."):
+        name = name.replace(".", r"\x2e")
+    return quote(name, safe="")
+
+
+def _format_time(value: Time | None) -> str | None:
+    return value.isoformat() if isinstance(value, datetime) else value

@@ -1,5 +1,8 @@
-"""The former name of `thirdvote.certificates`, for programs that read certificate databases with it."""
+"""The former name of `thirdvote.common.certificates`.
+
+This alias remains for external programs that use it to read NSS certificate databases.
+"""
 
 from __future__ import annotations
 
-from thirdvote.certificates import nss_read as nss_read
+from thirdvote.common.certificates import nss_read as nss_read

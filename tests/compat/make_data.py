@@ -1,10 +1,11 @@
-"""Makes a data directory with votes, certificates, tokens and a history, and two backups of it.
+"""Create a data directory with votes, certificates, tokens and history, and two backups of it.
 
-This lets the program in CHECKOUT make them:
+To create them with the program in CHECKOUT:
 
-    PYTHONPATH=CHECKOUT/src:CHECKOUT python tests/compat/make_data.py FOLDER
+    PYTHONPATH=CHECKOUT/src:CHECKOUT python tests/compat/make_data.py DIRECTORY
 
-Each release made the files in its folder so, by the version of this file that it had. Their keys protect nothing.
+The stored files of each release were created this way, with that release's version of this
+script. The private keys in them are used only by tests.
 """
 
 import asyncio
@@ -14,31 +15,37 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-from tests.arbitrator_process import ArbitratorProcess
-from tests.certificates import request
-from tests.free_port import free_port
-from tests.made_up_pair import pairs
+from tests.support.fakes.node_pair import connect_fake_pairs
+from tests.support.ports import free_port
+from tests.support.samples.certificate_requests import make_csr
+from tests.support.servers.arbitrator_process import ArbitratorProcess
 
 PASSPHRASE = "correct horse battery"
 
 
 def thirdvote(*arguments, text=""):
+    """Run a command with `text` as its standard input, and return its output."""
     return subprocess.run(
-        [sys.executable, "-m", "thirdvote", *map(str, arguments)], input=text, capture_output=True, text=True, check=True
+        [sys.executable, "-m", "thirdvote", *map(str, arguments)],
+        input=text,
+        capture_output=True,
+        text=True,
+        check=True,
     ).stdout
 
 
 async def split_and_heal(arbitrator):
-    async with pairs(arbitrator, "office") as (pair,):
+    async with connect_fake_pairs(arbitrator, "office") as (pair,):
         await pair.split()
         await pair.heal()
-        await asyncio.sleep(3)  # until the history and the dashboard have stored it
+        await asyncio.sleep(3)  # Let the history and the dashboard store the events.
 
 
-def main(folder):
-    folder.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory() as scratch:
-        arbitrator = ArbitratorProcess(Path(scratch), "--tls", "on")
+def main(output_dir):
+    """Write data.tar.gz, backup.bin and the encrypted sealed.bin to `output_dir`."""
+    output_dir.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory() as temp_dir:
+        arbitrator = ArbitratorProcess(Path(temp_dir), "--tls", "on")
         arbitrator.environment |= {
             "THIRDVOTE_DASHBOARD": f"127.0.0.1:{free_port()}",
             "THIRDVOTE_ENROLL_SSH": f"127.0.0.1:{free_port()}",
@@ -48,18 +55,21 @@ def main(folder):
         arbitrator.wait_for_log("dashboard", "the page is on")
         arbitrator.wait_for_log("enrolment", "https listens")
         data = ("--data", arbitrator.data)
-        (Path(scratch) / "request").write_bytes(request("office"))
+        request_file = Path(temp_dir) / "request"
+        request_file.write_bytes(make_csr("office"))
+        # The second certificate replaces the first one, which leaves one valid and one revoked.
         for _ in range(2):
-            thirdvote("ca", "sign", Path(scratch) / "request", "--name", "office", "--replace", "--force", *data)
+            thirdvote("ca", "sign", request_file, "--name", "office", "--replace", "--force", *data)
         thirdvote("enroll", "token", "branch", "--for", "24h", *data)
         thirdvote("dashboard", "password", *data, text=f"{PASSPHRASE}\n")
         thirdvote("dashboard", "token", "--act", *data)
         asyncio.run(split_and_heal(arbitrator))
         assert arbitrator.stop() == 0
-        (Path(scratch) / "passphrase").write_text(PASSPHRASE)
-        thirdvote("backup", folder / "backup.bin", *data)
-        thirdvote("backup", folder / "sealed.bin", "--passphrase-file", Path(scratch) / "passphrase", *data)
-        with tarfile.open(folder / "data.tar.gz", "w:gz") as archive:
+        passphrase_file = Path(temp_dir) / "passphrase"
+        passphrase_file.write_text(PASSPHRASE)
+        thirdvote("backup", output_dir / "backup.bin", *data)
+        thirdvote("backup", output_dir / "sealed.bin", "--passphrase-file", passphrase_file, *data)
+        with tarfile.open(output_dir / "data.tar.gz", "w:gz") as archive:
             archive.add(arbitrator.data, "data")
 
 

@@ -1,10 +1,11 @@
-"""Records what an arbitrator stores in etcd: the votes, files and events of a cluster whose nodes have lost each other.
+"""Record the votes, files and events that an arbitrator stores in etcd for a split cluster.
 
-This lets the program in CHECKOUT make the file, which has a snapshot of etcd and the data directory of the arbitrator:
+The result is an archive with an etcd snapshot and the arbitrator's data directory. To create it
+with the program in CHECKOUT:
 
-    PYTHONPATH=CHECKOUT/src:CHECKOUT python tests/compat/make_group_data.py FOLDER
+    PYTHONPATH=CHECKOUT/src:CHECKOUT python tests/compat/make_group_data.py DIRECTORY
 
-It takes six minutes. The keys in the stored files protect nothing.
+This takes about twelve minutes. The private keys in the stored files are used only by tests.
 """
 
 import asyncio
@@ -15,36 +16,45 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.arbitrator_process import arbitrator_process
 from tests.compat.make_data import thirdvote
-from tests.etcd_here import etcd_here
-from tests.free_port import free_port
-from tests.made_up_pair import pairs
+from tests.support.fakes.node_pair import connect_fake_pairs
+from tests.support.ports import free_port
+from tests.support.servers.arbitrator_process import arbitrator_process
+from tests.support.servers.etcd import run_etcd
 
 GROUP = "recorded"
 
 
-async def split(arbitrator):
-    async with pairs(arbitrator, "office") as (pair,):
+async def split_and_kill(arbitrator):
+    async with connect_fake_pairs(arbitrator, "office") as (pair,):
         await pair.split()
-        await asyncio.sleep(5)  # until the events are in etcd
+        await asyncio.sleep(5)  # Let the events reach etcd.
         arbitrator.kill(signal.SIGKILL)
 
 
-def main(folder):
-    folder.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory() as scratch, etcd_here(Path(scratch)) as etcd:
-        options = ("--tls", "on", "--ledger", etcd.url(GROUP), "--enroll-https", f"127.0.0.1:{free_port()}")
-        with arbitrator_process(Path(scratch), *options) as arbitrator:
+def main(output_dir):
+    """Write group.tar.gz to `output_dir`."""
+    output_dir.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory() as temp_dir, run_etcd(Path(temp_dir)) as etcd:
+        options = (
+            "--tls",
+            "on",
+            "--ledger",
+            etcd.url(GROUP),
+            "--enroll-https",
+            f"127.0.0.1:{free_port()}",
+        )
+        with arbitrator_process(Path(temp_dir), *options) as arbitrator:
             arbitrator.wait_for_log("https listens")
             thirdvote("enroll", "token", "branch", "--for", "24h", "--data", arbitrator.data)
-            while etcd.ctl("get", f"/thirdvote/{GROUP}/doubt"):  # until no earlier vote can count that is not on record
+            # Wait out the recovery period, during which an unrecorded vote could still count.
+            while etcd.ctl("get", f"/thirdvote/{GROUP}/doubt"):
                 time.sleep(5)
-            asyncio.run(split(arbitrator))
+            asyncio.run(split_and_kill(arbitrator))
             arbitrator.wait()
-        snapshot = Path(scratch) / "etcd.snapshot"
+        snapshot = Path(temp_dir) / "etcd.snapshot"
         etcd.ctl("snapshot", "save", str(snapshot))
-        with tarfile.open(folder / "group.tar.gz", "w:gz") as archive:
+        with tarfile.open(output_dir / "group.tar.gz", "w:gz") as archive:
             archive.add(snapshot, snapshot.name)
             archive.add(arbitrator.data, "data")
 

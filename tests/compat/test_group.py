@@ -1,65 +1,76 @@
-"""This version continues a group of arbitrators that an earlier release began."""
+"""Tests that this version can continue an arbitrator group created by an earlier release."""
 
 import tarfile
 from contextlib import suppress
 
 import pytest
 
-from tests.arbitrator_process import arbitrator_process, ring
 from tests.compat.make_group_data import GROUP
-from tests.compat.releases import FOLDER
-from tests.e2e.test_group import leads, wait
-from tests.e2e.test_group_ledger_move import BOTH
-from tests.e2e.test_ledger_votes import joined, vote_in, wait_for
-from tests.etcd_here import etcd_here, needs_etcd
+from tests.compat.releases import COMPAT_DIR, RELEASES
+from tests.e2e.test_group import is_leader, wait
+from tests.e2e.test_ledger_votes import BOTH_NODES, connect_fake_nodes, get_vote, wait_for_vote
+from tests.support.servers.arbitrator_process import arbitrator_process, ring
+from tests.support.servers.etcd import needs_etcd, run_etcd
 from thirdvote.control_client import ControlClient
 from thirdvote.types import Vote
 
 pytestmark = [pytest.mark.slow, needs_etcd]
 
 
-@pytest.fixture(params=["second", "third", "fourth"])
-def recorded(request, tmp_path):
-    """The folder with the snapshot of etcd and the data directory."""
-    with tarfile.open(FOLDER / request.param / "group.tar.gz") as archive:
+# No group was recorded for the first release.
+@pytest.fixture(params=RELEASES[1:])
+def recording(request, tmp_path):
+    """The directory with a release's etcd snapshot and data directory."""
+    with tarfile.open(COMPAT_DIR / request.param / "group.tar.gz") as archive:
         archive.extractall(tmp_path / "recorded", filter="data")
     return tmp_path / "recorded"
 
 
 @pytest.fixture
-def etcd(recorded, tmp_path):
-    with etcd_here(tmp_path) as etcd:
-        etcd.restore(recorded / "etcd.snapshot")
+def etcd(recording, tmp_path):
+    with run_etcd(tmp_path) as etcd:
+        etcd.restore(recording / "etcd.snapshot")
         yield etcd
 
 
-def events(arbitrator):
+def receive_vote(node):
+    """Return the next vote that a fake node receives, skipping other messages."""
+    while (vote := get_vote(node.receive())) is None:
+        pass
+    return vote
+
+
+def fetch_event_names(arbitrator):
+    """Return the names of the events in the history, or an empty set if the request fails."""
     with suppress(Exception), ControlClient(arbitrator.control_path) as client:
         return {event["event"] for event in client.request({"command": "history"})["events"]}
     return set()
 
 
 @pytest.mark.parametrize("is_new", [False, True], ids=["the same arbitrator", "another one"])
-def test_group_of_an_earlier_release_goes_on(recorded, etcd, tmp_path, is_new):
-    """Node 1 had the vote, and keeps it."""
+def test_group_from_earlier_release_keeps_its_state(recording, etcd, tmp_path, is_new):
+    """Node 1 held the vote in the recording, and keeps it."""
     data = tmp_path / "a" / "data"
     if is_new:
+        # A new member has only the group's key, and gets everything else from etcd.
         data.mkdir(parents=True)
-        (recorded / "data" / "group.key").rename(data / "group.key")
+        (recording / "data" / "group.key").rename(data / "group.key")
     else:
         data.parent.mkdir()
-        (recorded / "data").rename(data)
-    with arbitrator_process(tmp_path / "a", "--tls", "on", "--late-answers", "off", "--ledger", etcd.url(GROUP)) as arbitrator:
-        wait(lambda: leads(arbitrator))
+        (recording / "data").rename(data)
+    options = ("--tls", "on", "--late-answers", "off", "--ledger", etcd.url(GROUP))
+
+    with arbitrator_process(tmp_path / "a", *options) as arbitrator:
+        wait(lambda: is_leader(arbitrator))
         ledger = arbitrator.status()["ledger"]
-        assert (ledger["records"], ledger["past_complete"]) == (1, True)
-        wait(lambda: {"joined", "vote-sent"} <= events(arbitrator))
+        assert ledger["records"] == 1
+        assert ledger["past_complete"] is True
+        wait(lambda: {"joined", "vote-sent"} <= fetch_event_names(arbitrator))
         assert "branch" in (arbitrator.data / "enroll-tokens.json").read_text()
-        with joined(arbitrator, b"office", 2) as (second,):
-            second.lists(ring(2, 50), BOTH, (2,))
-            while (vote := vote_in(second.receive())) is None:
-                pass
-            assert vote is not Vote.ACK
-            with joined(arbitrator, b"office", 1) as (first,):
-                first.lists(ring(1, 49), BOTH, (1,))
-                wait_for(first, Vote.ACK)
+
+        with connect_fake_nodes(arbitrator, b"office", 2) as (node_2,):
+            node_2.send_node_lists(ring(2, 50), configured=BOTH_NODES, members=(2,))
+            assert receive_vote(node_2) is not Vote.ACK
+            with connect_fake_nodes(arbitrator, b"office", 1) as (node_1,):
+                node_1.send_node_lists(ring(1, 49), configured=BOTH_NODES, members=(1,))
+                wait_for_vote(node_1, Vote.ACK)

@@ -1,4 +1,4 @@
-"""What a start makes of certificates that end soon, and what it says of them."""
+"""Tests for how the arbitrator handles expiring certificates at startup."""
 
 import subprocess
 import sys
@@ -6,9 +6,17 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.arbitrator_process import ArbitratorProcess
-from tests.certificates import request
-from thirdvote.certificates import cluster_certificates, files, material, paths, rollover, server_certificates, signing
+from tests.support.samples.certificate_requests import make_csr
+from tests.support.servers.arbitrator_process import ArbitratorProcess
+from thirdvote.common.certificates import (
+    cluster_certificates,
+    files,
+    paths,
+    rollover,
+    server_certificates,
+    signing,
+    x509_utils,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -16,48 +24,64 @@ NOW = datetime.now(UTC)
 SOON = NOW + timedelta(days=30)
 
 
-def _authority_until(end, folder):
+def write_ca_expiring_at(expiry, layout):
     key = signing.new_key()
-    authority = signing.new_authority(key, end - signing.VALIDITY)
-    files.make_folder(folder.path)
-    rollover.write_key(folder.authority_key, key, "key")
-    rollover.write_certificates(folder.authority, [authority.certificate], "authority")
+    authority = signing.new_authority(key, expiry - signing.VALIDITY)
+    files.ensure_private_directory(layout.path)
+    rollover.write_key(layout.ca_key, key, "key")
+    rollover.write_certificates(layout.ca_certificate, [authority.certificate], "authority")
     return authority
 
 
-def test_what_ends_soon_is_in_the_log_and_in_the_status(tmp_path):
+def test_expiring_certificates_appear_in_log_and_status(tmp_path):
     arbitrator = ArbitratorProcess(tmp_path)
-    _authority_until(SOON, paths.folder_in(arbitrator.data))
+    write_ca_expiring_at(SOON, paths.pki_layout(arbitrator.data))
     server_certificates.ensure(arbitrator.data)
-    cluster_certificates.sign(arbitrator.data, request("web"), "web")
+    cluster_certificates.sign(arbitrator.data, make_csr("web"), "web")
+
     arbitrator.start()
     try:
-        authority = arbitrator.wait_for_log("warning", "certificate", "ca.crt expires on")
-        assert "thirdvote ca renew --authority" in authority
-        arbitrator.wait_for_log("warning", "certificate", 'cluster "web"', "thirdvote enroll open --cluster web")
-        command = [sys.executable, "-m", "thirdvote", "status", "--control", str(arbitrator.control_path)]
-        ended = subprocess.run(command, check=False, capture_output=True, text=True, timeout=60)
-        shown = ended.stdout
-        assert ended.returncode == 1, "there are problems"
-        assert f"ca.crt expires on {SOON:%Y-%m-%d}" in shown
-        assert f"the certificate of 'web' expires on {SOON:%Y-%m-%d}\n    what to do: when a new CA has taken over, run `" in shown
-        assert [warned["cluster"] for warned in arbitrator.status()["certificates"]["warnings"]] == [None, None, "web"]
+        ca_warning = arbitrator.wait_for_log("warning", "certificate", "ca.crt expires on")
+        assert "thirdvote ca renew --authority" in ca_warning
+        arbitrator.wait_for_log(
+            "warning", "certificate", 'cluster "web"', "thirdvote enroll open --cluster web"
+        )
+
+        command = [sys.executable, "-m", "thirdvote", "status"]
+        command += ["--control", str(arbitrator.control_path)]
+        result = subprocess.run(command, check=False, capture_output=True, text=True, timeout=60)
+        assert result.returncode == 1, "the status should report problems"
+        assert f"ca.crt expires on {SOON:%Y-%m-%d}" in result.stdout
+        cluster_warning = (
+            f"the certificate of 'web' expires on {SOON:%Y-%m-%d}\n"
+            "    what to do: when a new CA has taken over, run `"
+        )
+        assert cluster_warning in result.stdout
+
+        # The warnings about the CA and the server certificate belong to no cluster.
+        warnings = arbitrator.status()["certificates"]["warnings"]
+        assert [warning["cluster"] for warning in warnings] == [None, None, "web"]
     finally:
         arbitrator.stop()
 
 
-def test_a_server_certificate_that_ends_soon_is_renewed_at_the_start(tmp_path):
+def test_expiring_server_certificate_is_renewed_at_startup(tmp_path):
     arbitrator = ArbitratorProcess(tmp_path)
-    folder = paths.folder_in(arbitrator.data)
+    layout = paths.pki_layout(arbitrator.data)
     server_certificates.ensure(arbitrator.data)
     authority = server_certificates.load_authority(arbitrator.data)
-    shorter = signing.Authority(signing.new_authority(authority.key, SOON - signing.VALIDITY).certificate, authority.key)
-    key = material.read_key(folder.server_key, "key")
-    rollover.write_certificates(folder.server, [signing.server_certificate(key.public_key(), shorter, NOW)], "server")
+    # A certificate expires no later than its issuer, so sign with an expiring copy of the CA.
+    expiring_ca = signing.new_authority(authority.key, SOON - signing.VALIDITY)
+    issuer = signing.Authority(expiring_ca.certificate, authority.key)
+    server_key = x509_utils.read_key(layout.server_key, "key")
+    expiring_certificate = signing.sign_server_certificate(server_key.public_key(), issuer, NOW)
+    rollover.write_certificates(layout.server_certificate, [expiring_certificate], "server")
+
     arbitrator.start()
     try:
         arbitrator.wait_for_log("info", "certificate", "the server certificate was renewed")
-        facts = arbitrator.status()["certificates"]
-        assert (facts["server"]["valid_until"], facts["warnings"]) == (facts["authority"]["valid_until"], [])
+        status = arbitrator.status()["certificates"]
+        assert status["server"]["valid_until"] == status["authority"]["valid_until"]
+        assert status["warnings"] == []
     finally:
         arbitrator.stop()

@@ -1,45 +1,64 @@
-"""What a person asks of an arbitrator that is a process of its own: what has happened, across its ends, and the release of a lost node."""
+"""Tests for the event history and `thirdvote release`, against a real arbitrator process."""
 
 from __future__ import annotations
 
 import signal
 import subprocess
 import sys
-from typing import Any
 
 import pytest
 
-from tests.arbitrator_process import ArbitratorProcess, arbitrator_process, infos, ring
+from tests.support.servers.arbitrator_process import (
+    ArbitratorProcess,
+    arbitrator_process,
+    make_node_infos,
+    ring,
+)
 from thirdvote.control_client import ControlClient
-from thirdvote.protocol.messages import EchoRequest, NodeList, NodeListReply, VoteInfo, VoteInfoReply
+from thirdvote.core.protocol.messages import (
+    EchoRequest,
+    NodeList,
+    NodeListReply,
+    VoteInfo,
+    VoteInfoReply,
+)
 from thirdvote.types import NodeListType, Vote
 
 pytestmark = pytest.mark.slow
 
 
-def kept(arbitrator, cluster=None):
+def fetch_history(arbitrator, cluster=None):
+    request = {"command": "history"}
+    if cluster is not None:
+        request["cluster"] = cluster
     with ControlClient(arbitrator.control_path) as client:
-        events: list[dict[str, Any]] = client.request({"command": "history"} | ({} if cluster is None else {"cluster": cluster}))["events"]
-        return events
+        return client.request(request)["events"]
 
 
-def kinds(events):
-    """Without what the ledger has to say at a start."""
+def event_kinds(events):
+    """Return the kind of each event, ignoring the ledger's startup events."""
     return [event["event"] for event in events if event["event"] != "ledger"]
 
 
-def thirdvote(arbitrator, *arguments):
-    command = [sys.executable, "-m", "thirdvote", *arguments, "--control", str(arbitrator.control_path)]
-    return subprocess.run(command, capture_output=True, text=True, check=False, stdin=subprocess.DEVNULL, env=arbitrator.environment)
+def run_thirdvote(arbitrator, *args):
+    command = [sys.executable, "-m", "thirdvote", *args, "--control", str(arbitrator.control_path)]
+    return subprocess.run(
+        command,
+        capture_output=True,
+        text=True,
+        check=False,
+        stdin=subprocess.DEVNULL,
+        env=arbitrator.environment,
+    )
 
 
-def start_again(arbitrator):
+def restart(arbitrator):
     arbitrator.notified.clear()
     arbitrator.start()
 
 
 def wait_for_ack(node):
-    """Answers whatever it is asked meanwhile, as a stock node does."""
+    """Wait for an ACK, and reply to each VOTE_INFO in the meantime, as a stock node does."""
     while True:
         message = node.receive()
         assert message is not None, "the arbitrator closed the connection"
@@ -49,7 +68,7 @@ def wait_for_ack(node):
             return
 
 
-def test_the_history_outlives_a_stop_and_a_kill(tmp_path):
+def test_history_survives_stop_and_kill(tmp_path):
     arbitrator = ArbitratorProcess(tmp_path, "--tls", "off")
     try:
         arbitrator.start()
@@ -57,78 +76,109 @@ def test_the_history_outlives_a_stop_and_a_kill(tmp_path):
             node.join(b"web", 1)
             arbitrator.wait_for_log("joined", "web")
         arbitrator.wait_for_log("left", "web")
-        assert kinds(kept(arbitrator, "web"))[:2] == ["started", "joined"]
+        assert event_kinds(fetch_history(arbitrator, "web"))[:2] == ["started", "joined"]
+
         assert arbitrator.stop() == 0
-        start_again(arbitrator)
-        before = kinds(kept(arbitrator))
-        assert before[-3:] == ["left", "stopped", "started"]
+        restart(arbitrator)
+        events = fetch_history(arbitrator)
+        assert event_kinds(events)[-3:] == ["left", "stopped", "started"]
+
+        # After a kill, a "history" event takes the place of "stopped".
         arbitrator.stop(signal.SIGKILL)
-        start_again(arbitrator)
-        events = kept(arbitrator, "web")
-        assert kinds(events)[-3:] == ["started", "history", "started"]
-        (unfinished,) = [event["text"] for event in events if event["event"] == "history"]
-        assert unfinished.startswith("the arbitrator was not shut down")
-        assert unfinished in thirdvote(arbitrator, "history", "web").stdout
+        restart(arbitrator)
+        events = fetch_history(arbitrator, "web")
+        assert event_kinds(events)[-3:] == ["started", "history", "started"]
+        (crash_text,) = [event["text"] for event in events if event["event"] == "history"]
+        assert crash_text.startswith("the arbitrator was not shut down")
+        assert crash_text in run_thirdvote(arbitrator, "history", "web").stdout
     finally:
         arbitrator.stop()
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
-def test_cluster_is_missed_after_the_ledger_was_deleted(tmp_path, number):
+@pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGKILL])
+def test_cluster_is_reported_missing_after_ledger_deletion(tmp_path, signum):
     arbitrator = ArbitratorProcess(tmp_path, "--tls", "off")
     try:
         arbitrator.start()
         with arbitrator.node() as node:
             node.join(b"web", 1)
             arbitrator.wait_for_log("joined", "web")
-            assert "joined" in kinds(kept(arbitrator, "web")), "it is written before it is answered"
-            arbitrator.stop(number)
+            # The history is flushed before it is queried, so the event will survive a kill.
+            assert "joined" in event_kinds(fetch_history(arbitrator, "web"))
+            arbitrator.stop(signum)
+
         for path in arbitrator.data.glob("ledger.db*"):
             path.unlink()
-        start_again(arbitrator)
-        assert "not back yet: web. The arbitrator has just started" in thirdvote(arbitrator, "status").stdout
-        assert "web: no node has connected again yet" in thirdvote(arbitrator, "clusters").stdout
+        restart(arbitrator)
+
+        status = run_thirdvote(arbitrator, "status").stdout
+        assert "not back yet: web. The arbitrator has just started" in status
+        clusters = run_thirdvote(arbitrator, "clusters").stdout
+        assert "web: no node has connected again yet" in clusters
     finally:
         arbitrator.stop()
 
 
-def test_no_history_where_none_is_wanted(tmp_path):
+def test_history_can_be_turned_off(tmp_path):
     with arbitrator_process(tmp_path, "--tls", "off", "--history", "off") as arbitrator:
         assert arbitrator.status()["history"] == {"kept": False, "problem": None}
-        asked = thirdvote(arbitrator, "history")
-        assert (asked.returncode, asked.stderr.splitlines()[0]) == (1, "thirdvote: error: no history is kept")
+        result = run_thirdvote(arbitrator, "history")
+        assert result.returncode == 1
+        assert result.stderr.splitlines()[0] == "thirdvote: error: no history is kept"
     assert not (arbitrator.data / "history.db").exists()
 
 
-def test_the_vote_moves_at_once_when_a_lost_node_is_released(tmp_path):
-    """Node 2 was killed: it may still report quorum, for a time that is longer than this test's patience when its heartbeat is."""
-    with arbitrator_process(tmp_path, "--tls", "off") as arbitrator, arbitrator.node() as one:
-        with arbitrator.node() as two:
-            for node, node_id in ((one, 1), (two, 2)):
+def test_releasing_a_lost_node_moves_the_vote_at_once(tmp_path):
+    """Node 2 disconnects without notice, so it may still report quorum.
+
+    With its heartbeat of 120 s, the wait for it would outlast this test's timeout.
+    """
+    with arbitrator_process(tmp_path, "--tls", "off") as arbitrator, arbitrator.node() as node1:
+        with arbitrator.node() as node2:
+            for node, node_id in ((node1, 1), (node2, 2)):
                 node.preinit(b"web")
                 node.init(node_id, heartbeat_ms=120_000)
-                node.lists(ring(1, 4), (1, 2), (1, 2))
-            for node in (one, two):
+                node.send_node_lists(ring(1, 4), configured=(1, 2), members=(1, 2))
+            for node in (node1, node2):
                 wait_for_ack(node)
         arbitrator.wait_for_log("left", "node 2")
-        membership = NodeList(one.next_number(), NodeListType.MEMBERSHIP, nodes=infos((1,)), ring_id=ring(1, 8))
-        one.send(membership)
+
+        # Node 1 forms a ring alone, and has to wait for the vote.
+        membership = NodeList(
+            node1.next_number(),
+            NodeListType.MEMBERSHIP,
+            nodes=make_node_infos((1,)),
+            ring_id=ring(1, 8),
+        )
+        node1.send(membership)
         arbitrator.wait_for_log("held-back")
         (cluster,) = arbitrator.clusters().values()
-        assert (cluster["waiting_s"] > 25, cluster["bounds"]["overlap_s"]) == (True, 0.0)
+        assert cluster["waiting_s"] > 25
+        assert cluster["bounds"]["overlap_s"] == 0.0
         assert [holder["node"] for holder in cluster["holders"] if not holder["connected"]] == [2]
-        assert "node 2, until " in thirdvote(arbitrator, "clusters", "web").stdout
+        assert "node 2, until " in run_thirdvote(arbitrator, "clusters", "web").stdout
 
-        one.send(EchoRequest(bytes.fromhex("0000 0004 00000001")))
-        connected = thirdvote(arbitrator, "release", "web", "1", "--yes")
-        assert connected.stderr.startswith("thirdvote: error: node 1 of web is connected: it is not lost\n")
-        unsure = thirdvote(arbitrator, "release", "web")
-        assert (unsure.returncode, "there is no terminal" in unsure.stderr) == (2, True)
-        released = thirdvote(arbitrator, "release", "web", "--yes")
-        assert (released.returncode, released.stderr) == (0, "")
+        # A heartbeat with sequence number 1 keeps node 1 connected.
+        node1.send(EchoRequest(bytes.fromhex("0000 0004 00000001")))
+        connected = run_thirdvote(arbitrator, "release", "web", "1", "--yes")
+        assert connected.stderr.startswith(
+            "thirdvote: error: node 1 of web is connected: it is not lost\n"
+        )
+
+        unconfirmed = run_thirdvote(arbitrator, "release", "web")
+        assert unconfirmed.returncode == 2
+        assert "there is no terminal" in unconfirmed.stderr
+
+        released = run_thirdvote(arbitrator, "release", "web", "--yes")
+        assert released.returncode == 0
+        assert released.stderr == ""
         assert "node 2 is confirmed as off\nleave node 2 " in released.stdout
-        wait_for_ack(one)
-        arbitrator.wait_for_log("warning operator:", 'cluster "web" node 2', "has confirmed that node 2 is off")
-        assert {"held-back", "operator", "released"} <= set(kinds(kept(arbitrator, "web")))
-        again = thirdvote(arbitrator, "release", "web", "--yes")
-        assert "there is nothing to release" in again.stderr
+        wait_for_ack(node1)
+        arbitrator.wait_for_log(
+            "warning operator:", 'cluster "web" node 2', "has confirmed that node 2 is off"
+        )
+        kinds = event_kinds(fetch_history(arbitrator, "web"))
+        assert {"held-back", "operator", "released"} <= set(kinds)
+
+        repeated = run_thirdvote(arbitrator, "release", "web", "--yes")
+        assert "there is nothing to release" in repeated.stderr

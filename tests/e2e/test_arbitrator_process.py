@@ -1,4 +1,4 @@
-"""The arbitrator as a real process: how it starts, is told things, and ends."""
+"""Tests for the startup, reload and shutdown of a real arbitrator process."""
 
 import json
 import os
@@ -6,7 +6,6 @@ import signal
 import socket
 import stat
 import subprocess
-import time
 from contextlib import closing, contextmanager
 from http import HTTPStatus
 from http.client import HTTPConnection
@@ -14,100 +13,138 @@ from pathlib import Path
 
 import pytest
 
-from tests.arbitrator_process import PATIENCE_S, ArbitratorProcess, arbitrator_process
-from tests.free_port import free_port
-from tests.service_manager import ServiceManager
+from tests.support.fakes.systemd import FakeSystemd
+from tests.support.ports import free_port
+from tests.support.servers.arbitrator_process import (
+    WAIT_TIMEOUT_S,
+    ArbitratorProcess,
+    arbitrator_process,
+)
+from tests.support.waiting import poll_until
 from thirdvote.control_client import ControlClient
+from thirdvote.core.protocol.codec import encode
+from thirdvote.core.protocol.messages import EchoReply, EchoRequest, Preinit, PreinitReply, StartTls
+from thirdvote.dashboard.credentials import create_read_token
 from thirdvote.errors import UserError
-from thirdvote.protocol.codec import encode
-from thirdvote.protocol.messages import EchoReply, EchoRequest, Preinit, PreinitReply, StartTls
 from thirdvote.types import ClusterName
-from thirdvote.web.credentials import make_token
 
 pytestmark = pytest.mark.slow
 
+# An echo request with sequence number 7. The slice drops the 6-byte message header.
 ECHO = EchoRequest(encode(StartTls(7))[6:])
+ECHO_REPLY = EchoReply(ECHO.body, sequence_number=7)
 
 
-def refused_start(process):
-    """What it says on standard error when it does not start; its status is not zero."""
-    done = subprocess.run(process.command, capture_output=True, text=True, env=process.environment, timeout=PATIENCE_S, check=False)
-    assert done.returncode != 0
-    assert "Traceback" not in done.stderr
-    return done.stderr
+def expect_start_failure(process):
+    """Check that the process exits with an error but no traceback, and return its stderr."""
+    result = subprocess.run(
+        process.command,
+        capture_output=True,
+        text=True,
+        env=process.environment,
+        timeout=WAIT_TIMEOUT_S,
+        check=False,
+    )
+    assert result.returncode != 0
+    assert "Traceback" not in result.stderr
+    return result.stderr
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+@pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGINT])
 @pytest.mark.differs("S33")
-def test_a_signal_ends_it_in_order(tmp_path, number):
+def test_signal_causes_a_clean_shutdown(tmp_path, signum):
     with arbitrator_process(tmp_path, "--tls", "off") as arbitrator, arbitrator.node() as node:
         node.join(b"c", 1)
         assert stat.S_IMODE(arbitrator.control_path.stat().st_mode) == 0o600
-        assert arbitrator.stop(number) == 0
+
+        status = arbitrator.stop(signum)
+
+        assert status == 0
         assert node.receive() is None
         assert not arbitrator.control_path.exists()
         assert not arbitrator.qnetd_path.exists()
         assert "stopped: all connections are closed" in arbitrator.log()
 
 
-def test_without_standard_error_the_log_goes_nowhere_else(tmp_path):
-    with arbitrator_process(tmp_path, "--tls", "off", prefix=("sh", "-c", 'exec "$@" 2>&-', "sh")) as arbitrator:
+def test_closed_stderr_is_replaced_by_dev_null(tmp_path):
+    """Otherwise the log would go to the next file that is opened, such as the lock file."""
+    close_stderr = ("sh", "-c", 'exec "$@" 2>&-', "sh")
+    with arbitrator_process(tmp_path, "--tls", "off", prefix=close_stderr) as arbitrator:
         assert Path(f"/proc/{arbitrator.pid}/fd/2").readlink() == Path(os.devnull)
         assert arbitrator.stop() == 0
         assert (arbitrator.data / "lock").read_text(encoding="ascii") == f"{arbitrator.pid}\n"
 
 
-def test_the_control_socket_can_end_it(tmp_path):
+def test_shutdown_through_the_control_socket(tmp_path):
     with arbitrator_process(tmp_path, "--tls", "off") as arbitrator:
         with ControlClient(arbitrator.control_path) as client:
             assert client.request({"command": "shutdown"}) == {"ok": True}
         assert arbitrator.wait() == 0
-        with pytest.raises(UserError, match="no arbitrator is running"), ControlClient(arbitrator.control_path) as client:
+        with (
+            pytest.raises(UserError, match="no arbitrator is running"),
+            ControlClient(arbitrator.control_path) as client,
+        ):
             client.request({"command": "status"})
 
 
-def test_what_a_killed_one_left_is_replaced(tmp_path):
+def test_stale_sockets_are_replaced_after_a_kill(tmp_path):
     arbitrator = ArbitratorProcess(tmp_path, "--tls", "off")
     arbitrator.start()
     arbitrator.stop(signal.SIGKILL)
     assert arbitrator.control_path.exists()
     assert arbitrator.qnetd_path.exists()
-    with arbitrator_process(tmp_path, "--tls", "off") as after:
-        assert after.status()["pid"] == after.pid
+    with arbitrator_process(tmp_path, "--tls", "off") as restarted:
+        assert restarted.status()["pid"] == restarted.pid
 
 
-def test_a_second_one_on_the_same_data_is_refused(tmp_path):
+def test_second_process_on_the_same_data_is_rejected(tmp_path):
     with arbitrator_process(tmp_path, "--tls", "off") as arbitrator:
-        said = refused_start(ArbitratorProcess(tmp_path, "--tls", "off"))
-        assert f"another thirdvote serve is running on {arbitrator.data} (pid {arbitrator.pid})" in said
+        stderr = expect_start_failure(ArbitratorProcess(tmp_path, "--tls", "off"))
+
+        error = f"another thirdvote serve is running on {arbitrator.data} (pid {arbitrator.pid})"
+        assert error in stderr
         assert arbitrator.status()["pid"] == arbitrator.pid
 
 
-def test_a_port_in_use_is_named_with_the_remedy(tmp_path):
+def test_port_in_use_is_reported_with_a_hint(tmp_path):
     with arbitrator_process(tmp_path / "one", "--tls", "off") as arbitrator:
-        said = refused_start(ArbitratorProcess(tmp_path / "two", "--tls", "off", "--listen", str(arbitrator.port)))
-        assert f"port {arbitrator.port} is in use by another program" in said
-        assert "hint" in said
+        second = ArbitratorProcess(
+            tmp_path / "two", "--tls", "off", "--listen", str(arbitrator.port)
+        )
+
+        stderr = expect_start_failure(second)
+
+        assert f"port {arbitrator.port} is in use by another program" in stderr
+        assert "hint" in stderr
 
 
-def test_a_damaged_certificate_is_named(tmp_path):
+def test_corrupt_certificate_is_named_in_the_error(tmp_path):
     with arbitrator_process(tmp_path) as arbitrator:
         certificate = arbitrator.data / "pki" / "server.crt"
-    certificate.write_text("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n", encoding="ascii")
-    assert str(certificate) in refused_start(ArbitratorProcess(tmp_path))
+    certificate.write_text(
+        "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n", encoding="ascii"
+    )
+
+    stderr = expect_start_failure(ArbitratorProcess(tmp_path))
+
+    assert str(certificate) in stderr
 
 
-def test_a_restart_takes_the_same_certificates(tmp_path):
+def test_restart_reuses_the_certificates(tmp_path):
+    ca_versions = set()
     for _ in range(2):
         with arbitrator_process(tmp_path) as arbitrator, arbitrator.node() as node:
-            if not (tmp_path / "context").exists():
-                (tmp_path / "context").write_bytes((arbitrator.data / "pki" / "ca.crt").read_bytes())
+            ca_path = arbitrator.data / "pki" / "ca.crt"
+            ca_versions.add(ca_path.read_bytes())
             node.join(b"c", 1, arbitrator.client_context("c"))
-            assert node.ask(ECHO) == EchoReply(ECHO.body, 7)
-            assert (arbitrator.data / "pki" / "ca.crt").read_bytes() == (tmp_path / "context").read_bytes()
+            assert node.ask(ECHO) == ECHO_REPLY
+            ca_versions.add(ca_path.read_bytes())
+
+    assert len(ca_versions) == 1
 
 
-def test_the_authoritys_key_never_comes_into_it(tmp_path):
+def test_voting_process_never_loads_ca_code(tmp_path):
+    """Only code that uses `cryptography` reads the CA key, and that library is never loaded."""
     with arbitrator_process(tmp_path) as arbitrator, arbitrator.node() as node:
         node.join(b"c", 1, arbitrator.client_context("c"))
         mapped = Path(f"/proc/{arbitrator.pid}/maps").read_text(encoding="utf-8")
@@ -116,12 +153,20 @@ def test_the_authoritys_key_never_comes_into_it(tmp_path):
 
 
 @pytest.mark.differs("S36")
-def test_hang_up_reads_the_settings_again(tmp_path):
+def test_sighup_reloads_the_settings(tmp_path):
     configuration = tmp_path / "thirdvote.toml"
     configuration.write_text('log-level = "info"\n', encoding="ascii")
-    with arbitrator_process(tmp_path, "--tls", "off", "--config", str(configuration)) as arbitrator, arbitrator.node() as node:
+    with (
+        arbitrator_process(tmp_path, "--tls", "off", "--config", str(configuration)) as arbitrator,
+        arbitrator.node() as node,
+    ):
         node.join(b"c", 1)
-        configuration.write_text('log-level = "debug"\nclient-cert = "off"\n[limits]\nnodes-per-cluster = 1\n', encoding="ascii")
+
+        # The log level and the limit apply at once, but client-cert needs a restart.
+        configuration.write_text(
+            'log-level = "debug"\nclient-cert = "off"\n[limits]\nnodes-per-cluster = 1\n',
+            encoding="ascii",
+        )
         arbitrator.kill(signal.SIGHUP)
         line = arbitrator.wait_for_log("reload: settings and certificates were read again")
         assert "log-level" in line
@@ -129,135 +174,160 @@ def test_hang_up_reads_the_settings_again(tmp_path):
         arbitrator.wait_for_log("warning", "a restart is needed for: client-certificate")
         assert arbitrator.status()["log_level"] == "debug"
         assert arbitrator.status()["client_certificate"]
-        assert node.ask(ECHO) == EchoReply(ECHO.body, 7)
+        assert node.ask(ECHO) == ECHO_REPLY
         with arbitrator.node() as second:
             second.join(b"c", 2)
         arbitrator.wait_for_log("refused", "cannot join")
 
+        # An invalid log level only causes a warning.
         configuration.write_text('log-level = "loud"\n', encoding="ascii")
         arbitrator.kill(signal.SIGHUP)
-        arbitrator.wait_for_log("warning", "a changed setting does not apply", "line 1: log-level is 'loud'")
+        arbitrator.wait_for_log(
+            "warning", "a changed setting does not apply", "line 1: log-level is 'loud'"
+        )
+
+        # An invalid handover policy rejects the whole file.
         configuration.write_text('handover = "loud"\n', encoding="ascii")
         arbitrator.kill(signal.SIGHUP)
         arbitrator.wait_for_log("error", "nothing was changed")
         assert arbitrator.status()["log_level"] == "debug"
 
 
-def test_hang_up_reads_the_certificate_again(tmp_path):
-    with arbitrator_process(tmp_path) as arbitrator, arbitrator.node() as before, arbitrator.node() as after:
-        before.join(b"c", 1, arbitrator.client_context("c"))
-        shown = before.socket.getpeercert(True)  # type: ignore[union-attr]
+def test_sighup_reloads_the_certificate(tmp_path):
+    with (
+        arbitrator_process(tmp_path) as arbitrator,
+        arbitrator.node() as old_node,
+        arbitrator.node() as new_node,
+    ):
+        old_node.join(b"c", 1, arbitrator.client_context("c"))
+        old_certificate = old_node.socket.getpeercert(binary_form=True)  # type: ignore[union-attr]
+
         for name in ("server.crt", "server.key"):
             (arbitrator.data / "pki" / name).unlink()
         arbitrator.kill(signal.SIGHUP)
         arbitrator.wait_for_log("reload: settings and certificates were read again")
-        after.join(b"c", 2, arbitrator.client_context("c"))
-        assert after.socket.getpeercert(True) != shown  # type: ignore[union-attr]
-        assert before.ask(ECHO) == EchoReply(ECHO.body, 7)
+
+        new_node.join(b"c", 2, arbitrator.client_context("c"))
+        new_certificate = new_node.socket.getpeercert(binary_form=True)  # type: ignore[union-attr]
+        assert new_certificate != old_certificate
+        assert old_node.ask(ECHO) == ECHO_REPLY
 
 
-def test_systemd_hears_that_it_lives(tmp_path):
-    """In an abstract socket too, which is what a service manager in a container has."""
+def test_systemd_receives_ready_and_watchdog_messages(tmp_path):
+    """The socket is abstract, like that of a service manager in a container."""
     arbitrator = ArbitratorProcess(tmp_path, "--tls", "off")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(f"\0thirdvote-test-{os.getpid()}-{arbitrator.port}")
-        manager.settimeout(PATIENCE_S)
+        manager.settimeout(WAIT_TIMEOUT_S)
         environment = {
             **arbitrator.environment,
             "NOTIFY_SOCKET": f"@thirdvote-test-{os.getpid()}-{arbitrator.port}",
             "WATCHDOG_USEC": "200000",
         }
-        with subprocess.Popen(arbitrator.command, stderr=subprocess.DEVNULL, env=environment) as process:
+        with subprocess.Popen(
+            arbitrator.command, stderr=subprocess.DEVNULL, env=environment
+        ) as process:
             try:
-                said = [manager.recv(4_096) for _ in range(5)]
+                messages = [manager.recv(4_096) for _ in range(5)]
                 process.terminate()
-                while b"STOPPING=1" not in said:
-                    said.append(manager.recv(4_096))
+                while b"STOPPING=1" not in messages:
+                    messages.append(manager.recv(4_096))
             finally:
                 process.kill()
-    assert b"READY=1" in said
-    assert said.count(b"WATCHDOG=1") >= 3
+    assert b"READY=1" in messages
+    assert messages.count(b"WATCHDOG=1") >= 3
 
 
-def test_page_can_be_opened_when_the_arbitrator_is_ready(tmp_path):
-    place = ("127.0.0.1", free_port())
-    with arbitrator_process(tmp_path, "--dashboard", f"{place[0]}:{place[1]}"):
-        page = HTTPConnection(*place, timeout=PATIENCE_S)
-        page.request("GET", "/healthz")
-        assert page.getresponse().status == HTTPStatus.OK
+def test_dashboard_responds_once_the_arbitrator_is_ready(tmp_path):
+    address = ("127.0.0.1", free_port())
+    with arbitrator_process(tmp_path, "--dashboard", f"{address[0]}:{address[1]}"):
+        connection = HTTPConnection(*address, timeout=WAIT_TIMEOUT_S)
+        connection.request("GET", "/healthz")
+        assert connection.getresponse().status == HTTPStatus.OK
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
-def test_who_connects_while_systemd_starts_it_again_waits(tmp_path, number):
-    """A stock node that is refused tries again 8 s after it began."""
+@pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGKILL])
+def test_node_is_not_refused_during_a_systemd_restart(tmp_path, signum):
+    """After a refused connection, a stock node would retry only 8 s after its first attempt."""
     arbitrator = ArbitratorProcess(tmp_path, "--tls", "off")
-    with closing(ServiceManager(tmp_path / "m.sock")) as manager:
-        with run_by(manager, arbitrator) as process:
-            process.send_signal(number)
+    with closing(FakeSystemd(tmp_path / "m.sock")) as manager:
+        with running_as_service(manager, arbitrator) as process:
+            process.send_signal(signum)
         with arbitrator.node() as node:
             node.send(Preinit(1, ClusterName(b"c")))
-            with run_by(manager, arbitrator):
+            with running_as_service(manager, arbitrator):
                 assert isinstance(node.receive(), PreinitReply)
                 assert node.init(1) is not None
 
 
 @contextmanager
-def run_by(manager, arbitrator):
-    """From when it is ready until it has ended, by itself when nothing goes wrong here."""
-    command, passed = manager.start(arbitrator.command)
-    with subprocess.Popen(command, env=arbitrator.environment | manager.environment, stderr=subprocess.DEVNULL, **passed) as process:
+def running_as_service(manager, arbitrator):
+    """Yield the process once it is ready, and then stop it. Kill it if anything fails."""
+    command, popen_options = manager.start(arbitrator.command)
+    with subprocess.Popen(
+        command,
+        env=arbitrator.environment | manager.environment,
+        stderr=subprocess.DEVNULL,
+        **popen_options,
+    ) as process:
         try:
-            end = time.monotonic() + PATIENCE_S
-            while "READY=1" not in manager.said():
-                assert time.monotonic() < end
-                time.sleep(0.01)
+            poll_until(
+                lambda: "READY=1" in manager.read_notifications(), "READY=1", interval_s=0.01
+            )
             yield process
             process.terminate()
-            process.wait(PATIENCE_S)
+            process.wait(WAIT_TIMEOUT_S)
         finally:
             process.kill()
 
 
-def test_a_log_that_nobody_reads_delays_nobody(tmp_path):
-    """Its pipe is full; nodes are served, and it ends in time."""
-    arbitrator = ArbitratorProcess(tmp_path, "--tls", "off", "--log-level", "debug", limits={"log_burst": 1_000_000})
+def test_unread_log_does_not_block_the_arbitrator(tmp_path):
+    """Even with a full stderr pipe, nodes are served and the process exits in time."""
+    arbitrator = ArbitratorProcess(
+        tmp_path, "--tls", "off", "--log-level", "debug", limits={"log_burst": 1_000_000}
+    )
     arbitrator.environment["NOTIFY_SOCKET"] = ""
-    reading, writing = os.pipe()
-    with subprocess.Popen(arbitrator.command, stderr=writing, env=arbitrator.environment) as process:
-        os.close(writing)
+    read_fd, write_fd = os.pipe()
+    with subprocess.Popen(
+        arbitrator.command, stderr=write_fd, env=arbitrator.environment
+    ) as process:
+        os.close(write_fd)
         try:
-            assert b"listens on" in os.read(reading, 4_096)
+            assert b"listens on" in os.read(read_fd, 4_096)
+            # Each connection is logged, so this fills the pipe.
             for _ in range(1_500):
                 with arbitrator.node() as node:
                     node.join(b"c", 1)
-                    assert node.ask(ECHO) == EchoReply(ECHO.body, 7)
+                    assert node.ask(ECHO) == ECHO_REPLY
             process.terminate()
-            assert process.wait(PATIENCE_S) == 0
+            assert process.wait(WAIT_TIMEOUT_S) == 0
         finally:
             process.kill()
-            os.close(reading)
+            os.close(read_fd)
 
 
-def test_a_log_that_is_closed_ends_nothing(tmp_path):
+def test_closed_log_pipe_does_not_stop_the_arbitrator(tmp_path):
     arbitrator = ArbitratorProcess(tmp_path, "--tls", "off")
     arbitrator.environment["NOTIFY_SOCKET"] = ""
-    reading, writing = os.pipe()
-    with subprocess.Popen(arbitrator.command, stderr=writing, env=arbitrator.environment) as process:
-        os.close(writing)
+    read_fd, write_fd = os.pipe()
+    with subprocess.Popen(
+        arbitrator.command, stderr=write_fd, env=arbitrator.environment
+    ) as process:
+        os.close(write_fd)
         try:
-            assert b"listens on" in os.read(reading, 4_096)
-            os.close(reading)
-            for number in (1, 2):
+            assert b"listens on" in os.read(read_fd, 4_096)
+            os.close(read_fd)
+            for node_id in (1, 2):
                 with arbitrator.node() as node:
-                    node.join(b"c", number)
-                    assert node.ask(ECHO) == EchoReply(ECHO.body, 7)
+                    node.join(b"c", node_id)
+                    assert node.ask(ECHO) == ECHO_REPLY
             process.terminate()
-            assert process.wait(PATIENCE_S) == 0
+            assert process.wait(WAIT_TIMEOUT_S) == 0
         finally:
             process.kill()
 
 
-def test_each_line_of_the_json_log_is_an_object(tmp_path):
+def test_json_log_has_one_object_per_line(tmp_path):
     with arbitrator_process(tmp_path, "--tls", "off", "--log-format", "json") as arbitrator:
         with arbitrator.node() as node:
             node.join(b"c\n\x1b[31m", 1)
@@ -270,20 +340,19 @@ def test_each_line_of_the_json_log_is_an_object(tmp_path):
     assert joined["address"].startswith("::ffff:127.0.0.1:")
 
 
-def test_damaged_token_of_the_page_is_a_problem_until_there_is_a_new_one(tmp_path):
+def test_corrupt_dashboard_token_is_reported_until_replaced(tmp_path):
     token = tmp_path / "data" / "dashboard" / "token"
     token.parent.mkdir(parents=True)
     token.write_bytes(b"\xff\xfe\xfd")
     token.chmod(0o600)
 
-    def wait_until(is_damaged):
-        end = time.monotonic() + PATIENCE_S
-        while bool(problem := arbitrator.status()["dashboard"]["problem"]) != is_damaged:
-            assert time.monotonic() < end, arbitrator.log()
-            time.sleep(0.1)
-        return problem
+    def get_problem():
+        return arbitrator.status()["dashboard"]["problem"]
 
-    with arbitrator_process(tmp_path, "--tls", "off", "--dashboard", f"127.0.0.1:{free_port()}") as arbitrator:
-        assert "`thirdvote dashboard token --new`" in wait_until(True)["hint"]
-        make_token(arbitrator.data)
-        wait_until(False)
+    options = ("--tls", "off", "--dashboard", f"127.0.0.1:{free_port()}")
+    with arbitrator_process(tmp_path, *options) as arbitrator:
+        problem = poll_until(get_problem, "the corrupt token is reported")
+        assert "`thirdvote dashboard token --new`" in problem["hint"]
+
+        create_read_token(arbitrator.data)
+        poll_until(lambda: not get_problem(), "the problem is cleared")

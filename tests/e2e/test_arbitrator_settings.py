@@ -1,45 +1,60 @@
-"""What a running arbitrator takes over on SIGHUP, seen in what it says of a cluster."""
+"""Tests that a running arbitrator applies changed cluster settings on SIGHUP."""
 
 import signal
 
 import pytest
 
-from tests.arbitrator_process import arbitrator_process
+from tests.support.servers.arbitrator_process import arbitrator_process
 
 pytestmark = pytest.mark.slow
 
 
-def test_settings_of_one_cluster_are_taken_over(tmp_path):
-    file = tmp_path / "thirdvote.toml"
-    file.write_text('[clusters.web]\nhandover = "stock"\n')
+def handover_by_cluster(arbitrator):
+    return {name: cluster["handover"] for name, cluster in arbitrator.clusters().items()}
+
+
+def test_sighup_applies_per_cluster_settings(tmp_path):
+    config = tmp_path / "thirdvote.toml"
+    config.write_text('[clusters.web]\nhandover = "stock"\n')
     with (
-        arbitrator_process(tmp_path, "--tls", "off", "--config", str(file)) as arbitrator,
+        arbitrator_process(tmp_path, "--tls", "off", "--config", str(config)) as arbitrator,
         arbitrator.node() as web,
         arbitrator.node() as db,
     ):
         web.join(b"web", 1)
         db.join(b"db", 1)
-        assert {name: cluster["handover"] for name, cluster in arbitrator.clusters().items()} == {"web": "stock", "db": "safe"}
+        assert handover_by_cluster(arbitrator) == {"web": "stock", "db": "safe"}
 
-        file.write_text('handover = "fast"\nlate-answers = "off"\n[clusters.web]\ntimeout = 5\n')
+        # The invalid timeout keeps the valid changes from being applied.
+        config.write_text('handover = "fast"\nlate-answers = "off"\n[clusters.web]\ntimeout = 5\n')
         arbitrator.kill(signal.SIGHUP)
         line = arbitrator.wait_for_log("error", "reload")
         assert "clusters.\"web\".timeout is '5', but must be milliseconds" in line
         assert arbitrator.clusters()["db"]["handover"] == "safe"
 
-        file.write_text('handover = "fast"\nlate-answers = "off"\n[clusters.web]\ntimeout = 1000\n')
+        config.write_text(
+            'handover = "fast"\nlate-answers = "off"\n[clusters.web]\ntimeout = 1000\n'
+        )
         arbitrator.kill(signal.SIGHUP)
-        assert arbitrator.wait_for_log("info", "reload").endswith("Changed: handover, late-answers, clusters")
-        assert {name: cluster["handover"] for name, cluster in arbitrator.clusters().items()} == {"web": "fast", "db": "fast"}
+        line = arbitrator.wait_for_log("info", "reload")
+        assert line.endswith("Changed: handover, late-answers, clusters")
+        assert handover_by_cluster(arbitrator) == {"web": "fast", "db": "fast"}
 
 
-def test_a_token_timeout_that_was_not_told_before_counts_at_once(tmp_path):
-    file = tmp_path / "thirdvote.toml"
-    file.write_text("")
-    with arbitrator_process(tmp_path, "--tls", "off", "--config", str(file)) as arbitrator, arbitrator.node() as node:
+def test_new_token_timeout_applies_at_once(tmp_path):
+    config = tmp_path / "thirdvote.toml"
+    config.write_text("")
+    with (
+        arbitrator_process(tmp_path, "--tls", "off", "--config", str(config)) as arbitrator,
+        arbitrator.node() as node,
+    ):
         node.join(b"web", 1)
-        before = arbitrator.clusters()["web"]["bounds"]["handover_s"]
-        file.write_text("[clusters.web]\ntoken = 200000\n")
+        before_s = arbitrator.clusters()["web"]["bounds"]["handover_s"]
+        token_s = 200
+
+        config.write_text(f"[clusters.web]\ntoken = {token_s * 1_000}\n")
         arbitrator.kill(signal.SIGHUP)
         arbitrator.wait_for_log("info", "reload")
-        assert arbitrator.clusters()["web"]["bounds"]["handover_s"] >= before + 200
+
+        after_s = arbitrator.clusters()["web"]["bounds"]["handover_s"]
+        assert after_s >= before_s + token_s

@@ -1,4 +1,4 @@
-"""A stock server's nodes go on at ours, with no change, and back; quorum is never lost on the way."""
+"""Tests that unchanged nodes move from the stock server to ours and back without losing quorum."""
 
 import json
 import sys
@@ -6,21 +6,29 @@ import time
 
 import pytest
 
-from tests.e2e.lab.arbitrator import CONTROL_SOCKET, STATUS, STOCK_DATABASE, OwnNames, StockNames
+from tests.e2e.lab.arbitrator import (
+    CONTROL_SOCKET,
+    STATUS_REQUEST,
+    STOCK_DATABASE,
+    QnetdArbitrator,
+    ThirdvoteArbitrator,
+)
 from tests.e2e.lab.cluster import running_cluster
-from tests.e2e.lab.enrolled import enrol_anew
+from tests.e2e.lab.reenroll import reenroll_node
 from tests.e2e.lab.settings import QUICK_TOKEN_MS, Settings
 
 pytestmark = pytest.mark.slow
 
-OURS = (sys.executable, "-m", "thirdvote")
-IN_THE_MACHINE = "/etc/corosync/qnetd/nssdb"
+THIRDVOTE = (sys.executable, "-m", "thirdvote")
+# As seen from inside the arbitrator's machine.
+NSSDB_PATH = "/etc/corosync/qnetd/nssdb"
 
-VOTE_GONE_SECONDS_MAX = 60
+SETTINGS = Settings(token_ms=QUICK_TOKEN_MS)
+VOTE_LOSS_TIMEOUT_S = 60
 
 
-class BothServers(StockNames):
-    """Debian's server, and ours on the same address when it is that one's turn."""
+class SwitchableServer(QnetdArbitrator):
+    """A machine that runs either Debian's server or ours, on the same address."""
 
     def __init__(self, switch, folder):
         super().__init__(switch, folder, server="stock")
@@ -39,77 +47,106 @@ class BothServers(StockNames):
 
     def start_ours(self):
         self.is_ours = True
-        serve = (*OURS, "serve", "--enroll-ssh", "off", "--enroll-https", "off", "--dashboard", "off")
-        self._start_and_wait("thirdvote", serve, CONTROL_SOCKET, STATUS)
+        serve = [*THIRDVOTE, "serve"]
+        serve += ["--enroll-ssh", "off", "--enroll-https", "off", "--dashboard", "off"]
+        self._start_and_wait("thirdvote", serve, CONTROL_SOCKET, STATUS_REQUEST)
 
     def thirdvote(self, *arguments):
-        return self.run(*OURS, *arguments)
+        return self.run(*THIRDVOTE, *arguments)
 
 
-def nobody_lost_quorum(cluster, since):
-    return [cluster.watch.lost_quorum(node.number, since) for node in cluster.nodes] == [[] for _ in cluster.nodes]
+def assert_quorum_was_kept(cluster, since):
+    for node in cluster.nodes:
+        assert cluster.watch.lost_quorum(node.number, since) == []
 
 
-def vote_is_gone(cluster):
-    cluster.watch.wait(lambda now: all(state.total_votes == 2 for state in now.values()), VOTE_GONE_SECONDS_MAX, "the vote is gone")
+def wait_for_vote_loss(cluster):
+    cluster.watch.wait(
+        lambda now: all(state.total_votes == 2 for state in now.values()),
+        VOTE_LOSS_TIMEOUT_S,
+        "the vote is gone",
+    )
 
 
-def test_from_stock_and_back(real_nodes, tmp_path):
-    with running_cluster(Settings(token_ms=QUICK_TOKEN_MS), 2, BothServers, tmp_path) as cluster:
-        arbitrator, start = cluster.arbitrator, time.monotonic()
+def test_migration_from_stock_and_back_keeps_quorum(real_nodes, tmp_path):
+    with running_cluster(SETTINGS, 2, SwitchableServer, tmp_path) as cluster:
+        arbitrator = cluster.arbitrator
+        start = time.monotonic()
+
+        # From the stock server to ours.
         arbitrator.stop_server()
-        assert "1 cluster with a certificate: lab" in arbitrator.thirdvote("ca", "import-nss", IN_THE_MACHINE)
-        vote_is_gone(cluster)
+        output = arbitrator.thirdvote("ca", "import-nss", NSSDB_PATH)
+        assert "1 cluster with a certificate: lab" in output
+        wait_for_vote_loss(cluster)
         arbitrator.start_ours()
         cluster.wait_all_votes()
-        assert nobody_lost_quorum(cluster, start)
-        (known,) = json.loads(arbitrator.thirdvote("ca", "list", "--json"))
-        assert (known["cluster"], known["way"], known["in_use"], known["last_used_by"]) == ("lab", "imported", True, "1, 2")
-        (shown,) = json.loads(arbitrator.thirdvote("clusters", "--json"))
-        assert [(node["tls"], node["certificate_verified"]) for node in shown["nodes"]] == [(True, True)] * 2
+        assert_quorum_was_kept(cluster, since=start)
 
+        (certificate,) = json.loads(arbitrator.thirdvote("ca", "list", "--json"))
+        assert certificate["cluster"] == "lab"
+        assert certificate["way"] == "imported"
+        assert certificate["in_use"] is True
+        assert certificate["last_used_by"] == "1, 2"
+        (status,) = json.loads(arbitrator.thirdvote("clusters", "--json"))
+        assert [node["tls"] for node in status["nodes"]] == [True, True]
+        assert [node["certificate_verified"] for node in status["nodes"]] == [True, True]
+
+        # Back to the stock server, with an exported database instead of its original one.
         database = arbitrator.etc / STOCK_DATABASE
         database.rename(database.with_name("nssdb.before"))
-        arbitrator.thirdvote("ca", "export-nss", IN_THE_MACHINE)
+        arbitrator.thirdvote("ca", "export-nss", NSSDB_PATH)
         arbitrator.stop_server()
-        vote_is_gone(cluster)
+        wait_for_vote_loss(cluster)
         arbitrator.start_server()
         cluster.wait_all_votes()
-        assert nobody_lost_quorum(cluster, start)
+        assert_quorum_was_kept(cluster, since=start)
         assert "TLS active:\t\tYes (client certificate verified)" in arbitrator.qnetd_tool("-lv")
 
 
-def test_one_of_ours_follows_the_stock_tools_authority(real_nodes, tmp_path):
-    """Node 1 trusts only the stock tool's, node 2 only ours. The server's certificate has no extensions at first, then ours."""
-    with running_cluster(Settings(token_ms=QUICK_TOKEN_MS), 2, BothServers, tmp_path) as cluster:
-        arbitrator, start = cluster.arbitrator, time.monotonic()
+def test_rollover_from_an_imported_stock_ca(real_nodes, tmp_path):
+    """Node 1 trusts only the stock tool's CA, and node 2 only ours.
+
+    The server certificate has no extensions at first, and has ours after the renewal.
+    """
+    with running_cluster(SETTINGS, 2, SwitchableServer, tmp_path) as cluster:
+        arbitrator = cluster.arbitrator
+        start = time.monotonic()
         arbitrator.stop_server()
-        arbitrator.thirdvote("ca", "import-nss", IN_THE_MACHINE)
+        arbitrator.thirdvote("ca", "import-nss", NSSDB_PATH)
         arbitrator.start_ours()
+
         arbitrator.thirdvote("ca", "renew", "--authority")
-        enrol_anew(cluster.node(2), arbitrator, arbitrator.folder / "lib" / "thirdvote" / "pki" / "ca.crt", "lab")
+        new_ca = arbitrator.folder / "lib" / "thirdvote" / "pki" / "ca.crt"
+        reenroll_node(cluster.node(2), arbitrator, new_ca, "lab")
         cluster.wait_all_votes()
+
         arbitrator.thirdvote("ca", "renew")
         for node in cluster.nodes:
             node.stop_qdevice()
             node.start_qdevice()
         cluster.wait_all_votes()
-        shown = {each["last_used_by"]: each["authority"] for each in json.loads(arbitrator.thirdvote("ca", "list", "--json"))}
-        assert shown == {"1": "QNet CA", "2": "QNet CA 2"}
-        assert nobody_lost_quorum(cluster, start)
+
+        inventory = json.loads(arbitrator.thirdvote("ca", "list", "--json"))
+        ca_by_node = {entry["last_used_by"]: entry["authority"] for entry in inventory}
+        assert ca_by_node == {"1": "QNet CA", "2": "QNet CA 2"}
+        assert_quorum_was_kept(cluster, since=start)
 
 
-def test_our_own_authority_at_the_stock_server(real_nodes, tmp_path):
-    """It was made here, with keys of another kind than the stock tool's; the stock tool signs with it."""
-    with running_cluster(Settings(token_ms=QUICK_TOKEN_MS), 2, OwnNames, tmp_path) as cluster:
-        arbitrator, start = cluster.arbitrator, time.monotonic()
-        arbitrator.thirdvote("ca", "export-nss", IN_THE_MACHINE)
+def test_stock_server_works_with_our_exported_ca(real_nodes, tmp_path):
+    """Our CA has a different key type than the stock tool's, but that tool can sign with it."""
+    with running_cluster(SETTINGS, 2, ThirdvoteArbitrator, tmp_path) as cluster:
+        arbitrator = cluster.arbitrator
+        start = time.monotonic()
+
+        arbitrator.thirdvote("ca", "export-nss", NSSDB_PATH)
         arbitrator.stop_server()
-        vote_is_gone(cluster)
+        wait_for_vote_loss(cluster)
         arbitrator.server = arbitrator.start("qnetd", "corosync-qnetd", "-f", "-d", "-s", "on")
         cluster.wait_all_votes()
-        assert nobody_lost_quorum(cluster, start)
-        assert "TLS active:\t\tYes (client certificate verified)" in arbitrator.run("corosync-qnetd-tool", "-lv")
-        node = cluster.node(1)
-        arbitrator.run("corosync-qnetd-certutil", "-s", "-c", node.database / "qdevice-net-node.crq", "-n", "lab")
+        assert_quorum_was_kept(cluster, since=start)
+        listing = arbitrator.run("corosync-qnetd-tool", "-lv")
+        assert "TLS active:\t\tYes (client certificate verified)" in listing
+
+        request = cluster.node(1).database / "qdevice-net-node.crq"
+        arbitrator.run("corosync-qnetd-certutil", "-s", "-c", request, "-n", "lab")
         assert (arbitrator.etc / STOCK_DATABASE / "cluster-lab.crt").stat().st_size > 0

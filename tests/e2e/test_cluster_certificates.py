@@ -1,4 +1,4 @@
-"""A node's certificates, made by the stock tool, NSS and openssl in a private /etc/corosync."""
+"""Tests for node certificates, using the stock tool, NSS and openssl in a private /etc/corosync."""
 
 import os
 import shutil
@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from thirdvote.certificates import material, signing
-from thirdvote.cluster_setup import certificates, unfinished
-from thirdvote.cluster_setup.host import CommandResult
+from thirdvote.common.certificates import signing, x509_utils
+from thirdvote.node_setup import certificates, journal
+from thirdvote.node_setup.host import CommandResult
 
 PROGRAMS = ("corosync-qdevice-net-certutil", "certutil", "pk12util", "openssl", "unshare")
 missing = [program for program in PROGRAMS if shutil.which(program) is None]
@@ -23,22 +23,35 @@ pytestmark = [
 ]
 
 NAME = r"Büro/B\xfcro"
-PRIVATE = 'mount --bind "$1" /etc/corosync && shift && exec "$@"'
+PRIVATE_MOUNT_SCRIPT = 'mount --bind "$1" /etc/corosync && shift && exec "$@"'
 
 
 class PrivateHost:
+    """Implements `node_setup.host.Host` with real commands and a private /etc/corosync."""
+
     def __init__(self, etc, path=None):
         etc.mkdir()
-        self.name, self._etc, self._path = etc.name, etc, path or os.environ["PATH"]
+        self.name = etc.name
+        self._etc = etc
+        self._path = path or os.environ["PATH"]
 
-    def run(self, *command, data=b"", seconds_max=120):
-        private = ["unshare", "--mount", "--propagation", "private", "sh", "-c", PRIVATE, "sh", str(self._etc), *command]
-        ours, its = socket.socketpair()  # standard input is a socket over ssh, too
-        with ours, its:
-            ours.sendall(data)
-            ours.shutdown(socket.SHUT_WR)
-            done = subprocess.run(private, stdin=its, capture_output=True, timeout=seconds_max, check=False, env={"PATH": self._path})
-        return CommandResult(done.returncode, done.stdout, done.stderr.decode())
+    def run(self, *command, data=b"", timeout_s=120):
+        private = ["unshare", "--mount", "--propagation", "private"]
+        private += ["sh", "-c", PRIVATE_MOUNT_SCRIPT, "sh", str(self._etc), *command]
+        # Standard input is a socket, as it is over SSH.
+        sender, stdin = socket.socketpair()
+        with sender, stdin:
+            sender.sendall(data)
+            sender.shutdown(socket.SHUT_WR)
+            result = subprocess.run(
+                private,
+                stdin=stdin,
+                capture_output=True,
+                timeout=timeout_s,
+                check=False,
+                env={"PATH": self._path},
+            )
+        return CommandResult(result.returncode, result.stdout, result.stderr.decode())
 
 
 @pytest.fixture(scope="module")
@@ -47,57 +60,75 @@ def authority():
 
 
 def install(host, authority):
-    """Returns certificate and key for other nodes, and both as PEM."""
-    certificates.set_aside(host)
-    certificates.trust(host, material.certificate_pem(authority.certificate).decode())
-    asked = signing.check(certificates.make_request(host, NAME), NAME)
-    signed = signing.cluster_certificate(signing.request_key(asked), NAME, authority, datetime.now(UTC))
-    certificate = material.certificate_pem(signed).decode()
-    bundle = certificates.take(host, certificate)
-    return bundle, certificate, certificates.make_key(host)
+    """Install a new certificate. Return the bundle for other nodes, and PEM certificate and key."""
+    certificates.back_up(host)
+    certificates.create_database(host, x509_utils.certificate_pem(authority.certificate).decode())
+    request = signing.validate_request(certificates.create_request(host, NAME), NAME)
+    signed = signing.sign_cluster_certificate(
+        signing.extract_public_key(request), NAME, authority, datetime.now(UTC)
+    )
+    certificate = x509_utils.certificate_pem(signed).decode()
+    bundle = certificates.install_certificate(host, certificate)
+    return bundle, certificate, certificates.export_key(host)
 
 
-def in_use(host):
-    """The certificate that the stock device shows, its key in NSS, and the key of our daemon."""
-    database = f"sql:{certificates.DATABASE}"
-    shown = host.run("certutil", "-L", "-d", database, "-n", certificates.NICKNAME, "-a").output
-    return shown, host.run("certutil", "-K", "-d", database).output, certificates.read(host, certificates.KEY)
+def read_credentials(host):
+    """Return the stock daemon's certificate, its key listing in NSS, and our daemon's key."""
+    database = f"sql:{certificates.DATABASE_PATH}"
+    certificate = host.run("certutil", "-L", "-d", database, "-n", certificates.NICKNAME, "-a")
+    key_listing = host.run("certutil", "-K", "-d", database)
+    key_file = certificates.read_file(host, certificates.KEY_PATH)
+    return certificate.stdout, key_listing.stdout, key_file
 
 
-def test_an_undone_replacement_keeps_the_old_key(tmp_path, authority):
+def test_undoing_a_replacement_restores_the_old_key(tmp_path, authority):
     host = PrivateHost(tmp_path / "n1")
     install(host, authority)
-    unfinished.end(host)
-    before = in_use(host)
+    journal.end_run(host)
+    before = read_credentials(host)
+
     install(host, authority)
-    assert not set(before) & set(in_use(host))
-    certificates.bring_back(host)
-    assert in_use(host) == before
+    assert set(before).isdisjoint(read_credentials(host))
+
+    certificates.restore(host)
+    assert read_credentials(host) == before
 
 
-def test_another_node_gets_the_same_key(tmp_path, authority):
-    first, second = PrivateHost(tmp_path / "n1"), PrivateHost(tmp_path / "n2")
+def test_second_node_gets_the_same_key(tmp_path, authority):
+    first = PrivateHost(tmp_path / "n1")
+    second = PrivateHost(tmp_path / "n2")
     bundle, certificate, key = install(first, authority)
-    certificates.trust(second, material.certificate_pem(authority.certificate).decode())
-    certificates.take_bundle(second, bundle, certificate, key)
-    assert in_use(first) == in_use(second)
+    certificates.create_database(second, x509_utils.certificate_pem(authority.certificate).decode())
+
+    certificates.install_bundle(second, bundle, certificate, key)
+
+    assert read_credentials(first) == read_credentials(second)
 
 
-def test_openssl_makes_the_key(tmp_path, authority):
-    """The stock tool takes seconds."""
+def test_key_is_generated_by_openssl(tmp_path, authority):
+    """The stock tool would take several seconds."""
     host = PrivateHost(tmp_path / "n1")
-    certificates.trust(host, material.certificate_pem(authority.certificate).decode())
-    certificates.make_request(host, NAME)
-    assert (certificates.read(host, certificates.KEY) or b"").startswith(b"-----BEGIN PRIVATE KEY-----")
+    certificates.create_database(host, x509_utils.certificate_pem(authority.certificate).decode())
+
+    certificates.create_request(host, NAME)
+
+    key = certificates.read_file(host, certificates.KEY_PATH) or b""
+    assert key.startswith(b"-----BEGIN PRIVATE KEY-----")
 
 
-def test_a_node_without_openssl(tmp_path, authority):
-    folder = tmp_path / "bin"
-    folder.mkdir()
-    for name in {each.name for place in ("/usr/sbin", "/usr/bin") for each in Path(place).iterdir()} - {"openssl"}:
-        (folder / name).symlink_to(shutil.which(name, path="/usr/sbin:/usr/bin") or "/none")
-    host = PrivateHost(tmp_path / "n1", str(folder))
+def test_install_works_without_openssl(tmp_path, authority):
+    bin_directory = tmp_path / "bin"
+    bin_directory.mkdir()
+    programs = {
+        path.name for directory in ("/usr/sbin", "/usr/bin") for path in Path(directory).iterdir()
+    }
+    for name in programs - {"openssl"}:
+        (bin_directory / name).symlink_to(shutil.which(name, path="/usr/sbin:/usr/bin") or "/none")
+    host = PrivateHost(tmp_path / "n1", str(bin_directory))
+
     bundle, certificate, key = install(host, authority)
+
     assert key is None
     assert bundle
-    assert in_use(host)[0].split() == certificate.encode().split()
+    installed_certificate, _, _ = read_credentials(host)
+    assert installed_certificate.split() == certificate.encode().split()

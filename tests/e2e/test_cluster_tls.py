@@ -1,4 +1,7 @@
-"""Every TLS mode of a node against every mode of the server."""
+"""Tests for every combination of the node's and the server's TLS modes.
+
+The `shared_cluster` fixture in conftest.py builds one cluster from `SETTINGS` and `NODES`.
+"""
 
 import re
 
@@ -11,11 +14,11 @@ pytestmark = pytest.mark.slow
 SETTINGS = Settings(token_ms=QUICK_TOKEN_MS)
 NODES = 2
 
-GIVES_UP_SECONDS_MAX = 60
+EXIT_TIMEOUT_S = 60
 
 
 @pytest.mark.parametrize(
-    ("server", "node", "active"),
+    ("server_mode", "node_mode", "active"),
     [
         ("off", "off", "No"),
         ("off", "on", "No"),
@@ -26,30 +29,38 @@ GIVES_UP_SECONDS_MAX = 60
         ("req", "required", "Yes (client certificate verified)"),
     ],
 )
-def test_modes_that_fit(shared_cluster, server, node, active):
-    set_modes(shared_cluster, server, node)
+def test_compatible_modes_connect(shared_cluster, server_mode, node_mode, active):
+    set_modes(shared_cluster, server_mode, node_mode)
     shared_cluster.restore()
-    assert re.findall(r"TLS active:\t+(.*)", shared_cluster.arbitrator.qnetd_tool("-lv")) == [active, active]
+
+    listing = shared_cluster.arbitrator.qnetd_tool("-lv")
+    assert re.findall(r"TLS active:\t+(.*)", listing) == [active, active]
 
 
-@pytest.mark.parametrize(("server", "node"), [("off", "required"), ("req", "off")])
-def test_modes_that_do_not_fit(shared_cluster, server, node):
-    """The stock device ends when the arbitrator has not the mode that it needs; the nodes keep the quorum that they have without it."""
-    set_modes(shared_cluster, server, node)
+@pytest.mark.parametrize(("server_mode", "node_mode"), [("off", "required"), ("req", "off")])
+def test_incompatible_modes_stop_the_stock_daemon(shared_cluster, server_mode, node_mode):
+    """The nodes stay quorate with their own two votes."""
+    set_modes(shared_cluster, server_mode, node_mode)
     shared_cluster.arbitrator.start_server()
-    for cluster_node in shared_cluster.nodes:
-        cluster_node.start_qdevice()
-    assert [device.wait(GIVES_UP_SECONDS_MAX) for each in shared_cluster.nodes if (device := each.qdevice)] == [1, 1]
+    for node in shared_cluster.nodes:
+        node.start_qdevice()
+
+    exit_statuses = [node.qdevice.wait(EXIT_TIMEOUT_S) for node in shared_cluster.nodes]
+    assert exit_statuses == [1, 1]
     shared_cluster.watch.wait(
-        lambda now: all(state.quorate and state.total_votes == 2 and not state.cast for state in now.values()), 5, "two votes on both nodes"
+        lambda now: all(
+            state.quorate and state.total_votes == 2 and not state.cast for state in now.values()
+        ),
+        seconds=5,
+        description="two votes on both nodes",
     )
     assert 'Cluster "' not in shared_cluster.arbitrator.qnetd_tool("-l")
 
 
-def set_modes(cluster, server, node):
-    """With neither devices nor server running."""
-    for cluster_node in cluster.nodes:
-        cluster_node.stop_qdevice()
+def set_modes(cluster, server_mode, node_mode):
+    """Stop the daemons and the server, and set their TLS modes."""
+    for node in cluster.nodes:
+        node.stop_qdevice()
     cluster.arbitrator.stop_server()
-    cluster.arbitrator.tls = server
-    cluster.configure(node)
+    cluster.arbitrator.tls = server_mode
+    cluster.configure(tls=node_mode)

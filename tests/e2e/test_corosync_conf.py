@@ -1,4 +1,7 @@
-"""Corosync tests its file: we can read each one that it takes, and show why it refuses another one."""
+"""Tests that compare our handling of corosync.conf with Corosync's own check.
+
+We must be able to parse every file that Corosync accepts, and explain every rejection.
+"""
 
 import os
 import re
@@ -8,8 +11,8 @@ from random import Random
 
 import pytest
 
-from thirdvote.cluster_setup.corosync_conf import Document
-from thirdvote.cluster_setup.running_cluster import CONF_TEST, conf_problem
+from thirdvote.node_setup.corosync_conf import ConfigDocument
+from thirdvote.node_setup.running_cluster import CONF_TEST_COMMAND, parse_conf_error
 
 PROGRAMS = ("corosync", "ip", "mount", "unshare")
 missing = [program for program in PROGRAMS if shutil.which(program) is None]
@@ -20,13 +23,14 @@ pytestmark = [
     pytest.mark.skipif(bool(missing), reason=f"not installed: {', '.join(missing)}"),
 ]
 
-GENERATED = 300
+GENERATED_COUNT = 300
 
-RUN = """\
+# Checks each file as a node with the address 10.91.0.1 would, and saves the output and the exit
+# status next to it.
+CHECK_SCRIPT = """\
 ip link set lo up; ip addr add 10.91.0.1/24 dev lo; mount --bind "$1" /etc/corosync; cd "$1"
-for each in *.conf; do sh -c "$2" sh "$1/$each" > "$each.said"; echo $? > "$each.status"; done
+for file in *.conf; do sh -c "$2" sh "$1/$file" > "$file.output"; echo $? > "$file.status"; done
 """
-"""As on a node with that address. Each file gets what was said about it, and the status."""
 
 BASE = """\
 totem {
@@ -55,18 +59,25 @@ system {
 }
 """
 
-LINES = """\
-transport: udpu|transport: tcp|version: 02|version: 1|token: 20|token: 0|token: 1 s|token: +900|token:|consensus: 10|join: 5000|hold: 5
-crypto_cipher: aes256|crypto_cipher: 3des|crypto_hash: sha256|secauth: on|ip_version: ipv4|ip_version: 4|link_mode: rr|link_mode: fast
-config_version: -1|config_version: x|config_version: 18446744073709551616|token_warning: 101|knet_compression_model: gzip|threads: many
-expected_votes: 1|expected_votes: 2 # two|two_node:1|two_node :0|two_node: 256|wait_for_all: yes|quorum_votes: 2|quorum_votes: -1
-nodeid: 3|nodeid: 0|nodeid: 1|nodeid: 70000|nodeid: x|datacenterid: east|ring1_addr: 10.92.0.1|ring0_addr: fd00::1
-ring0_addr: 10.91.0.7 # spare|merge: 5
-sched_rr: maybe|sched_rr: yes|move_to_root_cgroup: x|# comment|#comment {|no statement|foo bar: 1|a: 1|key: value: more|:|::|x {|} # end|}}
-totem.version: 1|quorum.two_node: 1|device.votes: 1|exec_ping: /bin/sh -c "{ ping; }"|name: M\u00fcller|\u043a\u043b\u044e\u0447: 1\
+# Valid and invalid lines to insert into `BASE`, separated by "|" or a newline.
+EXTRA_LINES = """\
+transport: udpu|transport: tcp|version: 02|version: 1|token: 20|token: 0|token: 1 s|token: +900
+token:|consensus: 10|join: 5000|hold: 5
+crypto_cipher: aes256|crypto_cipher: 3des|crypto_hash: sha256|secauth: on|ip_version: ipv4
+ip_version: 4|link_mode: rr|link_mode: fast
+config_version: -1|config_version: x|config_version: 18446744073709551616|token_warning: 101
+knet_compression_model: gzip|threads: many
+expected_votes: 1|expected_votes: 2 # two|two_node:1|two_node :0|two_node: 256|wait_for_all: yes
+quorum_votes: 2|quorum_votes: -1
+nodeid: 3|nodeid: 0|nodeid: 1|nodeid: 70000|nodeid: x|datacenterid: east|ring1_addr: 10.92.0.1
+ring0_addr: fd00::1|ring0_addr: 10.91.0.7 # spare|merge: 5
+sched_rr: maybe|sched_rr: yes|move_to_root_cgroup: x|# comment|#comment {|no statement|foo bar: 1
+a: 1|key: value: more|:|::|x {|} # end|}}
+totem.version: 1|quorum.two_node: 1|device.votes: 1|exec_ping: /bin/sh -c "{ ping; }"
+name: M\u00fcller|\u043a\u043b\u044e\u0447: 1\
 """.replace("\n", "|").split("|")
 
-BY_HAND = {
+HANDWRITTEN_FILES = {
     "byte-order mark": b"\xef\xbb\xbf" + BASE.encode(),
     "byte-order mark before a comment": b"\xef\xbb\xbf# nodes\n" + BASE.encode(),
     "utf-16": BASE.encode("utf-16"),
@@ -82,54 +93,80 @@ BY_HAND = {
     "all in one line": b"totem { version: 2 }\n" + BASE.encode(),
     "colon before the brace": BASE.replace("quorum {", "quorum: {").encode(),
     "sections twice": (BASE + "totem {\n  token: 500\n}\nquorum {\n  two_node: 0\n}\n").encode(),
-    "list of nodes twice": (BASE + BASE[BASE.index("nodelist") : BASE.index("quorum")].replace("n1", "n3")).encode(),
-    "section at the wrong place": BASE.replace("quorum {\n", "quorum {\n  totem {\n    version: x\n  }\n").encode(),
-    "udpu without nodeid": re.sub(r" +nodeid: .\n", "", BASE).replace("token: 1000", "transport: udpu").encode(),
+    "list of nodes twice": (
+        BASE + BASE[BASE.index("nodelist") : BASE.index("quorum")].replace("n1", "n3")
+    ).encode(),
+    "section at the wrong place": BASE.replace(
+        "quorum {\n", "quorum {\n  totem {\n    version: x\n  }\n"
+    ).encode(),
+    "udpu without nodeid": re.sub(r" +nodeid: .\n", "", BASE)
+    .replace("token: 1000", "transport: udpu")
+    .encode(),
     "knet without nodeid": re.sub(r" +nodeid: .\n", "", BASE).encode(),
-    **{f"comment of {length}": f"#{'x' * (length - 1)}\n{BASE}".encode() for length in (509, 510, 511, 512, 1100)},
+    **{
+        f"comment of {length}": f"#{'x' * (length - 1)}\n{BASE}".encode()
+        for length in (509, 510, 511, 512, 1100)
+    },
     **{f"last line of {length}": f"{BASE}#{'x' * (length - 1)}".encode() for length in (510, 511)},
-    **{f"value of {length}": BASE.replace("office", "o" * length).encode() for length in (490, 494, 495, 496)},
-    **{f"{depth} deep": BASE.encode() + b"a {\n" * depth + b"}\n" * depth for depth in (20, 127, 128)},
+    **{
+        f"value of {length}": BASE.replace("office", "o" * length).encode()
+        for length in (490, 494, 495, 496)
+    },
+    **{
+        f"{depth} deep": BASE.encode() + b"a {\n" * depth + b"}\n" * depth
+        for depth in (20, 127, 128)
+    },
     "address with zeros in front": BASE.replace("10.91.0.2", "10.91.0.002").encode(),
     "link that no node has": BASE.replace(
-        "nodelist {", "totem {\n  interface {\n    linknumber: 1\n    ringnumber: 1\n  }\n}\nnodelist {"
+        "nodelist {",
+        "totem {\n  interface {\n    linknumber: 1\n    ringnumber: 1\n  }\n}\nnodelist {",
     ).encode(),
     "no-break space": BASE.replace("  name", "\u00a0 name").encode(),
     "empty": b"",
 }
 
 
-def generated(seed):
-    """The usual file with one or two other lines, or endings of lines."""
-    random = Random(seed)
+def generate_config(seed):
+    """Return `BASE` with one or two inserted lines or changed line endings."""
+    rng = Random(seed)
     lines = BASE.splitlines()
-    for _ in range(random.choice((1, 1, 2))):
-        place = random.randrange(len(lines))
-        match random.randrange(5):
+    for _ in range(rng.choice((1, 1, 2))):
+        index = rng.randrange(len(lines))
+        match rng.randrange(5):
             case 0 | 1 | 2:
-                lines.insert(place, f"  {random.choice(LINES)}")
+                lines.insert(index, f"  {rng.choice(EXTRA_LINES)}")
             case 3:
-                lines[place] += random.choice((" ", "\t", "\r", " # x", "#", " {", " }", ":", "  \r"))
+                lines[index] += rng.choice((" ", "\t", "\r", " # x", "#", " {", " }", ":", "  \r"))
             case _:
-                lines.insert(place, random.choice(lines))
+                lines.insert(index, rng.choice(lines))
     return "\n".join([*lines, ""]).encode()
 
 
-def test_each_file_is_read_or_refused_with_a_reason(tmp_path):
-    files = BY_HAND | {f"generated {seed}": generated(seed) for seed in range(GENERATED)}
+def test_every_file_is_parsed_or_rejected_with_a_reason(tmp_path):
+    files = HANDWRITTEN_FILES | {
+        f"generated {seed}": generate_config(seed) for seed in range(GENERATED_COUNT)
+    }
     for number, data in enumerate(files.values()):
         (tmp_path / f"{number}.conf").write_bytes(data)
     (tmp_path / "authkey").write_bytes(bytes(range(256)))
-    subprocess.run(["unshare", "--mount", "--net", "sh", "-c", RUN, "sh", tmp_path, CONF_TEST[2]], check=True, stdin=subprocess.DEVNULL)
-    taken = []
+    _shell, _option, check_command, *_ = CONF_TEST_COMMAND
+    command = ["unshare", "--mount", "--net"]
+    command += ["sh", "-c", CHECK_SCRIPT, "sh", tmp_path, check_command]
+
+    subprocess.run(command, check=True, stdin=subprocess.DEVNULL)
+
+    accepted = []
     for number, (name, data) in enumerate(files.items()):
-        said = (tmp_path / f"{number}.conf.said").read_text(errors="replace")
-        if "Assertion" in said:
-            assert "config_version: x" in data.decode(), "`cluster.read` finds this"
+        output = (tmp_path / f"{number}.conf.output").read_text(errors="replace")
+        if "Assertion" in output:
+            # Corosync crashes on this value, so `build_cluster` has its own check for it.
+            assert "config_version: x" in data.decode()
             continue
-        is_taken = (tmp_path / f"{number}.conf.status").read_text() == "0\n"
-        assert bool(conf_problem(said)) != is_taken, f"{name}: {said}"
-        if is_taken:
-            taken.append(name)
-            assert Document(data.decode("utf-8", "surrogateescape")).node_positions(), name
-    assert GENERATED / 5 < len(taken) < GENERATED, "the files are of both kinds"
+        is_accepted = (tmp_path / f"{number}.conf.status").read_text() == "0\n"
+        assert bool(parse_conf_error(output)) != is_accepted, f"{name}: {output}"
+        if is_accepted:
+            accepted.append(name)
+            assert ConfigDocument(data.decode("utf-8", "surrogateescape")).node_positions(), name
+
+    # The sample has enough accepted files and enough rejected ones.
+    assert GENERATED_COUNT / 5 < len(accepted) < GENERATED_COUNT

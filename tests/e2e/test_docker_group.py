@@ -1,159 +1,222 @@
-"""Three arbitrators in Docker, set up and repaired by the lines of docs/group.md. Each test leaves the cluster with its third vote."""
+"""Tests that set up and repair three arbitrators in Docker with the commands of docs/group.md.
+
+Each test leaves the cluster with its third vote.
+"""
 
 import re
 import shutil
 import subprocess
 import time
+from functools import partial
 
 import pytest
 
-from tests.e2e.lab.docker_group import HOSTS, GroupHost, ask_name_server, leader, name_server, steps
-from tests.e2e.lab.docker_host import why_no_engine
+from tests.e2e.lab.docker_group import (
+    HOST_NAMES,
+    GroupHost,
+    get_doc_commands,
+    start_name_server,
+    use_name_server,
+    wait_for_leader,
+)
+from tests.e2e.lab.docker_host import get_docker_skip_reason
 from tests.e2e.lab.group import wait
-from tests.e2e.lab.joining import NAME, joining_lab
-from tests.e2e.test_docker import paste
-from tests.page_commands import commands, marked
+from tests.e2e.lab.joining import CLUSTER_NAME, joining_lab
+from tests.e2e.test_docker import paste_join_command
+from tests.support.doc_commands import read_doc_commands, read_marked_blocks
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_800)]
 
 SUITE = "trixie"
 
-STOP_SECONDS_MAX = 10.0
-"""Docker kills a container after 15 s."""
+# Docker kills a container after 15 s.
+MAX_STOP_TIME_S = 10.0
 
 
 @pytest.fixture(scope="module")
 def lab(real_nodes, tmp_path_factory):
-    """The first arbitrator has had its cluster before the others joined. `lab.hosts` are those of all."""
-    if reason := why_no_engine():
-        pytest.skip(reason)
-    folder = tmp_path_factory.mktemp("group")
-    made = []
+    """A lab whose cluster joined the first arbitrator before the group was formed.
 
-    def first(switch):
-        made.append(name_server(switch, folder / "names"))
-        builder = GroupHost(switch, folder / "images", HOSTS[0])
+    `lab.hosts` lists the hosts of all arbitrators.
+    """
+    if reason := get_docker_skip_reason():
+        pytest.skip(reason)
+    directory = tmp_path_factory.mktemp("group")
+    machines = []
+
+    def create_first_host(switch):
+        machines.append(start_name_server(switch, directory / "names"))
+        builder = GroupHost(switch, directory / "images", HOST_NAMES[0])
         builder.build()
-        made.append(new_host(switch, folder, HOSTS[0]))
-        return made[-1]
+        machines.append(new_host(switch, directory, HOST_NAMES[0]))
+        return machines[-1]
 
     try:
-        with joining_lab(folder, suite=SUITE, arbitrator=first) as lab:
-            lab.hosts = made[1:]
+        with joining_lab(directory, suite=SUITE, arbitrator=create_first_host) as lab:
+            _name_server, first_host = machines
+            lab.hosts = [first_host]
             for node in lab.nodes:
-                ask_name_server(node)
-            set_up(lab, folder)
+                use_name_server(node)
+            set_up_group(lab, directory)
             yield lab
     finally:
-        for machine in made:
+        for machine in machines:
             machine.end()
-        shutil.rmtree(folder)  # images are large
+        # The images are large.
+        shutil.rmtree(directory)
 
 
-def new_host(switch, folder, name):
-    host = GroupHost(switch, folder / name, name)
-    host.take_images(folder / "images")
+def new_host(switch, directory, name):
+    host = GroupHost(switch, directory / name, name)
+    host.copy_images_from(directory / "images")
     return host
 
 
-def set_up(lab, folder):
-    """By the page, from step 1 to step 4."""
-    one = lab.arbitrator
-    for name in HOSTS[1:]:
-        lab.hosts.append(new_host(lab.switch, folder, name))
-        lab.hosts[-1].power_on()
-        lab.hosts[-1].start_server()
+def set_up_group(lab, directory):
+    """Follow steps 1 to 4 of the manual."""
+    host1 = lab.arbitrator
+    for name in HOST_NAMES[1:]:
+        host = new_host(lab.switch, directory, name)
+        lab.hosts.append(host)
+        host.power_on()
+        host.start_server()
     for host in lab.hosts:
         host.check_out()
         host.start_etcd()
-    one.type("docker compose up -d")
-    paste(lab, one.type_when_started(commands("readme")[-1]))
-    *lines, _ = steps("group-in-docker", "one")
+
+    # The cluster joins the first arbitrator while that is still alone.
+    host1.type("docker compose up -d")
+    *_, enroll_open = read_doc_commands("readme")
+    paste_join_command(lab, host1.type_when_started(enroll_open))
+
+    # `GroupHost.join` takes the place of the last command.
+    *lines, _enroll_arbitrator = get_doc_commands("group-in-docker", "one")
     for line in lines:
-        one.type(line)
+        host1.type(line)
     for host in lab.hosts[1:]:
-        assert "is a standby" in host.join(leader(lab.hosts))
-    paste(lab, leader(lab.hosts).type_when_started(f"docker exec -it thirdvote thirdvote enroll open --cluster {NAME} --replace"))
-    wait_until_whole(lab)
+        output = host.join(wait_for_leader(lab.hosts))
+        assert "is a standby" in output
+
+    # Enroll again, so that the nodes use the group's address.
+    enroll_output = wait_for_leader(lab.hosts).type_when_started(
+        f"docker exec -it thirdvote thirdvote enroll open --cluster {CLUSTER_NAME} --replace"
+    )
+    paste_join_command(lab, enroll_output)
+    wait_for_all_votes(lab)
 
 
-def wait_until_whole(lab):
+def wait_for_all_votes(lab):
     lab.wait(lambda: [node.quorum.total_votes for node in lab.nodes] == [3, 3], "three votes")
 
 
-def test_arbitrators_have_the_names_of_their_hosts(lab):
+def wait_for_all_names(lab):
+    """Wait until every arbitrator lists the whole group by host name."""
+
+    def lists_all_names(host):
+        return sorted(member["name"] for member in host.group["members"]) == sorted(HOST_NAMES)
+
     for host in lab.hosts:
-        wait(lambda host=host: sorted(member["name"] for member in host.group["members"]) == sorted(HOSTS), "all are listed")
+        wait(partial(lists_all_names, host), f"{host.name} lists all arbitrators")
 
 
-def test_keepalived_learns_who_leads(lab):
-    """By the command that the page has for Docker."""
-    (command,) = re.findall(r'in Docker: "(.*?)"', marked()["keepalived"])
-    words = command.split()[1:]
-    leads = [subprocess.run(host.command("docker", *words), capture_output=True).returncode == 0 for host in lab.hosts]
-    assert leads == [host.group["leads"] for host in lab.hosts]
+def wait_for_etcd(host):
+    def all_members_respond():
+        group = host.group
+        return group and [member["answers"] for member in group["etcd"]] == [True] * 3
+
+    wait(all_members_respond, "all members of etcd respond")
 
 
-def test_arbitrator_that_is_stopped_while_it_takes_over_ends(lab):
-    """The first process of a container ignores a signal that it does not handle."""
-    first = leader(lab.hosts)
-    others = [host for host in lab.hosts if host is not first]
-    first.run("docker", "stop", "thirdvote")
+def test_arbitrators_are_named_after_their_hosts(lab):
+    wait_for_all_names(lab)
+
+
+def test_keepalived_check_succeeds_only_on_the_leader(lab):
+    """Use the command that the manual gives for Docker."""
+    (command,) = re.findall(r'in Docker: "(.*?)"', read_marked_blocks()["keepalived"])
+    _docker_path, *arguments = command.split()
+
+    succeeded = [
+        subprocess.run(host.command("docker", *arguments), capture_output=True).returncode == 0
+        for host in lab.hosts
+    ]
+
+    assert succeeded == [host.group["leads"] for host in lab.hosts]
+
+
+def test_arbitrator_stops_promptly_during_takeover(lab):
+    """A container's first process ignores signals for which it has no handler."""
+    leader = wait_for_leader(lab.hosts)
+    others = [host for host in lab.hosts if host is not leader]
+
+    leader.run("docker", "stop", "thirdvote")
     for host in others:
-        began = time.monotonic()
+        started_at = time.monotonic()
         host.run("docker", "stop", "thirdvote")
-        assert time.monotonic() - began < STOP_SECONDS_MAX, host.name
+        assert time.monotonic() - started_at < MAX_STOP_TIME_S, host.name
+
     for host in lab.hosts:
         host.run("docker", "start", "thirdvote")
-    wait_until_whole(lab)
+    wait_for_all_votes(lab)
 
 
 def replace_member(host):
-    """What the page has for a host that is left."""
-    client, remove, add = steps("lost-member", "one")
-    for line in client, remove, f"for attempt in 1 2 3; do {add.partition('#')[0]} && break; sleep 1; done":
-        host.type(line)
+    """Run the manual's commands for a surviving host."""
+    define_client, remove_member, add_member = get_doc_commands("lost-member", "one")
+    add_without_comment, _, _ = add_member.partition("#")
+    host.type(define_client)
+    host.type(remove_member)
+    # etcd may still be removing the old member.
+    host.type(f"for attempt in 1 2 3; do {add_without_comment} && break; sleep 1; done")
 
 
-def test_member_that_cannot_start_any_more_is_replaced(lab):
-    one, _, three = lab.hosts
-    three.type(marked()["broken-member"])
-    replace_member(one)
-    first, later = steps("lost-member", "three")
-    three.start_etcd(first)
-    three.type(f"cd; {later}")
-    wait(lambda: [member["answers"] for member in one.group["etcd"]] == [True] * 3, "all members of etcd answer")
-    wait_until_whole(lab)
+def test_broken_etcd_member_is_replaced(lab):
+    host1, _, host3 = lab.hosts
+    host3.type(read_marked_blocks()["broken-member"])
+
+    replace_member(host1)
+    before_start, after_start = get_doc_commands("lost-member", "three")
+    host3.start_etcd(before_start)
+    host3.type(f"cd; {after_start}")
+
+    wait_for_etcd(host1)
+    wait_for_all_votes(lab)
 
 
-def test_lost_host_is_replaced_with_its_member_of_etcd(lab):
-    one, two, three = lab.hosts
-    three.power_off()
-    shutil.rmtree(three.folder)
-    replace_member(one)
-    three = lab.hosts[2] = new_host(lab.switch, one.folder.parent, HOSTS[2])
-    three.power_on()
-    three.start_server()
-    three.check_out()
-    first, later = steps("lost-member", "three")
-    three.start_etcd(first)
-    assert "is a standby" in three.join(leader(lab.hosts))
-    three.type(f"cd; {later}")
-    wait(lambda: [member["answers"] for member in one.group["etcd"]] == [True] * 3, "all members of etcd answer")
-    two.power_off()
-    leader([one, three])
-    wait_until_whole(lab)
-    two.power_on()
-    two.start_server()
-    test_arbitrators_have_the_names_of_their_hosts(lab)
+def test_lost_host_is_replaced_with_its_etcd_member(lab):
+    host1, host2, host3 = lab.hosts
+    host3.power_off()
+    shutil.rmtree(host3.folder)
+
+    replace_member(host1)
+    host3 = lab.hosts[2] = new_host(lab.switch, host1.folder.parent, HOST_NAMES[2])
+    host3.power_on()
+    host3.start_server()
+    host3.check_out()
+    before_start, after_start = get_doc_commands("lost-member", "three")
+    host3.start_etcd(before_start)
+    output = host3.join(wait_for_leader(lab.hosts))
+    assert "is a standby" in output
+    host3.type(f"cd; {after_start}")
+    wait_for_etcd(host1)
+
+    # The new member counts for etcd's majority.
+    host2.power_off()
+    wait_for_leader([host1, host3])
+    wait_for_all_votes(lab)
+
+    host2.power_on()
+    host2.start_server()
+    wait_for_all_names(lab)
 
 
-def test_lost_etcd_is_filled_again(lab):
+def test_lost_etcd_is_repopulated(lab):
     for host in lab.hosts:
-        for line in ("cd", *steps("lost-etcd", "one")):
+        for line in ("cd", *get_doc_commands("lost-etcd", "one")):
             host.type(line)
     for host in lab.hosts:
         host.start_etcd()
-    wait(lambda: (group := lab.hosts[0].group) and [each["answers"] for each in group["etcd"]] == [True] * 3, "all members of etcd answer")
-    leader(lab.hosts)
-    wait_until_whole(lab)
+
+    wait_for_etcd(lab.hosts[0])
+    wait_for_leader(lab.hosts)
+    wait_for_all_votes(lab)

@@ -1,4 +1,7 @@
-"""`thirdvote doctor` on real nodes: one thing after the other is broken and mended, and each time it names what is broken."""
+"""Tests for `thirdvote doctor` on real nodes.
+
+Each test breaks one thing, checks that the doctor names it, and repairs it.
+"""
 
 from __future__ import annotations
 
@@ -8,11 +11,11 @@ import signal
 import sys
 import time
 from contextlib import contextmanager
-from typing import Any
+from functools import partial
 
 import pytest
 
-from tests.e2e.lab.arbitrator import StockNames
+from tests.e2e.lab.arbitrator import QnetdArbitrator
 from tests.e2e.lab.cluster import running_cluster
 from tests.e2e.lab.joining import joining_lab
 from tests.e2e.lab.namespaces import run
@@ -22,201 +25,254 @@ pytestmark = pytest.mark.slow
 
 TIMEOUT_MS = 4_000
 DOCTOR = (sys.executable, "-m", "thirdvote", "doctor", "--here", "--json")
-SEEN_SECONDS_MAX = 60
+DETECTION_TIMEOUT_S = 60
+
+# The exit statuses of `thirdvote doctor`, and of `thirdvote status` on a node.
+EXIT_WARNING = 1
+EXIT_FAILURE = 2
+EXIT_NO_VOTE = 3
+EXIT_NO_QUORUM = 4
 
 
-class Doctor:
-    """On a machine of the lab."""
+class DoctorRunner:
+    """Runs `thirdvote doctor` and `thirdvote status` on the machines of a lab."""
 
     def __init__(self, lab):
         self.lab = lab
 
-    def on(self, machine, *arguments):
-        """Status, and where each id was found."""
+    def run(self, machine, *arguments):
+        """Run the doctor. Return its exit status and the location of each finding, by ID."""
         status, output = self.lab.on(machine, "doctor", "--json", "--ssh", self.lab.ssh, *arguments)
-        found: dict[str, Any] = json.JSONDecoder().raw_decode(output[output.index("{") :])[0]  # what --fix does is behind it
-        return status, {finding["id"]: finding["where"] for finding in found["findings"]}
+        # With --fix, a description of the repairs follows the JSON.
+        json_start = output.index("{")
+        report, _ = json.JSONDecoder().raw_decode(output[json_start:])
+        return status, {finding["id"]: finding["where"] for finding in report["findings"]}
 
     def remedies(self, machine):
-        """What is to be typed on that machine, by the ids of findings."""
+        """Return the commands that the doctor suggests for this machine, by finding ID."""
         _, output = self.lab.on(machine, "doctor", "--json", "--here")
         return {finding["id"]: finding["remedy"] for finding in json.loads(output)["findings"]}
 
-    def here(self, machine, *arguments):
-        return self.on(machine, "--here", *arguments)[1]
+    def local_findings(self, machine, *arguments):
+        _, findings = self.run(machine, "--here", *arguments)
+        return findings
 
-    def until(self, machine, *ids):
-        """Until it sees them all: corosync and the daemons take their time to notice."""
-        deadline = time.monotonic() + SEEN_SECONDS_MAX
-        while not set(ids) <= (found := self.here(machine)).keys():
-            assert time.monotonic() < deadline, f"{ids} in {found}\n{self.lab.evidence()}"
+    def wait_for_findings(self, machine, *ids):
+        """Wait for all these findings. Corosync and the daemons take time to notice a fault."""
+        deadline = time.monotonic() + DETECTION_TIMEOUT_S
+        while not set(ids) <= (findings := self.local_findings(machine)).keys():
+            assert time.monotonic() < deadline, f"{ids} in {findings}\n{self.lab.evidence()}"
             time.sleep(1)
-        return found
+        return findings
 
     def status(self, node):
-        """Of `thirdvote status` there: its exit status, and its sentence, votes and reason. They have to agree with corosync-quorumtool."""
-        status, output = self.lab.on(node, "status", "--json")
-        found = json.loads(output)["node"]
-        quorate = "Quorate:          Yes" in node.quorumtool()
-        assert quorate is (found["answer"] in ("well", "not_everywhere", "no_vote")), output
-        return status, "; ".join(filter(None, (found["text"], found["facts"].get("votes"), found["facts"].get("why"))))
+        """Run `thirdvote status`, and check that it agrees with corosync-quorumtool.
 
-    def wait_whole(self):
-        self.lab.wait(lambda: all(node.quorum.total_votes == 3 for node in self.lab.nodes), "all votes are there")
+        Return its exit status, and its summary, votes and reason in one string.
+        """
+        status, output = self.lab.on(node, "status", "--json")
+        report = json.loads(output)["node"]
+        quorate = "Quorate:          Yes" in node.quorumtool()
+        assert quorate is (report["answer"] in ("well", "not_everywhere", "no_vote")), output
+        parts = (report["text"], report["facts"].get("votes"), report["facts"].get("why"))
+        return status, "; ".join(filter(None, parts))
+
+    def wait_for_all_votes(self):
+        self.lab.wait(
+            lambda: all(node.quorum.total_votes == 3 for node in self.lab.nodes),
+            "all votes are there",
+        )
 
 
 @pytest.fixture(scope="module")
-def doctor(real_nodes, tmp_path_factory):
+def shared_doctor(real_nodes, tmp_path_factory):
     with joining_lab(tmp_path_factory.mktemp("doctor")) as lab:
         status, output = lab.join(lab.token(), "--timeout", str(TIMEOUT_MS))
         assert status == 0, f"{output}\n{lab.evidence()}"
-        yield Doctor(lab)
+        yield DoctorRunner(lab)
 
 
 @pytest.fixture
-def whole(doctor):
-    """Each test leaves it as it was."""
-    doctor.wait_whole()
-    yield doctor
-    doctor.wait_whole()
+def doctor(shared_doctor):
+    """The module's runner. The cluster must have all votes before and after each test."""
+    shared_doctor.wait_for_all_votes()
+    yield shared_doctor
+    shared_doctor.wait_for_all_votes()
 
 
 @contextmanager
-def conf_with(lab, nodes, old, new):
-    """In the files alone; corosync keeps using what it has read."""
-    before = [node.conf for node in nodes]
-    for node, text in zip(nodes, before, strict=True):
-        assert old in text
-        (node.etc / "corosync.conf").write_text(text.replace(old, new))
+def edited_conf(node, old, new):
+    """Temporarily edit the file. Corosync keeps using the configuration that it has loaded."""
+    original = node.conf
+    assert old in original
+    (node.etc / "corosync.conf").write_text(original.replace(old, new))
     try:
         yield
     finally:
-        for node, text in zip(nodes, before, strict=True):
-            (node.etc / "corosync.conf").write_text(text)
+        (node.etc / "corosync.conf").write_text(original)
 
 
-def signal_device(node, number):
-    node.run("sh", "-c", f"kill -{number.value} $(cat /run/corosync-qdevice.pid)")
+def signal_daemon(node, signum):
+    node.run("sh", "-c", f"kill -{signum.value} $(cat /run/corosync-qdevice.pid)")
 
 
-def kill_device(node):
-    """Returns when it has ended, and with it its connection."""
-    ended = "while grep -q '^State:.[^Z]' /proc/$pid/status; do sleep 0.01; done"
-    node.run("sh", "-c", f"pid=$(cat /run/corosync-qdevice.pid); kill -9 $pid; {ended}")
+def kill_daemon(node):
+    """Kill the daemon, and wait until it has exited and its connection is closed."""
+    wait_for_exit = "while grep -q '^State:.[^Z]' /proc/$pid/status; do sleep 0.01; done"
+    node.run("sh", "-c", f"pid=$(cat /run/corosync-qdevice.pid); kill -9 $pid; {wait_for_exit}")
 
 
-def test_a_whole_cluster_has_nothing_to_mend(whole):
-    lab = whole.lab
-    status, found = whole.on(lab.nodes[0])
-    assert status == 0, found
-    assert found.keys() == {"device-votes", "arbitrator-reached"}
+def shut_down_daemon(lab, node, observer):
+    """Shut the daemon down, and wait until `observer` shows it as not registered (NR)."""
+    node.run("corosync-qdevice-tool", "-H")
+    lab.wait(lambda: "NR" in observer.quorumtool(), "corosync sees that the device is gone")
+
+
+def test_healthy_cluster_has_no_problems(doctor):
+    lab = doctor.lab
+    status, findings = doctor.run(lab.nodes[0])
+    assert status == 0, findings
+    assert findings.keys() == {"device-votes", "arbitrator-reached"}
     (before,) = json.loads(lab.arbitrator.thirdvote("clusters", "--json"))
-    assert whole.status(lab.nodes[0]) == (
-        0,
-        "the cluster has its third vote; 3 of 3, 2 are needed, so the cluster survives the loss of one node or the arbitrator",
+
+    status, summary = doctor.status(lab.nodes[0])
+    assert status == 0
+    assert summary == (
+        "the cluster has its third vote; 3 of 3, 2 are needed, "
+        "so the cluster survives the loss of one node or the arbitrator"
     )
-    status, found = whole.on(lab.arbitrator, *(node.address for node in lab.nodes))
-    assert status == 0, found
-    assert found.keys() == {"arbitrator-answers", "ledger-incomplete", "device-votes", "arbitrator-reached"}
+
+    status, findings = doctor.run(lab.arbitrator, *(node.address for node in lab.nodes))
+    assert status == 0, findings
+    assert findings.keys() == {
+        "arbitrator-answers",
+        "ledger-incomplete",
+        "device-votes",
+        "arbitrator-reached",
+    }
+
+    # The doctor has not disturbed any connection.
     (after,) = json.loads(lab.arbitrator.thirdvote("clusters", "--json"))
-    assert [node["connection"] for node in after["nodes"]] == [node["connection"] for node in before["nodes"]], (
-        "a live session was disturbed"
-    )
+    connections_before = [node["connection"] for node in before["nodes"]]
+    assert [node["connection"] for node in after["nodes"]] == connections_before
 
 
-def test_a_device_that_was_stopped_and_is_started_by_fix(whole):
-    first, second = whole.lab.nodes
-    second.run("corosync-qdevice-tool", "-H")
-    whole.lab.wait(lambda: "NR" in first.quorumtool(), "corosync sees that the device is gone")
-    assert whole.here(first)["device-not-running"] == "n2, as n1 (this host) sees it"
-    status, sentence = whole.status(first)
-    assert (status, "its third vote, but n2 would have no quorum alone" in sentence) == (3, True), sentence
-    status, sentence = whole.status(second)
-    assert (status, "corosync-qdevice is not running" in sentence) == (3, True), sentence
-    status, output = whole.lab.on(first, "doctor", "--fix", "--ssh", whole.lab.ssh)
+def test_stopped_daemon_is_started_by_fix(doctor):
+    first, second = doctor.lab.nodes
+    shut_down_daemon(doctor.lab, second, observer=first)
+
+    assert doctor.local_findings(first)["device-not-running"] == "n2, as n1 (this host) sees it"
+    status, summary = doctor.status(first)
+    assert status == EXIT_NO_VOTE, summary
+    assert "its third vote, but n2 would have no quorum alone" in summary, summary
+    status, summary = doctor.status(second)
+    assert status == EXIT_NO_VOTE, summary
+    assert "corosync-qdevice is not running" in summary, summary
+
+    status, output = doctor.lab.on(first, "doctor", "--fix", "--ssh", doctor.lab.ssh)
     assert "repairing: n2: systemctl start corosync-qdevice" in output
-    assert (status, "device-not-running" in output) == (0, False), output
+    assert status == 0, output
+    assert "device-not-running" not in output, output
 
 
-def test_a_device_that_was_killed(whole):
-    first, second = whole.lab.nodes
-    signal_device(second, signal.SIGKILL)
-    whole.lab.wait(lambda: "NA,NV" in first.quorumtool(), "corosync drops the vote")
-    assert whole.here(first)["device-hangs"] == "n2, as n1 (this host) sees it"
-    assert "device-not-running" in whole.here(second)
-    assert "it crashed or was killed" in whole.status(second)[1]
+def test_killed_daemon_is_detected(doctor):
+    first, second = doctor.lab.nodes
+    signal_daemon(second, signal.SIGKILL)
+    # The flags mean "not alive" and "no vote".
+    doctor.lab.wait(lambda: "NA,NV" in first.quorumtool(), "corosync drops the vote")
+
+    assert doctor.local_findings(first)["device-hangs"] == "n2, as n1 (this host) sees it"
+    assert "device-not-running" in doctor.local_findings(second)
+    _, summary = doctor.status(second)
+    assert "it crashed or was killed" in summary
+
     second.run("systemctl", "start", "corosync-qdevice")
 
 
-def test_a_device_that_hangs(whole):
-    second = whole.lab.nodes[1]
-    signal_device(second, signal.SIGSTOP)
-    assert "device-hangs" in whole.here(second)
-    assert "corosync-qdevice does not answer" in whole.status(second)[1]
-    signal_device(second, signal.SIGCONT)
+def test_hung_daemon_is_detected(doctor):
+    _, second = doctor.lab.nodes
+    signal_daemon(second, signal.SIGSTOP)
+
+    assert "device-hangs" in doctor.local_findings(second)
+    _, summary = doctor.status(second)
+    assert "corosync-qdevice does not answer" in summary
+
+    signal_daemon(second, signal.SIGCONT)
     second.run("systemctl", "restart", "corosync-qdevice")
 
 
-def test_an_arbitrator_that_is_off(whole):
-    lab = whole.lab
+def test_stopped_arbitrator_is_detected(doctor):
+    lab = doctor.lab
     lab.arbitrator.stop_server()
-    found = whole.until(lab.nodes[0], "connection-refused", "device-not-connected")
-    assert found["connection-refused"] == "n1 (this host)"
-    status, sentence = whole.status(lab.nodes[0])
-    assert status == 3
-    assert "is not connected to the arbitrator" in sentence
-    assert "2 of 3, 2 are needed, so the cluster survives no further loss" in sentence
-    status, found = whole.on(lab.arbitrator)
-    assert (status, "arbitrator-not-running" in found) == (2, True)
+
+    findings = doctor.wait_for_findings(lab.nodes[0], "connection-refused", "device-not-connected")
+    assert findings["connection-refused"] == "n1 (this host)"
+    status, summary = doctor.status(lab.nodes[0])
+    assert status == EXIT_NO_VOTE
+    assert "is not connected to the arbitrator" in summary
+    assert "2 of 3, 2 are needed, so the cluster survives no further loss" in summary
+
+    status, findings = doctor.run(lab.arbitrator)
+    assert status == EXIT_FAILURE
+    assert "arbitrator-not-running" in findings
     status, output = lab.on(lab.arbitrator, "doctor", "--quick")
-    assert (status, output.count("\n")) == (1, 2), output
+    assert status == 1, output
+    assert output.count("\n") == 2, output
     assert "no arbitrator is running here" in output
+
     lab.arbitrator.start_server()
 
 
-def test_an_arbitrator_that_hangs(whole):
-    server = whole.lab.arbitrator.server
+def test_hung_arbitrator_is_detected(doctor):
+    server = doctor.lab.arbitrator.server
     server.signal(signal.SIGSTOP)
     try:
-        status, output = whole.lab.on(whole.lab.arbitrator, "doctor", "--quick")
-        assert (status, "does not answer" in output) == (1, True)
-        assert "arbitrator-hangs" in whole.here(whole.lab.arbitrator)
+        status, output = doctor.lab.on(doctor.lab.arbitrator, "doctor", "--quick")
+        assert status == 1
+        assert "does not answer" in output
+        assert "arbitrator-hangs" in doctor.local_findings(doctor.lab.arbitrator)
     finally:
         server.signal(signal.SIGCONT)
 
 
-def test_a_way_that_is_cut(whole):
-    lab = whole.lab
+def test_unreachable_arbitrator_is_detected(doctor):
+    lab = doctor.lab
     first = lab.nodes[0]
     lab.switch.partition(["n1"], ["arbitrator"])
     lab.wait(lambda: "State:\t\t\tConnected" not in first.qdevice_tool(), "the device gives up")
-    found = whole.here(first)
-    assert {"connection-timed-out", "device-not-connected"} <= found.keys()
+
+    findings = doctor.local_findings(first)
+    assert {"connection-timed-out", "device-not-connected"} <= findings.keys()
+
     lab.switch.heal()
 
 
-def test_a_split_in_which_the_arbitrator_decides(whole):
-    lab = whole.lab
+def test_split_is_reported_on_both_partitions(doctor):
+    lab = doctor.lab
     lab.switch.partition(["n1"], ["n2"])
-    whole.until(lab.nodes[1], "vote-refused", "not-quorate", "nodes-missing")
-    assert "node-without-vote" in whole.here(lab.arbitrator)
-    status, sentence = whole.status(lab.nodes[1])
-    assert status == 4
-    assert sentence.startswith("no quorum here; 1 of 3, 2 are needed; the arbitrator refuses")
-    assert whole.status(lab.nodes[0])[0] == 0
+
+    doctor.wait_for_findings(lab.nodes[1], "vote-refused", "not-quorate", "nodes-missing")
+    # n1 reconnected in the previous test. For ten seconds, a lone node counts as booting.
+    doctor.wait_for_findings(lab.arbitrator, "node-without-vote")
+    status, summary = doctor.status(lab.nodes[1])
+    assert status == EXIT_NO_QUORUM
+    assert summary.startswith("no quorum here; 1 of 3, 2 are needed; the arbitrator refuses")
+    status, _ = doctor.status(lab.nodes[0])
+    assert status == 0
+
     lab.switch.heal()
 
 
-def test_a_vote_that_waits_for_a_lost_node(whole):
-    """It waits long when the lost node's daemon was killed before; Corosync shows the old members as long as that."""
-    lab = whole.lab
+def test_wait_for_a_lost_node_is_reported(doctor):
+    """The wait is long if the daemon was killed first. Corosync shows the old members meanwhile."""
+    lab = doctor.lab
     first, second = lab.nodes
-    kill_device(second)
+    kill_daemon(second)
     second.power_off()
     try:
         lab.wait(lambda: "Poll timer running:\tNo" in first.qdevice_tool("-v"), "node 1 waits")
-        assert "device-waits" in whole.here(first)
-        assert "vote-waits" in whole.here(lab.arbitrator)
+        assert "device-waits" in doctor.local_findings(first)
+        assert "vote-waits" in doctor.local_findings(lab.arbitrator)
     finally:
         second.power_on()
         second.start_corosync()
@@ -224,97 +280,141 @@ def test_a_vote_that_waits_for_a_lost_node(whole):
         second.run("systemctl", "start", "corosync-qdevice")
 
 
-def test_what_is_wrong_in_the_file(whole):
-    lab = whole.lab
+def test_errors_in_corosync_conf_are_detected(doctor):
+    lab = doctor.lab
     first = lab.nodes[0]
-    arbitrator = lab.arbitrator.address
-    with conf_with(lab, [first], "  provider:", "  two_node: 1\n  provider:"):
-        assert {"device-excluded", "conf-differs"} <= whole.on(first)[1].keys()
-    with conf_with(lab, [first], f"host: {arbitrator}", "host: no-such-host.invalid"):
-        assert {"name-unknown", "device-settings-old", "conf-not-in-force"} <= whole.here(first).keys()
-    with conf_with(lab, [first], f"host: {arbitrator}", f"host: {first.address}"):
-        assert {"arbitrator-on-its-node", "connection-refused"} <= whole.here(first).keys()
+    host_line = f"host: {lab.arbitrator.address}"
+
+    with edited_conf(first, old="  provider:", new="  two_node: 1\n  provider:"):
+        _, findings = doctor.run(first)
+    assert {"device-excluded", "conf-differs"} <= findings.keys()
+
+    with edited_conf(first, old=host_line, new="host: no-such-host.invalid"):
+        findings = doctor.local_findings(first)
+    assert {"name-unknown", "device-settings-old", "conf-not-in-force"} <= findings.keys()
+
+    with edited_conf(first, old=host_line, new=f"host: {first.address}"):
+        findings = doctor.local_findings(first)
+    assert {"arbitrator-on-its-node", "connection-refused"} <= findings.keys()
 
 
-def test_a_file_that_was_not_read_is_read_by_fix(whole):
-    lab = whole.lab
+def test_unloaded_conf_is_reloaded_by_fix(doctor):
+    lab = doctor.lab
     for node in lab.nodes:
-        (node.etc / "corosync.conf").write_text(node.conf.replace("config_version: 5", "config_version: 6"))
-    status, found = whole.on(lab.nodes[0])
-    assert (status, "conf-not-in-force" in found) == (1, True), found
-    status, found = whole.on(lab.nodes[0], "--fix")
-    assert (status, "conf-not-in-force" in found) == (0, False), found
+        (node.etc / "corosync.conf").write_text(
+            node.conf.replace("config_version: 5", "config_version: 6")
+        )
+
+    status, findings = doctor.run(lab.nodes[0])
+    assert status == EXIT_WARNING, findings
+    assert "conf-not-in-force" in findings, findings
+
+    status, findings = doctor.run(lab.nodes[0], "--fix")
+    assert status == 0, findings
+    assert "conf-not-in-force" not in findings, findings
 
 
-def test_certificates_of_a_node(whole):
-    first = whole.lab.nodes[0]
+def test_node_certificate_problems_are_detected(doctor):
+    first = doctor.lab.nodes[0]
+
+    # Everyone can read the database.
     first.database.chmod(0o775)
-    assert "node-database-open" not in whole.here(first, "--fix")
+    findings = doctor.local_findings(first, "--fix")
+    assert "node-database-open" not in findings
     assert first.database.stat().st_mode & 0o777 == 0o770
-    aside = first.database.with_name("aside")
-    first.database.rename(aside)
-    found = whole.here(first).keys()
-    assert ("node-database-missing" in found, "certificate-refused" in found) == (True, False), "one advice"
+
+    # The database is missing. The rejection that follows from this is not reported as well.
+    backup = first.database.with_name("aside")
+    first.database.rename(backup)
+    findings = doctor.local_findings(first)
+    assert "node-database-missing" in findings
+    assert "certificate-refused" not in findings
+
+    # The database lacks the CA.
     first.database.mkdir()
     for name in ("cert9.db", "key4.db", "pkcs11.txt", "pwdfile.txt"):
-        shutil.copy(aside / name, first.database)
+        shutil.copy(backup / name, first.database)
     run(["certutil", "-D", "-d", str(first.database), "-n", "QNet CA"])
-    assert {"node-authority-missing", "node-certificate-missing"} & whole.here(first).keys()
+    findings = doctor.local_findings(first)
+    assert "node-authority-missing" in findings or "node-certificate-missing" in findings
+
     shutil.rmtree(first.database)
-    aside.rename(first.database)
+    backup.rename(first.database)
 
 
-def test_remedies_work_as_printed(whole):
-    lab = whole.lab
+def test_remedies_work_as_printed(doctor):
+    lab = doctor.lab
     first, second = lab.nodes
-    second.run("corosync-qdevice-tool", "-H")
-    lab.wait(lambda: "NR" in first.quorumtool(), "corosync sees that the device is gone")
+
+    # Cause one problem for each of `expected_ids`.
+    shut_down_daemon(lab, second, observer=first)
     second.database.chmod(0o775)
     for node in lab.nodes:
-        (node.etc / "corosync.conf").write_text(node.conf.replace("config_version: ", "config_version: 1"))
+        (node.etc / "corosync.conf").write_text(
+            node.conf.replace("config_version: ", "config_version: 1")
+        )
     (lab.arbitrator.folder / "lib/thirdvote/pki/ca.key").chmod(0o644)
-    mended = {"device-not-running", "node-database-open", "conf-not-in-force", "key-open"}
-    typed = {kind: lines for machine in (second, lab.arbitrator) for kind, lines in whole.remedies(machine).items() if kind in mended}
-    assert typed.keys() == mended
-    for kind, lines in typed.items():
-        machine = lab.arbitrator if kind == "key-open" else second
+    expected_ids = {"device-not-running", "node-database-open", "conf-not-in-force", "key-open"}
+
+    remedies = {
+        finding_id: lines
+        for machine in (second, lab.arbitrator)
+        for finding_id, lines in doctor.remedies(machine).items()
+        if finding_id in expected_ids
+    }
+    assert remedies.keys() == expected_ids
+
+    for finding_id, lines in remedies.items():
+        machine = lab.arbitrator if finding_id == "key-open" else second
         for line in lines:
             if not line.startswith("journalctl"):  # there is no journal in the lab
                 machine.run("sh", "-c", line)
-    whole.wait_whole()
-    assert not mended & {*whole.here(second), *whole.here(lab.arbitrator)}
+    doctor.wait_for_all_votes()
+
+    assert expected_ids.isdisjoint(doctor.local_findings(second))
+    assert expected_ids.isdisjoint(doctor.local_findings(lab.arbitrator))
 
 
-def test_certificates_that_are_revoked(whole, tmp_path):
-    """To mend it the arbitrator gets back what it had, which is sooner than to enrol the cluster anew."""
-    lab = whole.lab
-    folder = lab.arbitrator.folder / "lib/thirdvote/pki"
-    shutil.copytree(folder, tmp_path / "pki")
+def test_revoked_certificates_are_detected(doctor, tmp_path):
+    """The test restores the arbitrator's old files, which is faster than enrolling again."""
+    lab = doctor.lab
+    pki = lab.arbitrator.folder / "lib/thirdvote/pki"
+    shutil.copytree(pki, tmp_path / "pki")
     lab.arbitrator.thirdvote("ca", "revoke", "office", "--reason", "a test")
-    _, found = whole.on(lab.arbitrator, *(node.address for node in lab.nodes))
-    assert {"certificate-refused", "node-certificate-revoked"} <= found.keys()
+
+    _, findings = doctor.run(lab.arbitrator, *(node.address for node in lab.nodes))
+    assert {"certificate-refused", "node-certificate-revoked"} <= findings.keys()
+
     lab.arbitrator.stop_server()
-    shutil.rmtree(folder)
-    shutil.copytree(tmp_path / "pki", folder)
+    shutil.rmtree(pki)
+    shutil.copytree(tmp_path / "pki", pki)
     lab.arbitrator.start_server()
 
 
-def test_a_stock_arbitrator(real_nodes, tmp_path):
-    with running_cluster(
-        Settings(token_ms=QUICK_TOKEN_MS), 2, lambda switch, folder: StockNames(switch, folder, "stock"), tmp_path
-    ) as cluster:
-        first, arbitrator = cluster.node(1), cluster.arbitrator
+def test_doctor_works_with_a_stock_arbitrator(real_nodes, tmp_path):
+    settings = Settings(token_ms=QUICK_TOKEN_MS)
+    stock_arbitrator = partial(QnetdArbitrator, server="stock")
+    with running_cluster(settings, 2, stock_arbitrator, tmp_path) as cluster:
+        first = cluster.node(1)
+        arbitrator = cluster.arbitrator
 
-        def seen_on(machine):
-            return {finding["id"] for finding in json.loads(machine.run(*DOCTOR, check=False))["findings"]}
+        def finding_ids(machine):
+            report = json.loads(machine.run(*DOCTOR, check=False))
+            return {finding["id"] for finding in report["findings"]}
 
         def connections():
-            """With their ports: a node that came anew has another one."""
-            return [line for line in arbitrator.qnetd_tool("-l", "-v").splitlines() if "Client address" in line]
+            """Return the client addresses. A node that has reconnected has a different port."""
+            listing = arbitrator.qnetd_tool("-l", "-v")
+            return [line for line in listing.splitlines() if "Client address" in line]
 
         before = connections()
-        assert seen_on(first) == {"hand-over-slow", "device-votes", "arbitrator-reached"}
-        assert seen_on(arbitrator) == {"arbitrator-answers", "stock-arbitrator", "tls-not-required"}
+        assert finding_ids(first) == {"hand-over-slow", "device-votes", "arbitrator-reached"}
+        assert finding_ids(arbitrator) == {
+            "arbitrator-answers",
+            "stock-arbitrator",
+            "tls-not-required",
+        }
         assert connections() == before, "a live session was disturbed"
+
         arbitrator.stop_server()
-        assert "connection-refused" in seen_on(first)
+        assert "connection-refused" in finding_ids(first)

@@ -1,79 +1,111 @@
-"""What happens when the files that arbitrators share are damaged in etcd: real arbitrators, and etcdctl in place of a careless hand."""
+"""Tests for a group whose shared files are damaged.
+
+The arbitrators and etcd are real, and etcdctl stands in for a careless administrator.
+"""
 
 import signal
 
 import pytest
 
-from tests.arbitrator_process import arbitrator_process, refused_arbitrator
-from tests.e2e.test_group import leads, wait
-from tests.e2e.test_group_files import with_key_of
-from tests.etcd_here import etcd_here, needs_etcd
-from tests.notified_here import Posts
+from tests.e2e.test_group import is_leader, wait
+from tests.e2e.test_group_files import copy_group_key
+from tests.support.fakes.notification_servers import FakeWebhookServer
+from tests.support.servers.arbitrator_process import arbitrator_process, run_failing_arbitrator
+from tests.support.servers.etcd import needs_etcd, run_etcd
 
 pytestmark = [pytest.mark.slow, needs_etcd]
 
 
 @pytest.fixture(scope="module")
 def etcd(tmp_path_factory):
-    with etcd_here(tmp_path_factory.mktemp("etcd")) as found:
-        yield found
+    with run_etcd(tmp_path_factory.mktemp("etcd")) as server:
+        yield server
 
 
-def authority(arbitrator):
+def read_ca(arbitrator):
     return (arbitrator.data / "pki" / "ca.crt").read_bytes()
 
 
-def test_damaged_list_keeps_the_last_arbitrator_from_leading_until_it_is_removed(tmp_path, etcd):
-    url, key = etcd.url("list"), "/thirdvote/list/files"
-    with Posts() as posts, arbitrator_process(tmp_path / "a", "--ledger", url) as first:
-        wait(lambda: leads(first))
-        with_key_of(first, tmp_path / "b")
-        with arbitrator_process(tmp_path / "b", "--ledger", url, "--notify", posts.url()) as second:
+def lists_damaged_member(arbitrator):
+    members = arbitrator.status()["group"]["members"]
+    return any("is damaged" in (member["obstacle"] or "") for member in members)
+
+
+def test_corrupt_file_list_blocks_takeover_until_deleted(tmp_path, etcd):
+    url = etcd.url("list")
+    key = "/thirdvote/list/files"
+    with (
+        FakeWebhookServer() as webhook,
+        arbitrator_process(tmp_path / "a", "--ledger", url) as first,
+    ):
+        wait(lambda: is_leader(first))
+        copy_group_key(first, tmp_path / "b")
+        with arbitrator_process(
+            tmp_path / "b", "--ledger", url, "--notify", webhook.url()
+        ) as second:
             wait(lambda: (second.data / "group.files").exists())
+
+            # Both arbitrators report the damage.
             etcd.ctl("put", key, "nonsense")
-            first.wait_for_log(f"the list of shared files in etcd, {key}, is damaged", f" del --prefix {key}")
+            first.wait_for_log(
+                f"the list of shared files in etcd, {key}, is damaged", f" del --prefix {key}"
+            )
             second.wait_for_log("this arbitrator could not take over now", f" del --prefix {key}")
-            wait(lambda: any("is damaged" in (each["obstacle"] or "") for each in first.status()["group"]["members"]))
+            wait(lambda: lists_damaged_member(first))
+
+            # The standby cannot take over, so it notifies the administrator and exits.
             first.kill(signal.SIGKILL)
-            assert second.wait()
+            assert second.wait() != 0
             second.wait_for_log(f" del --prefix {key}")
-            (told,) = posts.wait(1)
-            assert told["title"].endswith(": the arbitrators have no leader")
-            assert "it was the last running arbitrator, and has stopped\nthe list of shared files in etcd" in told["message"]
+            (notification,) = webhook.wait(1)
+            assert notification["title"].endswith(": the arbitrators have no leader")
+            assert (
+                "it was the last running arbitrator, and has stopped\n"
+                "the list of shared files in etcd" in notification["message"]
+            )
+
+            # The suggested command repairs the group.
+
             etcd.ctl("del", "--prefix", key)
             second.start()
-            wait(lambda: leads(second))
-            assert authority(second) == authority(first)
+            wait(lambda: is_leader(second))
+            assert read_ca(second) == read_ca(first)
 
 
-def test_leader_writes_its_files_again_when_they_were_removed(tmp_path, etcd):
-    url, key = etcd.url("removed"), "/thirdvote/removed/files"
+def test_leader_uploads_deleted_files_again(tmp_path, etcd):
+    url = etcd.url("removed")
+    key = "/thirdvote/removed/files"
     with arbitrator_process(tmp_path / "a", "--ledger", url) as first:
-        wait(lambda: leads(first))
-        with_key_of(first, tmp_path / "b")
+        wait(lambda: is_leader(first))
+        copy_group_key(first, tmp_path / "b")
         etcd.ctl("del", "--prefix", key)
         wait(lambda: etcd.ctl("get", "--keys-only", key))
+
         with arbitrator_process(tmp_path / "b", "--ledger", url) as second:
             wait(lambda: (second.data / "pki" / "ca.crt").exists())
-            assert authority(second) == authority(first)
+            assert read_ca(second) == read_ca(first)
 
 
-def test_arbitrator_without_files_makes_no_other_authority(tmp_path, etcd):
+def test_arbitrator_without_files_creates_no_new_ca(tmp_path, etcd):
     url = etcd.url("empty")
     with arbitrator_process(tmp_path / "a", "--ledger", url) as first:
-        wait(lambda: leads(first))
-        with_key_of(first, tmp_path / "b")
+        wait(lambda: is_leader(first))
+        copy_group_key(first, tmp_path / "b")
     etcd.ctl("del", "--prefix", "/thirdvote/empty/files")
-    second = refused_arbitrator(tmp_path / "b", "--ledger", url)
+
+    second = run_failing_arbitrator(tmp_path / "b", "--ledger", url)
+
     assert "the group's certificates are neither here nor in etcd" in second.log()
     assert "hint: start the last leader" in second.log()
     assert not (second.data / "pki").exists()
 
 
-def test_leader_reports_that_the_key_of_the_group_is_lost(tmp_path, etcd):
-    """It goes on, but could not lead after its next start."""
+def test_leader_reports_a_missing_group_key(tmp_path, etcd):
+    """It keeps leading, but could not lead after a restart."""
     with arbitrator_process(tmp_path / "a", "--ledger", etcd.url("lost")) as first:
-        wait(lambda: leads(first) and (first.data / "group.files").exists())
+        wait(lambda: is_leader(first) and (first.data / "group.files").exists())
+
         (first.data / "group.key").unlink()
+
         first.wait_for_log("the key of the group", "is missing")
-        assert leads(first)
+        assert is_leader(first)

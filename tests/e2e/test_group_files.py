@@ -1,4 +1,7 @@
-"""Files that several arbitrators share, with real processes and a real etcd."""
+"""Tests for the files that a group shares, with real arbitrator processes and a real etcd.
+
+The tests share one etcd, so each uses a group name of its own.
+"""
 
 import hashlib
 import json
@@ -10,7 +13,6 @@ import socket
 import ssl
 import subprocess
 import sys
-import time
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 
@@ -21,15 +23,20 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import NameOID
 
-from tests.arbitrator_process import PATIENCE_S, arbitrator_process, refused_arbitrator
-from tests.etcd_here import etcd_here, needs_etcd
-from tests.free_port import free_port
-from thirdvote.certificates import cluster_certificates, server_certificates
-from thirdvote.certificates.join_url import parse
-from thirdvote.cluster_setup.token_enrolment import TokenEnrolment
+from tests.support.ports import free_port
+from tests.support.servers.arbitrator_process import (
+    WAIT_TIMEOUT_S,
+    arbitrator_process,
+    run_failing_arbitrator,
+)
+from tests.support.servers.etcd import needs_etcd, run_etcd
+from tests.support.waiting import poll_until
+from thirdvote.common.certificates import cluster_certificates, server_certificates
 from thirdvote.control_client import ControlClient
+from thirdvote.core.portable.join_url import parse
+from thirdvote.core.protocol.messages import InitReply
 from thirdvote.errors import UserError
-from thirdvote.protocol.messages import InitReply
+from thirdvote.node_setup.token_enrolment import TokenEnrolment
 
 pytestmark = [pytest.mark.slow, needs_etcd]
 
@@ -38,249 +45,326 @@ OTHER_USER = 65_534
 
 @pytest.fixture(scope="module")
 def etcd(tmp_path_factory):
-    with etcd_here(tmp_path_factory.mktemp("etcd")) as found:
-        yield found
+    with run_etcd(tmp_path_factory.mktemp("etcd")) as server:
+        yield server
 
 
 @pytest.fixture
 def start(tmp_path):
-    """Starts an arbitrator; all end with the test."""
+    """A function that starts an arbitrator, which is stopped at the end of the test."""
     with ExitStack() as stack:
 
-        def one(name, url, *options):
-            return stack.enter_context(arbitrator_process(tmp_path / name, "--ledger", url, *options))
+        def start_arbitrator(name, url, *options):
+            return stack.enter_context(
+                arbitrator_process(tmp_path / name, "--ledger", url, *options)
+            )
 
-        yield one
+        yield start_arbitrator
 
 
-def leads(arbitrator):
-    with suppress(Exception):  # the socket is away for a moment when the process changes
+def is_leader(arbitrator):
+    """Return True for the leader, False for a standby, and None if there is no response."""
+    # The control socket is briefly unavailable while the process changes roles.
+    with suppress(Exception):
         return arbitrator.status()["group"]["leads"]
     return None
 
 
-def wait(what):
-    ends_at = time.monotonic() + PATIENCE_S
-    while not (found := what()):
-        assert time.monotonic() < ends_at, "it did not happen in time"
-        time.sleep(0.02)
-    return found
+def wait(condition):
+    return poll_until(condition, "the group reaches the expected state", interval_s=0.02)
 
 
-def lead(arbitrator):
-    wait(lambda: leads(arbitrator))
+def wait_until_leader(arbitrator):
+    wait(lambda: is_leader(arbitrator))
     return arbitrator
 
 
-def with_key_of(first, folder):
-    """A data directory that belongs to the same group."""
+def copy_group_key(first, directory):
+    """Create a data directory with the group key of `first`."""
     wait(lambda: (first.data / "group.files").exists())
-    (folder / "data").mkdir(parents=True)
-    shutil.copy(first.data / "group.key", folder / "data")
+    (directory / "data").mkdir(parents=True)
+    shutil.copy(first.data / "group.key", directory / "data")
 
 
 def kill_leader(first, second):
-    """When it has the proof that the new key of the group gives it. Without that, the second one would wait for a minute."""
+    """Kill the leader once the standby has seen it prove that it has the group's new key.
+
+    Without that proof, the standby would wait for a minute.
+    """
     wait(lambda: second.status()["group"]["leader"] == socket.gethostname())
     first.stop(signal.SIGKILL)
 
 
+def wait_for_ca_key(arbitrator):
+    wait(lambda: (arbitrator.data / "pki" / "ca.key").exists())
+
+
 def test_second_arbitrator_accepts_nodes_of_the_first(start, etcd, tmp_path):
-    first = lead(start("a", etcd.url("nodes")))
-    with_key_of(first, tmp_path / "b")
+    first = wait_until_leader(start("a", etcd.url("nodes")))
+    copy_group_key(first, tmp_path / "b")
     second = start("b", etcd.url("nodes"))
     context = first.client_context("pair")
-    wait(lambda: (second.data / "pki" / "ca.key").exists())
+    wait_for_ca_key(second)
+
     kill_leader(first, second)
-    lead(second)
+    wait_until_leader(second)
+
     with second.node() as node:
         assert isinstance(node.join(b"pair", 1, context), InitReply)
         assert isinstance(node.socket, ssl.SSLSocket)
     for name in ("ca.key", "server.key", "inventory.db"):
-        if (first.data / "pki" / name).exists():
-            assert (second.data / "pki" / name).read_bytes() == (first.data / "pki" / name).read_bytes()
-            assert (second.data / "pki" / name).stat().st_mode & 0o777 == 0o600
+        original = first.data / "pki" / name
+        copy = second.data / "pki" / name
+        if original.exists():
+            assert copy.read_bytes() == original.read_bytes()
+            assert copy.stat().st_mode & 0o777 == 0o600
 
 
-def test_second_arbitrator_knows_the_times_that_clusters_told(start, etcd, tmp_path):
-    first = lead(start("a", etcd.url("times")))
-    with_key_of(first, tmp_path / "b")
+def test_reported_timeouts_survive_a_leader_change(start, etcd, tmp_path):
+    first = wait_until_leader(start("a", etcd.url("times")))
+    copy_group_key(first, tmp_path / "b")
     second = start("b", etcd.url("times"))
     with ControlClient(first.control_path) as client:
         times = {"token": 5000, "timeout": 2000, "sync_timeout": 30_000, "wait_for_all": False}
         client.request({"command": "tell-times", "cluster": "pair", "times": times})
     context = first.client_context("pair")
-    wait(lambda: (second.data / "names.jsonl").exists() and '"token": 5000' in (second.data / "names.jsonl").read_text())
+    names_file = second.data / "names.jsonl"
+    wait(lambda: names_file.exists() and '"token": 5000' in names_file.read_text())
+
     kill_leader(first, second)
-    lead(second)
+    wait_until_leader(second)
+
     with second.node() as node:
         node.join(b"pair", 1, context)
         assert second.clusters()["pair"]["times"]["token_ms"] == 5000
 
 
-def test_arbitrator_of_another_authority_is_refused(start, etcd, tmp_path):
-    first = lead(start("a", etcd.url("other")))
+def test_arbitrator_with_another_ca_is_rejected(start, etcd, tmp_path):
+    first = wait_until_leader(start("a", etcd.url("other")))
     wait(lambda: (first.data / "group.files").exists())
-    other = refused_arbitrator(tmp_path / "b", "--ledger", etcd.url("other"))
+
+    other = run_failing_arbitrator(tmp_path / "b", "--ledger", etcd.url("other"))
+
     assert "thirdvote enroll arbitrator" in other.log()
     assert "begin another group" in other.log()
     assert not (other.data / "pki").exists()
-    wait(lambda: {each["state"] for each in first.status()["group"]["members"]} == {"leads", "stopped"})  # and is not missed
+    # The rejected arbitrator counts as stopped, not as missing.
+    wait(lambda: get_member_states(first) == {"leads", "stopped"})
 
 
-def test_standby_says_at_once_what_it_has_put_aside(start, etcd, tmp_path):
-    first = lead(start("a", etcd.url("put-aside")))
-    with_key_of(first, tmp_path / "b")
+def get_member_states(arbitrator):
+    return {member["state"] for member in arbitrator.status()["group"]["members"]}
+
+
+def test_standby_logs_files_that_it_moves_aside(start, etcd, tmp_path):
+    first = wait_until_leader(start("a", etcd.url("put-aside")))
+    copy_group_key(first, tmp_path / "b")
     second = start("b", etcd.url("put-aside"))
-    wait(lambda: (second.data / "pki" / "ca.key").exists())
-    for arbitrator in (second, first):
-        (arbitrator.data / "pki" / "note").write_text(arbitrator.data.parent.name)
+    wait_for_ca_key(second)
+
+    (second.data / "pki" / "note").write_text("b")
+    (first.data / "pki" / "note").write_text("a")
+
     second.wait_for_log("The files that only this arbitrator had are in", "pki/note")
 
 
-def test_killed_leader_leaves_no_socket_of_its_enrolment(start, etcd, tmp_path):
-    first = lead(with_https(start, "a", etcd.url("killed")))
-    with_key_of(first, tmp_path / "b")
-    second = with_https(start, "b", etcd.url("killed"))
+def test_killed_leader_leaves_no_enrolment_socket(start, etcd, tmp_path):
+    first = wait_until_leader(start_with_https(start, "a", etcd.url("killed")))
+    copy_group_key(first, tmp_path / "b")
+    second = start_with_https(start, "b", etcd.url("killed"))
     wait(lambda: (first.data / "enroll.sock").exists())
-    wait(lambda: (second.data / "pki" / "ca.key").exists())
+    wait_for_ca_key(second)
+
     kill_leader(first, second)
-    lead(second)
+    wait_until_leader(second)
     first.start()
-    wait(lambda: leads(first) is False)
-    assert not (first.data / "enroll.sock").exists(), "a command would find nobody there"
+    wait(lambda: is_leader(first) is False)
+
+    # A command would otherwise connect to a socket on which nothing listens.
+    assert not (first.data / "enroll.sock").exists()
 
 
-def run(arbitrator, *words, data=None):
-    """A command on the host of an arbitrator."""
+def run_thirdvote(arbitrator, *words, data=None):
+    """Run a thirdvote command as if on the arbitrator's host."""
     command = [sys.executable, "-m", "thirdvote", *words, "--data", str(data or arbitrator.data)]
     environment = arbitrator.environment | {"THIRDVOTE_CONTROL": str(arbitrator.control_path)}
-    return subprocess.run(command, capture_output=True, text=True, check=False, env=environment, timeout=PATIENCE_S)
+    return subprocess.run(
+        command,
+        capture_output=True,
+        text=True,
+        check=False,
+        env=environment,
+        timeout=WAIT_TIMEOUT_S,
+    )
 
 
-def with_https(start, name, url, *options):
+def start_with_https(start, name, url, *options):
     return start(name, url, "--enroll-https", f"127.0.0.1:{free_port()}", *options)
 
 
-def test_join_by_one_command(start, etcd, tmp_path):
-    first = lead(with_https(start, "a", etcd.url("joined")))
-    printed = run(first, "enroll", "arbitrator")
-    assert printed.returncode == 0, printed.stderr
-    url = re.search(r"echo (\S+) \| thirdvote serve --join -", printed.stdout)[1]
-    assert "other hosts cannot reach etcd" in printed.stdout
+def create_join_url(leader):
+    """Return a URL with which another arbitrator can join the group."""
+    result = run_thirdvote(leader, "enroll", "arbitrator", "--json")
+    return json.loads(result.stdout)["url"]
+
+
+def test_arbitrator_joins_with_one_command(start, etcd, tmp_path):
+    first = wait_until_leader(start_with_https(start, "a", etcd.url("joined")))
+    result = run_thirdvote(first, "enroll", "arbitrator")
+    assert result.returncode == 0, result.stderr
+    url = re.search(r"echo (\S+) \| thirdvote serve --join -", result.stdout)[1]
+    assert "other hosts cannot reach etcd" in result.stdout
 
     (tmp_path / "url").write_text(f"{url}\n")
     with arbitrator_process(tmp_path / "b", "--join", str(tmp_path / "url")) as second:
-        wait(lambda: leads(second) is False)
-        wait(lambda: (second.data / "pki" / "ca.key").exists())
+        wait(lambda: is_leader(second) is False)
+        wait_for_ca_key(second)
         assert (second.data / "group.key").stat().st_mode & 0o777 == 0o600
-    with arbitrator_process(tmp_path / "b", "--join", url) as second:  # as a service with this command line would start again
-        wait(lambda: leads(second) is False)
+
+    # A service would restart with the same command line.
+    with arbitrator_process(tmp_path / "b", "--join", url) as second:
+        wait(lambda: is_leader(second) is False)
+
+    # The option is no longer needed.
     with arbitrator_process(tmp_path / "b") as second:
-        wait(lambda: leads(second) is False)
+        wait(lambda: is_leader(second) is False)
 
-        refused = run(first, "serve", "--join", url, data=tmp_path / "c")
-        assert "the token was used" in refused.stderr
+        rejected = run_thirdvote(first, "serve", "--join", url, data=tmp_path / "c")
+        assert "the token was used" in rejected.stderr
         kill_leader(first, second)
-        lead(second)
+        wait_until_leader(second)
 
 
-def test_clusters_are_let_in_from_any_arbitrator(start, etcd, tmp_path):
-    """The leader does it, and its addresses are printed."""
-    first = lead(with_https(start, "a", etcd.url("anywhere"), "--enroll-address", "192.0.2.77"))
-    with_key_of(first, tmp_path / "b")
-    second = with_https(start, "b", etcd.url("anywhere"))
-    wait(lambda: leads(second) is False)
-    opened = run(second, "enroll", "open", "--cluster", "office", "--json")
+def test_enroll_commands_work_on_a_standby(start, etcd, tmp_path):
+    """The command runs on the leader, and prints the leader's addresses."""
+    first = wait_until_leader(
+        start_with_https(start, "a", etcd.url("anywhere"), "--enroll-address", "192.0.2.77")
+    )
+    copy_group_key(first, tmp_path / "b")
+    second = start_with_https(start, "b", etcd.url("anywhere"))
+    wait(lambda: is_leader(second) is False)
+
+    opened = run_thirdvote(second, "enroll", "open", "--cluster", "office", "--json")
     assert opened.returncode == 0, opened.stderr
     assert "leads, so this command runs there" in opened.stderr
-    https = json.loads(run(first, "enroll", "status", "--json").stdout)["https"]
+    https = json.loads(run_thirdvote(first, "enroll", "status", "--json").stdout)["https"]
     assert https["windows"] == [json.loads(opened.stdout)["window"]]
-    token = run(second, "enroll", "token", "office")
-    assert re.search(rf"echo https://\S+:{https['listen'].rpartition(':')[2]}/", token.stdout), token.stderr
-    again = run(second, "enroll", "open", "--cluster", "office", "--replace")
-    assert ("//192.0.2.77:" in again.stdout, "warning" in again.stdout + again.stderr) == (True, False)
-    refused = run(second, "enroll", "open", "--cluster", "no\nname")
-    assert refused.returncode != 0
-    assert refused.stderr.count("error:") == 1
-    assert "closed: window 2" in run(second, "enroll", "close").stdout
+
+    token = run_thirdvote(second, "enroll", "token", "office")
+    _, _, leader_port = https["listen"].rpartition(":")
+    assert re.search(rf"echo https://\S+:{leader_port}/", token.stdout), token.stderr
+
+    reopened = run_thirdvote(second, "enroll", "open", "--cluster", "office", "--replace")
+    assert "//192.0.2.77:" in reopened.stdout
+    assert "warning" not in reopened.stdout + reopened.stderr
+
+    rejected = run_thirdvote(second, "enroll", "open", "--cluster", "no\nname")
+    assert rejected.returncode != 0
+    assert rejected.stderr.count("error:") == 1
+
+    closed = run_thirdvote(second, "enroll", "close")
+    assert "closed: window 2" in closed.stdout
 
 
-def test_spent_and_ended_tokens_are_refused_after_a_change(start, etcd, tmp_path):
-    """Also the URL for another arbitrator, which gives all keys: a new authority ends it."""
-    first = lead(with_https(start, "a", etcd.url("spent")))
-    url = json.loads(run(first, "enroll", "token", "pair", "--json").stdout)["url"]
-    with_key_of(first, tmp_path / "b")
-    second = with_https(start, "b", etcd.url("spent"))
+def test_old_tokens_are_rejected_after_a_leader_change(start, etcd, tmp_path):
+    """A used token stays invalid. A new CA ends the group's join URL, which gives out all keys."""
+    first = wait_until_leader(start_with_https(start, "a", etcd.url("spent")))
+    url = json.loads(run_thirdvote(first, "enroll", "token", "pair", "--json").stdout)["url"]
+    copy_group_key(first, tmp_path / "b")
+    second = start_with_https(start, "b", etcd.url("spent"))
+
+    # Use up the cluster's token.
     node = TokenEnrolment(parse(url))
-    node.authority()
-    signed, _ = node.certificate("pair", request_for("pair"))
+    node.fetch_authority()
+    signed, _ = node.request_certificate("pair", make_request("pair"))
     assert "BEGIN CERTIFICATE" in signed
-    node.keep("pair")
-    all_keys = json.loads(run(first, "enroll", "arbitrator", "--json").stdout)["url"]
-    assert run(first, "ca", "renew", "--authority").returncode == 0
-    fingerprint = hashlib.sha256(ssl.PEM_cert_to_DER_cert((first.data / "pki" / "ca.crt").read_text())).digest()
+    node.confirm_certificate("pair")
+
+    # Create the group's URL, and then a new CA.
+    group_url = create_join_url(first)
+    assert run_thirdvote(first, "ca", "renew", "--authority").returncode == 0
+    new_ca_pem = (first.data / "pki" / "ca.crt").read_text()
+    fingerprint = hashlib.sha256(ssl.PEM_cert_to_DER_cert(new_ca_pem)).digest()
+
     kill_leader(first, second)
-    lead(second)
+    wait_until_leader(second)
 
-    def of_new_authority(text):
-        port = int(second.command[second.command.index("--enroll-https") + 1].rpartition(":")[2])
-        return TokenEnrolment(replace(parse(text), port=port, token=replace(parse(text).token, fingerprint=fingerprint)))
+    def enrolment_with_new_ca(old_url):
+        """Point a URL at the new leader and its CA, so that only the old secret is tested."""
+        https_address = second.command[second.command.index("--enroll-https") + 1]
+        _, _, port = https_address.rpartition(":")
+        parsed = parse(old_url)
+        token = replace(parsed.token, fingerprint=fingerprint)
+        return TokenEnrolment(replace(parsed, port=int(port), token=token))
 
-    again = of_new_authority(url)
-    wait(lambda: authority_of(again))
+    spent_enrolment = enrolment_with_new_ca(url)
+    wait(lambda: try_fetch_authority(spent_enrolment))
     with pytest.raises(UserError, match="the arbitrator does not know this token"):
-        again.certificate("pair", request_for("pair"))
-    thief = of_new_authority(all_keys)
-    thief.authority()
+        spent_enrolment.request_certificate("pair", make_request("pair"))
+
+    group_enrolment = enrolment_with_new_ca(group_url)
+    group_enrolment.fetch_authority()
     with pytest.raises(UserError, match="the arbitrator does not know this token"):
-        thief.join_arbitrators()
+        group_enrolment.join_group()
 
 
-def authority_of(enrolment):
-    """None as long as the port is closed."""
+def try_fetch_authority(enrolment):
+    """Return the CA certificate, or None while the port is closed."""
     with suppress(UserError):
-        return enrolment.authority()
+        return enrolment.fetch_authority()
 
 
-def request_for(cluster):
+def make_request(cluster):
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, cluster)])
-    return x509.CertificateSigningRequestBuilder().subject_name(name).sign(key, hashes.SHA256()).public_bytes(Encoding.DER)
+    return (
+        x509.CertificateSigningRequestBuilder()
+        .subject_name(name)
+        .sign(key, hashes.SHA256())
+        .public_bytes(Encoding.DER)
+    )
 
 
-def test_arbitrator_that_no_cluster_has_joined_may_join(start, etcd, tmp_path):
-    """A package starts one when it is installed."""
-    first = lead(with_https(start, "a", etcd.url("unused")))
-    url = json.loads(run(first, "enroll", "arbitrator", "--json").stdout)["url"]
+def test_unused_arbitrator_can_join_a_group(start, etcd, tmp_path):
+    """Installing the package starts a standalone arbitrator."""
+    first = wait_until_leader(start_with_https(start, "a", etcd.url("unused")))
+    url = create_join_url(first)
     with arbitrator_process(tmp_path / "b") as alone:
         alone.wait_for_log("started")
+
     with arbitrator_process(tmp_path / "b", "--join", url) as second:
-        wait(lambda: leads(second) is False)
+        wait(lambda: is_leader(second) is False)
         kill_leader(first, second)
-        lead(second)
-        assert (second.data / "pki" / "ca.crt").read_bytes() == (first.data / "pki" / "ca.crt").read_bytes()
-        assert not second.has_said("a ledger of its own")
+        wait_until_leader(second)
+
+        group_ca = (first.data / "pki" / "ca.crt").read_bytes()
+        assert (second.data / "pki" / "ca.crt").read_bytes() == group_ca
+        assert not second.has_logged("a ledger of its own")
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
-def test_root_joins_for_the_user_of_the_service(start, etcd, tmp_path):
-    first = lead(with_https(start, "a", etcd.url("service")))
-    url = json.loads(run(first, "enroll", "arbitrator", "--json").stdout)["url"]
+def test_root_joins_on_behalf_of_the_service_user(start, etcd, tmp_path):
+    first = wait_until_leader(start_with_https(start, "a", etcd.url("service")))
+    url = create_join_url(first)
     data = tmp_path / "b"
     data.mkdir()
     os.chown(data, OTHER_USER, OTHER_USER)
-    joined = run(first, "serve", "--join", url, data=data)
-    assert (joined.returncode, f"start it as user {OTHER_USER}" in joined.stdout) == (0, True), joined.stderr
+
+    joined = run_thirdvote(first, "serve", "--join", url, data=data)
+
+    assert joined.returncode == 0, joined.stderr
+    assert f"start it as user {OTHER_USER}" in joined.stdout, joined.stderr
     assert {path.stat().st_uid for path in data.iterdir()} == {OTHER_USER}
 
 
-def test_directory_with_other_certificates_does_not_join(start, etcd, tmp_path):
-    first = lead(with_https(start, "a", etcd.url("aside")))
-    url = json.loads(run(first, "enroll", "arbitrator", "--json").stdout)["url"]
+def test_directory_with_other_certificates_cannot_join(start, etcd, tmp_path):
+    first = wait_until_leader(start_with_https(start, "a", etcd.url("aside")))
+    url = create_join_url(first)
     server_certificates.ensure(tmp_path / "b")
-    cluster_certificates.sign(tmp_path / "b", request_for("pair"), "pair")
-    refused = run(first, "serve", "--join", url, data=tmp_path / "b")
-    assert refused.returncode
-    assert f"mv {tmp_path / 'b'} {tmp_path / 'b'}.old" in refused.stderr
+    cluster_certificates.sign(tmp_path / "b", make_request("pair"), "pair")
+
+    rejected = run_thirdvote(first, "serve", "--join", url, data=tmp_path / "b")
+
+    assert rejected.returncode != 0
+    assert f"mv {tmp_path / 'b'} {tmp_path / 'b'}.old" in rejected.stderr
     assert not (tmp_path / "b" / "group.key").exists()

@@ -1,4 +1,4 @@
-"""An arbitrator whose ledger moves from SQLite to etcd and back, as a process."""
+"""Tests for moving a real arbitrator's ledger from SQLite to etcd and back."""
 
 import re
 import socket
@@ -7,10 +7,20 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from tests.arbitrator_process import arbitrator_process, refused_arbitrator, ring
-from tests.e2e.test_group import leads, wait
-from tests.e2e.test_ledger_votes import BOTH, holders_in, joined, vote_in, wait_for
-from tests.etcd_here import etcd_here, needs_etcd
+from tests.e2e.test_group import is_leader, wait
+from tests.e2e.test_ledger_votes import (
+    BOTH_NODES,
+    connect_fake_nodes,
+    get_vote,
+    read_holders,
+    wait_for_vote,
+)
+from tests.support.servers.arbitrator_process import (
+    arbitrator_process,
+    ring,
+    run_failing_arbitrator,
+)
+from tests.support.servers.etcd import needs_etcd, run_etcd
 from thirdvote.cli.main import main
 from thirdvote.types import Vote
 
@@ -19,114 +29,158 @@ pytestmark = [pytest.mark.slow, needs_etcd]
 
 @pytest.fixture(scope="module")
 def etcd(tmp_path_factory):
-    with etcd_here(tmp_path_factory.mktemp("etcd")) as found:
-        yield found
+    with run_etcd(tmp_path_factory.mktemp("etcd")) as server:
+        yield server
 
 
+# The ledger's location must follow these options.
 OPTIONS = "--tls", "off", "--late-answers", "off", "--ledger"
 
 
-def started(folder, ledger, *options):
-    return arbitrator_process(folder, *OPTIONS, ledger, *options)
+def run_arbitrator(directory, ledger):
+    return arbitrator_process(directory, *OPTIONS, ledger)
 
 
-def give_vote_to_node_1(arbitrator):
-    with joined(arbitrator, b"web", *BOTH) as (first, second):
+def run_command(*arguments):
+    """Run a `thirdvote` command in this process, and return its exit status."""
+    # Only `thirdvote serve` calls `start`.
+    return main(list(arguments), start=lambda settings, reload: None)
+
+
+def get_closed_by(arbitrator):
+    """Return the host that left this standby's group to vote alone, if any."""
+    return is_leader(arbitrator) is False and arbitrator.status()["group"]["closed_by"]
+
+
+def grant_vote_to_node_1(arbitrator):
+    with connect_fake_nodes(arbitrator, b"web", *BOTH_NODES) as (first, second):
         for node in (first, second):
-            node.lists(ring(1, 5), BOTH, BOTH)
+            node.send_node_lists(ring(1, 5), configured=BOTH_NODES, members=BOTH_NODES)
         for node in (first, second):
-            wait_for(node, Vote.ACK)
+            wait_for_vote(node, Vote.ACK)
         second.socket.close()
-        first.lists(ring(1, 6), BOTH, (1,))
-        wait_for(first, Vote.ACK)
+        first.send_node_lists(ring(1, 6), configured=BOTH_NODES, members=(1,))
+        wait_for_vote(first, Vote.ACK)
         wait(lambda: arbitrator.clusters()["web"]["nodes"][0]["has_vote"])
 
 
-def check_that_node_1_has_it(arbitrator):
-    """Node 2 comes first, alone."""
+def assert_node_1_holds_vote(arbitrator):
+    """Connect node 2 alone and check that it gets no ACK. Then check that node 1 does."""
     assert arbitrator.status()["ledger"]["past_complete"]
     assert arbitrator.status()["ledger"]["records"] == 1
-    with joined(arbitrator, b"web", 2) as (second,):
-        second.lists(ring(2, 7), BOTH, (2,))
-        while (vote := vote_in(second.receive())) is None:
+    with connect_fake_nodes(arbitrator, b"web", 2) as (second,):
+        second.send_node_lists(ring(2, 7), configured=BOTH_NODES, members=(2,))
+        while (vote := get_vote(second.receive())) is None:
             pass
         assert vote is not Vote.ACK
-        with joined(arbitrator, b"web", 1) as (first,):
-            first.lists(ring(1, 6), BOTH, (1,))
-            wait_for(first, Vote.ACK)
+        with connect_fake_nodes(arbitrator, b"web", 1) as (first,):
+            first.send_node_lists(ring(1, 6), configured=BOTH_NODES, members=(1,))
+            wait_for_vote(first, Vote.ACK)
 
 
-def test_holder_keeps_the_vote_when_the_ledger_moves_to_etcd_and_back(etcd, tmp_path):
-    with started(tmp_path, "sqlite") as arbitrator:
-        give_vote_to_node_1(arbitrator)
+def test_holder_keeps_vote_when_ledger_moves_to_etcd_and_back(etcd, tmp_path):
+    with run_arbitrator(tmp_path, "sqlite") as arbitrator:
+        grant_vote_to_node_1(arbitrator)
     with closing(sqlite3.connect(tmp_path / "data" / "ledger.db", isolation_level=None)) as ledger:
-        ledger.execute("UPDATE about SET doubtful = 0")  # as it is a minute after the first start
-    assert holders_in(tmp_path / "data" / "ledger.db", b"web") == {1}
-    with started(tmp_path, etcd.url("moved")) as arbitrator:
-        wait(lambda: leads(arbitrator))
+        # Mark the ledger as complete, as it would be a minute after the first start.
+        ledger.execute("UPDATE about SET doubtful = 0")
+    assert read_holders(tmp_path / "data" / "ledger.db", b"web") == {1}
+
+    # From SQLite to etcd.
+    with run_arbitrator(tmp_path, etcd.url("moved")) as arbitrator:
+        wait(lambda: is_leader(arbitrator))
         arbitrator.wait_for_log("the ledger is in etcd, with the records of 1 cluster.")
-        check_that_node_1_has_it(arbitrator)
+        assert_node_1_holds_vote(arbitrator)
+
+    # Back to SQLite, which closes the group to other arbitrators.
     with ExitStack() as stack:
-        with started(tmp_path, "sqlite") as arbitrator:
+        with run_arbitrator(tmp_path, "sqlite") as arbitrator:
             arbitrator.wait_for_log("with the records of 1 cluster from etcd")
-            check_that_node_1_has_it(arbitrator)
-            other = stack.enter_context(started(tmp_path / "other", etcd.url("moved")))
-            wait(lambda: leads(other) is False and other.status()["group"]["closed_by"] == socket.gethostname())
+            assert_node_1_holds_vote(arbitrator)
+            other = stack.enter_context(run_arbitrator(tmp_path / "other", etcd.url("moved")))
+            wait(lambda: get_closed_by(other) == socket.gethostname())
             assert other.status()["group"]["leader"] is None
-        with started(tmp_path, f"{etcd.url('moved')}?hold=5s") as arbitrator:  # the same etcd, and the same group
-            wait(lambda: leads(arbitrator))  # and not the other one, which has waited for this and knows no votes
-            check_that_node_1_has_it(arbitrator)
+
+        # To etcd again. The URL differs, but names the same etcd and the same group.
+        with run_arbitrator(tmp_path, f"{etcd.url('moved')}?hold=5s") as arbitrator:
+            # The other arbitrator has been waiting to lead, but must not: it has no record of the
+            # votes.
+            wait(lambda: is_leader(arbitrator))
+            assert_node_1_holds_vote(arbitrator)
 
 
-def test_group_goes_on_without_the_arbitrator_that_has_left_it(etcd, tmp_path, capsys):
-    """Its host was lost while it voted alone."""
-    with started(tmp_path / "a", etcd.url("lost")) as lost:
-        wait(lambda: leads(lost))
-    with started(tmp_path / "a", "sqlite"):
+def test_group_resumes_after_removing_lost_arbitrator(etcd, tmp_path, capsys):
+    """The arbitrator left the group to vote alone, and then its host was lost."""
+    with run_arbitrator(tmp_path / "a", etcd.url("lost")) as lost:
+        wait(lambda: is_leader(lost))
+    with run_arbitrator(tmp_path / "a", "sqlite"):
         pass
-    with started(tmp_path / "b", etcd.url("lost")) as other:
-        wait(lambda: leads(other) is False and other.status()["group"]["closed_by"])
+
+    with run_arbitrator(tmp_path / "b", etcd.url("lost")) as other:
+        wait(lambda: get_closed_by(other))
         control = ("--control", str(other.control_path))
-        assert main(["status", *control], lambda settings, reload: None) == 1
-        advised = re.search(r"`thirdvote (group remove .*?)`", " ".join(capsys.readouterr().out.split()))[1]
-        assert main([*advised.split(), "--yes", *control], lambda settings, reload: None) == 0
-        wait(lambda: leads(other))
-        assert not other.status()["ledger"]["past_complete"], "the lost one may have given votes since"
-        with pytest.raises(AssertionError, match="leads the arbitrators to which this one belongs"), started(tmp_path / "a", "sqlite"):
-            pass  # somebody has found it, and starts it again
+        status = run_command("status", *control)
+        assert status == 1
+        unwrapped_output = " ".join(capsys.readouterr().out.split())
+        hint_command = re.search(r"`thirdvote (group remove .*?)`", unwrapped_output)[1]
 
+        status = run_command(*hint_command.split(), "--yes", *control)
+        assert status == 0
+        wait(lambda: is_leader(other))
+        # The lost arbitrator may have granted votes that etcd has no record of.
+        assert not other.status()["ledger"]["past_complete"]
 
-def test_restored_arbitrator_votes_alone_as_before(etcd, tmp_path):
-    """A backup has neither its ledger nor its id. It can also take part in its group again."""
-    with started(tmp_path, etcd.url("restored")) as arbitrator:
-        wait(lambda: leads(arbitrator))
-    with started(tmp_path, "sqlite"):
-        pass
-    for path in [tmp_path / "data" / "group.id", *(tmp_path / "data").glob("ledger.db*")]:
-        path.unlink()
-    with started(tmp_path, "sqlite"):
-        pass
-    with started(tmp_path, etcd.url("restored")) as arbitrator:
-        wait(lambda: leads(arbitrator))
-
-
-def test_arbitrator_does_not_vote_alone_while_another_leads(etcd, tmp_path):
-    with started(tmp_path / "a", etcd.url("two")) as first:
-        wait(lambda: leads(first))
-        with started(tmp_path / "b", etcd.url("two")) as second:
-            wait(lambda: leads(second) is False)
-        with pytest.raises(AssertionError, match="leads the arbitrators to which this one belongs"), started(tmp_path / "b", "sqlite"):
+        with (
+            pytest.raises(AssertionError, match="leads the arbitrators to which this one belongs"),
+            run_arbitrator(tmp_path / "a", "sqlite"),
+        ):
+            # The lost host turns up and is started again.
             pass
 
 
-def test_arbitrator_does_not_change_its_group_by_a_slip(etcd, tmp_path):
-    """It has the keys of its group, so nodes would be served by both."""
-    with started(tmp_path / "a", etcd.url("main")) as first:
-        wait(lambda: leads(first))
-        with started(tmp_path / "b", etcd.url("main")) as second:
-            wait(lambda: leads(second) is False)
-        assert "belongs to the group 'main'" in refused_arbitrator(tmp_path / "b", *OPTIONS, etcd.url()).log()
-        with etcd_here(tmp_path / "etcd") as another:
-            assert "names another etcd than before" in refused_arbitrator(tmp_path / "b", *OPTIONS, another.url("main")).log()
-        with started(tmp_path / "b", etcd.url("main").replace("127.0.0.1", "localhost")) as second:
-            wait(lambda: leads(second) is False)
+def test_restored_arbitrator_can_vote_alone_or_rejoin_group(etcd, tmp_path):
+    """A backup contains neither the ledger nor the arbitrator's ID."""
+    with run_arbitrator(tmp_path, etcd.url("restored")) as arbitrator:
+        wait(lambda: is_leader(arbitrator))
+    with run_arbitrator(tmp_path, "sqlite"):
+        pass
+
+    for path in [tmp_path / "data" / "group.id", *(tmp_path / "data").glob("ledger.db*")]:
+        path.unlink()
+
+    with run_arbitrator(tmp_path, "sqlite"):
+        pass
+    with run_arbitrator(tmp_path, etcd.url("restored")) as arbitrator:
+        wait(lambda: is_leader(arbitrator))
+
+
+def test_arbitrator_cannot_vote_alone_while_another_leads(etcd, tmp_path):
+    with run_arbitrator(tmp_path / "a", etcd.url("two")) as first:
+        wait(lambda: is_leader(first))
+        with run_arbitrator(tmp_path / "b", etcd.url("two")) as second:
+            wait(lambda: is_leader(second) is False)
+        with (
+            pytest.raises(AssertionError, match="leads the arbitrators to which this one belongs"),
+            run_arbitrator(tmp_path / "b", "sqlite"),
+        ):
+            pass
+
+
+def test_accidental_change_of_group_is_rejected(etcd, tmp_path):
+    """The arbitrator has its old group's keys, so both groups would serve the same nodes."""
+    with run_arbitrator(tmp_path / "a", etcd.url("main")) as first:
+        wait(lambda: is_leader(first))
+        with run_arbitrator(tmp_path / "b", etcd.url("main")) as second:
+            wait(lambda: is_leader(second) is False)
+
+        rejected = run_failing_arbitrator(tmp_path / "b", *OPTIONS, etcd.url())
+        assert "belongs to the group 'main'" in rejected.log()
+
+        with run_etcd(tmp_path / "etcd") as other_etcd:
+            rejected = run_failing_arbitrator(tmp_path / "b", *OPTIONS, other_etcd.url("main"))
+            assert "names another etcd than before" in rejected.log()
+
+        # Another name for the same etcd is accepted.
+        same_etcd = etcd.url("main").replace("127.0.0.1", "localhost")
+        with run_arbitrator(tmp_path / "b", same_etcd) as second:
+            wait(lambda: is_leader(second) is False)

@@ -1,4 +1,8 @@
-"""One of three arbitrators was stolen, with its way into etcd. tests/e2e/test_stolen_arbitrator.py has the same with real nodes."""
+"""Tests for renewing a group's keys after one of its three arbitrators was stolen.
+
+The stolen arbitrator still has access to etcd. `test_stolen_arbitrator.py` covers the same with
+real nodes.
+"""
 
 import re
 import subprocess
@@ -7,69 +11,83 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.arbitrator_process import arbitrator_process
-from tests.e2e.test_group import leads, wait
-from tests.e2e.test_group_files import run
-from tests.etcd_here import etcd_here, needs_etcd
-from tests.free_port import free_port
+from tests.e2e.test_group import is_leader, wait
+from tests.e2e.test_group_files import run_thirdvote
+from tests.support.ports import free_port
+from tests.support.servers.arbitrator_process import arbitrator_process
+from tests.support.servers.etcd import needs_etcd, run_etcd
 
 pytestmark = [pytest.mark.slow, needs_etcd]
 
 
-def key_of(data):
+def read_ca_key(data):
     return (data / "pki" / "ca.key").read_bytes()
 
 
-def standing_by(first):
-    """The ports of the arbitrators that the first lists."""
+def standby_ports(first):
+    """Return the ports of the standbys that `first` lists."""
     return [
-        int(each["address"].rpartition(":")[2])
-        for each in first.status()["group"]["members"]
-        if each["state"] == "stands_by" and each["address"]
+        int(member["address"].rpartition(":")[2])
+        for member in first.status()["group"]["members"]
+        if member["state"] == "stands_by" and member["address"]
     ]
 
 
-def joined(first, stack, folder):
-    """Another arbitrator, which has all files of the group, and is known to the first."""
-    url = re.search(r"https://\S+", run(first, "enroll", "arbitrator").stdout)[0]
+def add_arbitrator(first, stack, folder):
+    """Start another arbitrator, and wait until it has the group's files and `first` lists it."""
+    url = re.search(r"https://\S+", run_thirdvote(first, "enroll", "arbitrator").stdout)[0]
     other = stack.enter_context(arbitrator_process(folder, "--join", url))
     wait(lambda: (other.data / "pki" / "ca.key").exists())
-    wait(lambda: other.port in standing_by(first))
+    wait(lambda: other.port in standby_ports(first))
     return other
 
 
-def test_a_stolen_arbitrator_gets_no_new_key(tmp_path):
+def enable_authentication(etcd):
+    """Require a login, and add the user "arbiter" with the password "old password"."""
+    etcd.ctl("user", "add", "root:root")
+    etcd.ctl("user", "grant-role", "root", "root")
+    etcd.ctl("user", "add", "arbiter:old password")
+    etcd.ctl("role", "add", "thirdvote")
+    etcd.ctl("role", "grant-permission", "thirdvote", "--prefix=true", "readwrite", "/thirdvote/")
+    etcd.ctl("user", "grant-role", "arbiter", "thirdvote")
+    etcd.ctl("auth", "enable")
+
+
+def run(*command):
+    return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+
+
+def test_stolen_arbitrator_gets_no_new_key(tmp_path):
     password = tmp_path / "password"
     password.write_text("old password\n")
-    with etcd_here(tmp_path) as etcd:
-        for words in (
-            ("user", "add", "root:root"), ("user", "grant-role", "root", "root"), ("user", "add", "arbiter:old password"),
-            ("role", "add", "thirdvote"), ("role", "grant-permission", "thirdvote", "--prefix=true", "readwrite", "/thirdvote/"),
-            ("user", "grant-role", "arbiter", "thirdvote"), ("auth", "enable"),
-        ):  # fmt: skip
-            etcd.ctl(*words)
+    with run_etcd(tmp_path) as etcd, ExitStack() as stack:
+        enable_authentication(etcd)
         url = f"etcd://arbiter@{etcd.hosts}/stolen?password-file={password}"
-        with ExitStack() as stack:
-            first = stack.enter_context(arbitrator_process(tmp_path / "a", "--ledger", url, "--enroll-https", f"127.0.0.1:{free_port()}"))
-            wait(lambda: leads(first))
-            second, stolen = (joined(first, stack, tmp_path / name) for name in "bc")
-            stolen.stop()
+        options = ("--ledger", url, "--enroll-https", f"127.0.0.1:{free_port()}")
+        first = stack.enter_context(arbitrator_process(tmp_path / "a", *options))
+        wait(lambda: is_leader(first))
+        second = add_arbitrator(first, stack, tmp_path / "b")
+        stolen = add_arbitrator(first, stack, tmp_path / "c")
+        stolen.stop()
 
-            said = run(first, "ca", "renew", "--all")
-            assert said.returncode == 0, said.stderr
-            line = re.findall(r"^  (echo .* --join -)$", said.stdout, re.MULTILINE)[0]
-            here = f"{sys.executable} -m thirdvote serve --data {second.data}"
-            typed = subprocess.run(
-                ["sh", "-c", line.replace("thirdvote serve", here)], capture_output=True, text=True, timeout=60, check=False
-            )
-            assert "can take over within a minute" in typed.stdout, typed.stderr
-            wait(lambda: key_of(second.data) == key_of(first.data))
+        renewal = run_thirdvote(first, "ca", "renew", "--all")
+        assert renewal.returncode == 0, renewal.stderr
 
-            thief = [sys.executable, "-m", "thirdvote", "serve", "--data", str(stolen.data), "--listen", f"127.0.0.1:{free_port()}"]
-            refused = subprocess.run(thief, capture_output=True, text=True, timeout=60, check=False)
-            assert (refused.returncode, "cannot be opened with" in refused.stderr) == (1, True), refused.stderr
-            assert key_of(stolen.data) not in (key_of(first.data), key_of(second.data))
+        # The second arbitrator gets the new keys with the printed command.
+        line = re.search(r"^  (echo .* --join -)$", renewal.stdout, re.MULTILINE)[1]
+        serve_command = f"{sys.executable} -m thirdvote serve --data {second.data}"
+        rejoin = run("sh", "-c", line.replace("thirdvote serve", serve_command))
+        assert "can take over within a minute" in rejoin.stdout, rejoin.stderr
+        wait(lambda: read_ca_key(second.data) == read_ca_key(first.data))
 
-            first.stop()
-            wait(lambda: leads(second))
-            assert "somebody without the group's key" not in second.log()
+        # The stolen one cannot decrypt them.
+        stolen_options = ("--data", str(stolen.data), "--listen", f"127.0.0.1:{free_port()}")
+        stolen_start = run(sys.executable, "-m", "thirdvote", "serve", *stolen_options)
+        assert stolen_start.returncode == 1, stolen_start.stderr
+        assert "cannot be opened with" in stolen_start.stderr
+        assert read_ca_key(stolen.data) != read_ca_key(first.data)
+        assert read_ca_key(stolen.data) != read_ca_key(second.data)
+
+        first.stop()
+        wait(lambda: is_leader(second))
+        assert "somebody without the group's key" not in second.log()

@@ -1,4 +1,7 @@
-"""What people are told when etcd is gone, or the leader changes: real arbitrators, a real etcd and a real receiving end."""
+"""Tests for notifications when etcd fails or the leader changes.
+
+The arbitrators, etcd and the receiving HTTP servers are real.
+"""
 
 import socket
 import threading
@@ -7,97 +10,127 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from tests.arbitrator_process import PATIENCE_S, arbitrator_process
-from tests.e2e.test_group import leads, ring_of, wait
-from tests.etcd_here import etcd_here, needs_etcd
-from tests.notified_here import Posts
-from thirdvote.protocol.codec import encode
-from thirdvote.protocol.messages import EchoRequest, StartTls
-from thirdvote.web.notify.rules import SENDING_S
+from tests.e2e.test_group import is_leader, make_ring, wait
+from tests.support.fakes.notification_servers import FakeWebhookServer
+from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S, arbitrator_process
+from tests.support.servers.etcd import needs_etcd, run_etcd
+from thirdvote.core.protocol.codec import encode
+from thirdvote.core.protocol.messages import EchoRequest, StartTls
+from thirdvote.dashboard.notify.rules import SEND_DURATION_S
 
 pytestmark = [pytest.mark.slow, needs_etcd]
 
 HOST = socket.gethostname()
-LOST, BACK = f"{HOST}: the current leader is not known", f"{HOST}: there is a leader again"
+LEADER_LOST_TEXT = f"{HOST}: the current leader is not known"
+LEADER_BACK_TEXT = f"{HOST}: there is a leader again"
 
-RETRIED_S = 3 * PATIENCE_S
-"""A message that takes too long on a busy machine is sent again after a minute."""
-
-
-def telling(posts, text):
-    """The messages with this text. A leader also has other news, and tells what ends at the same time in one message."""
-    return [post for post in posts.found if text in f"{post['title']}\n{post['message']}"]
+# On a busy machine, a delivery can time out. It is then retried after a minute.
+DELIVERY_TIMEOUT_S = 3 * WAIT_TIMEOUT_S
 
 
-def test_each_arbitrator_tells_once_that_it_knows_no_leader(tmp_path):
-    with ExitStack() as stack:
-        etcd = stack.enter_context(etcd_here(tmp_path))
-        ends = [stack.enter_context(Posts()) for _ in "ab"]
-        options = ("--ledger", etcd.url("told"), "--tls", "off", "--notify-delay", "1s")
-        first, second = (
-            stack.enter_context(arbitrator_process(tmp_path / name, *options, "--notify", end.url()))
-            for name, end in zip("ab", ends, strict=True)
+def posts_containing(receiver, text):
+    """Return the notifications that contain `text`.
+
+    A leader also sends other notifications, and combines alerts that end at the same time.
+    """
+    return [post for post in receiver.messages if text in f"{post['title']}\n{post['message']}"]
+
+
+def wait_for_post(receiver, text):
+    wait(lambda: posts_containing(receiver, text), DELIVERY_TIMEOUT_S)
+
+
+def start_two_arbitrators(stack, directory, *options):
+    """Start two arbitrators that notify different webhooks. Return both, and both receivers."""
+    receivers = [stack.enter_context(FakeWebhookServer()) for _ in range(2)]
+    arbitrators = [
+        stack.enter_context(
+            arbitrator_process(directory / name, *options, "--notify", receiver.url())
         )
-        wait(lambda: leads(first) or leads(second))
+        for name, receiver in zip(("a", "b"), receivers, strict=True)
+    ]
+    return arbitrators, receivers
+
+
+def test_each_arbitrator_notifies_once_about_missing_leader(tmp_path):
+    with ExitStack() as stack:
+        etcd = stack.enter_context(run_etcd(tmp_path))
+        options = ("--ledger", etcd.url("told"), "--tls", "off", "--notify-delay", "1s")
+        (first, second), receivers = start_two_arbitrators(stack, tmp_path, *options)
+        wait(lambda: is_leader(first) or is_leader(second))
+
+        # Kill the only member of etcd.
         etcd.kill(0)
-        for end in ends:
-            wait(lambda end=end: telling(end, LOST), RETRIED_S)
-            (lost,) = telling(end, LOST)
-            assert lost["type"] == "failure"
-            assert f"etcd at {etcd.hosts} cannot be reached" in lost["message"]
-            assert "what to do: run `thirdvote group check" in lost["message"]
+        for receiver in receivers:
+            wait_for_post(receiver, LEADER_LOST_TEXT)
+            (alert,) = posts_containing(receiver, LEADER_LOST_TEXT)
+            assert alert["type"] == "failure"
+            assert f"etcd at {etcd.hosts} cannot be reached" in alert["message"]
+            assert "what to do: run `thirdvote group check" in alert["message"]
+
+        # A restart does not repeat the alert.
         first.stop()
         first.start()
         etcd.start(0)
-        for end in ends:
-            wait(lambda end=end: telling(end, BACK), RETRIED_S)
-            assert [len(telling(end, text)) for text in (LOST, BACK)] == [1, 1]
+        for receiver in receivers:
+            wait_for_post(receiver, LEADER_BACK_TEXT)
+            assert len(posts_containing(receiver, LEADER_LOST_TEXT)) == 1
+            assert len(posts_containing(receiver, LEADER_BACK_TEXT)) == 1
 
 
+# An echo request with sequence number 7. The slice drops the 6-byte message header.
 ECHO = EchoRequest(encode(StartTls(7))[6:])
 
 
-def whole_pair(stack, arbitrator, sequence):
-    """Two nodes that live until they are closed."""
+def connect_fake_pair(stack, arbitrator, sequence):
+    """Connect two fake nodes that share a ring and send heartbeats until they are closed."""
 
-    def live(node):
+    def send_heartbeats(node):
         with suppress(OSError):
             while True:
                 node.send(ECHO)
                 time.sleep(2)
 
     nodes = [stack.enter_context(arbitrator.node()) for _ in range(2)]
-    for number, node in enumerate(nodes, 1):
-        node.join(b"pair", number)
+    for node_id, node in enumerate(nodes, 1):
+        node.join(b"pair", node_id)
     for node in nodes:
-        node.lists(ring_of(sequence), (1, 2), (1, 2))
-        threading.Thread(target=live, args=(node,), daemon=True).start()
+        node.send_node_lists(make_ring(sequence), configured=(1, 2), members=(1, 2))
+        threading.Thread(target=send_heartbeats, args=(node,), daemon=True).start()
     return nodes
 
 
-def test_next_leader_tells_the_end_of_what_the_last_one_has_told(tmp_path):
-    lost, whole = "pair: node 2 is offline", "pair is healthy again"
+def test_next_leader_resolves_alert_of_previous_leader(tmp_path):
+    offline_text = "pair: node 2 is offline"
+    healthy_text = "pair is healthy again"
     with ExitStack() as stack:
-        etcd = stack.enter_context(etcd_here(tmp_path))
-        ends = [stack.enter_context(Posts()) for _ in "ab"]
+        etcd = stack.enter_context(run_etcd(tmp_path))
         options = ("--ledger", etcd.url("ends"), "--tls", "off", "--notify-delay", "8s")
-        found = [
-            stack.enter_context(arbitrator_process(tmp_path / name, *options, "--notify", end.url()))
-            for name, end in zip("ab", ends, strict=True)
-        ]
-        wait(lambda: any(leads(each) for each in found))
-        (first, told), (second, later) = sorted(zip(found, ends, strict=True), key=lambda pair: not leads(pair[0]))
-        one, two = whole_pair(stack, first, 1)
+        arbitrators, receivers = start_two_arbitrators(stack, tmp_path, *options)
+        wait(lambda: any(is_leader(arbitrator) for arbitrator in arbitrators))
+        if not is_leader(arbitrators[0]) and is_leader(arbitrators[1]):
+            arbitrators.reverse()
+            receivers.reverse()
+        first, second = arbitrators
+        first_receiver, second_receiver = receivers
+
+        # The first leader reports that node 2 is offline.
+        node1, node2 = connect_fake_pair(stack, first, sequence=1)
         wait(lambda: all(node["has_vote"] for node in first.clusters()["pair"]["nodes"]))
-        two.socket.close()
-        one.lists(ring_of(5), (1, 2), (1,))
-        wait(lambda: telling(told, lost), RETRIED_S)
-        time.sleep(SENDING_S + 1)  # later, it is certain that people know
+        node2.socket.close()
+        node1.send_node_lists(make_ring(5), configured=(1, 2), members=(1,))
+        wait_for_post(first_receiver, offline_text)
+        # After this delay, the alert is recorded as delivered.
+        time.sleep(SEND_DURATION_S + 1)
+
+        # The next leader reports only that the alert has ended.
         first.stop()
-        wait(lambda: leads(second))
-        one, two = whole_pair(stack, second, 9)
-        wait(lambda: telling(later, whole), RETRIED_S)
-        assert not telling(later, lost)
-        two.socket.close()
-        one.lists(ring_of(13), (1, 2), (1,))
-        wait(lambda: telling(later, lost), RETRIED_S)
+        wait(lambda: is_leader(second))
+        node1, node2 = connect_fake_pair(stack, second, sequence=9)
+        wait_for_post(second_receiver, healthy_text)
+        assert not posts_containing(second_receiver, offline_text)
+
+        # It does report a new failure.
+        node2.socket.close()
+        node1.send_node_lists(make_ring(13), configured=(1, 2), members=(1,))
+        wait_for_post(second_receiver, offline_text)

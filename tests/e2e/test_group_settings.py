@@ -1,4 +1,4 @@
-"""Settings that several arbitrators share, with real processes and a real etcd."""
+"""Tests for settings that a group shares, with real arbitrators and a real etcd."""
 
 import json
 import shutil
@@ -6,77 +6,107 @@ import signal
 
 import pytest
 
-from tests.arbitrator_process import arbitrator_process
-from tests.e2e.test_group_files import lead, leads, run, wait, with_key_of
-from tests.etcd_here import etcd_here, needs_etcd
-from thirdvote.group import shared_settings
-from thirdvote.group.membership import own_id
+from tests.e2e.test_group_files import (
+    copy_group_key,
+    is_leader,
+    run_thirdvote,
+    wait,
+    wait_until_leader,
+)
+from tests.support.servers.arbitrator_process import arbitrator_process
+from tests.support.servers.etcd import needs_etcd, run_etcd
+from thirdvote.extras.group import shared_settings
+from thirdvote.extras.group.membership import load_or_create_id
 
 pytestmark = [pytest.mark.slow, needs_etcd]
 
 
-def handover(arbitrator):
+def get_handover(arbitrator):
     return arbitrator.status()["handover"]
 
 
-def read(data):
-    return shared_settings.read(str(data)) or shared_settings.Shared()
+def read_reporter_ids(data):
+    """Return the IDs of the arbitrators that have reported their settings to the group."""
+    settings = shared_settings.read(str(data)) or shared_settings.GroupSettings()
+    return settings.said.keys()
 
 
-def config(arbitrator, settings):
-    return json.loads(run(arbitrator, "config", "--json", "--config", str(settings)).stdout)
+def effective_config(arbitrator, settings):
+    result = run_thirdvote(arbitrator, "config", "--json", "--config", str(settings))
+    return json.loads(result.stdout)
 
 
-def test_last_change_counts_on_whichever_arbitrator_it_was_made(tmp_path):
-    """The next leader has the same settings, and says which of its own do not count."""
-    one, two = tmp_path / "one.toml", tmp_path / "two.toml"
-    one.write_text('handover = "fast"\n[clusters.web]\ntoken = 10000\n')
-    two.write_text("")
-    with etcd_here(tmp_path / "etcd") as etcd, arbitrator_process(tmp_path / "a", "--ledger", etcd.url(), "--config", str(one)) as first:
-        lead(first)
-        with_key_of(first, tmp_path / "b")
-        with arbitrator_process(tmp_path / "b", "--ledger", etcd.url(), "--config", str(two)) as second:
-            wait(lambda: leads(second) is False)
-            wait(lambda: len(read(second.data).said) == 2)
-            assert config(second, two)["handover"]["value"] == "fast"
+def test_latest_change_applies_whichever_arbitrator_made_it(tmp_path):
+    """The next leader has the same settings, and `config` shows overridden local values."""
+    first_file = tmp_path / "one.toml"
+    second_file = tmp_path / "two.toml"
+    first_file.write_text('handover = "fast"\n[clusters.web]\ntoken = 10000\n')
+    second_file.write_text("")
+    with (
+        run_etcd(tmp_path / "etcd") as etcd,
+        arbitrator_process(
+            tmp_path / "a", "--ledger", etcd.url(), "--config", str(first_file)
+        ) as first,
+    ):
+        wait_until_leader(first)
+        copy_group_key(first, tmp_path / "b")
+        with arbitrator_process(
+            tmp_path / "b", "--ledger", etcd.url(), "--config", str(second_file)
+        ) as second:
+            wait(lambda: is_leader(second) is False)
+            wait(lambda: len(read_reporter_ids(second.data)) == 2)
+            assert effective_config(second, second_file)["handover"]["value"] == "fast"
 
-            two.write_text('handover = "stock"\n')
+            # A change on the standby reaches the leader.
+            second_file.write_text('handover = "stock"\n')
             second.kill(signal.SIGHUP)
             first.wait_for_log("settings of the group were changed: handover")
-            assert handover(first) == "stock"
+            assert get_handover(first) == "stock"
             assert first.status()["group"]["outdated_settings"] == ["handover"]
-            wait(lambda: config(second, two)["handover"]["value"] == "stock")
+            wait(lambda: effective_config(second, second_file)["handover"]["value"] == "stock")
 
+            # After a failover, the settings of both files still apply.
             first.kill(signal.SIGKILL)
-            lead(second)
-            assert (handover(second), config(second, two)["clusters"]["web"]["token"]["value"]) == ("stock", "10000")
-            shown = config(first, one)["handover"]
-            assert shown["value"] == "stock"
-            assert shown["from"].endswith(f"; fast in file {one} is older")
+            wait_until_leader(second)
+            assert get_handover(second) == "stock"
+            config = effective_config(second, second_file)
+            assert config["clusters"]["web"]["token"]["value"] == "10000"
+            setting = effective_config(first, first_file)["handover"]
+            assert setting["value"] == "stock"
+            assert setting["from"].endswith(f"; fast in file {first_file} is older")
 
 
-def test_copy_of_an_arbitrator_changes_no_settings(tmp_path):
-    """A virtual machine was cloned, and both run now: one with the settings from before, one with another failover."""
+def test_cloned_arbitrator_does_not_change_settings(tmp_path):
+    """A VM was cloned and both copies run: one with the old settings, one with another handover."""
 
-    def known():
+    def member_ids():
         return {member["id"] for member in first.status()["group"]["members"]}
 
-    with etcd_here(tmp_path / "etcd") as etcd, arbitrator_process(tmp_path / "a", "--ledger", etcd.url()) as first:
-        lead(first)
-        with_key_of(first, tmp_path / "b")
+    with (
+        run_etcd(tmp_path / "etcd") as etcd,
+        arbitrator_process(tmp_path / "a", "--ledger", etcd.url()) as first,
+    ):
+        wait_until_leader(first)
+        copy_group_key(first, tmp_path / "b")
         with arbitrator_process(tmp_path / "b", "--ledger", etcd.url()) as second:
-            wait(lambda: len(read(second.data).said) == 2)
+            wait(lambda: len(read_reporter_ids(second.data)) == 2)
         shutil.copytree(tmp_path / "b", tmp_path / "c", ignore=shutil.ignore_patterns("control"))
-        before = own_id(tmp_path / "b" / "data")
+        original_id = load_or_create_id(tmp_path / "b" / "data")
+
         with (
             arbitrator_process(tmp_path / "b", "--ledger", etcd.url()) as second,
-            arbitrator_process(tmp_path / "c", "--ledger", etcd.url(), "--handover", "fast") as third,
+            arbitrator_process(
+                tmp_path / "c", "--ledger", etcd.url(), "--handover", "fast"
+            ) as third,
         ):
             for copied in (second, third):
                 copied.wait_for_log("another arbitrator runs with a copy of this data directory")
-            ids = {own_id(copied.data) for copied in (second, third)}
-            assert len(ids - {before}) == 2
-            wait(lambda: ids <= known())
-            wait(lambda: ids <= read(first.data).said.keys())
-            assert handover(first) == "safe"
-            assert not first.has_said("settings of the group were changed: handover")
+
+            # Both copies get new IDs.
+            ids = {load_or_create_id(copied.data) for copied in (second, third)}
+            assert len(ids - {original_id}) == 2
+            wait(lambda: ids <= member_ids())
+            wait(lambda: ids <= read_reporter_ids(first.data))
+
+            assert get_handover(first) == "safe"
+            assert not first.has_logged("settings of the group were changed: handover")

@@ -1,4 +1,4 @@
-"""`handover` is changed while a vote still counts that was given before."""
+"""Tests for changing `handover` while an earlier vote still counts."""
 
 import signal
 import time
@@ -6,38 +6,51 @@ from functools import partial
 
 import pytest
 
-from tests.e2e.lab.arbitrator import OwnNames
+from tests.e2e.lab.arbitrator import ThirdvoteArbitrator
 from tests.e2e.lab.cluster import running_cluster
 from tests.e2e.lab.scene import ARBITRATOR
 from tests.e2e.lab.settings import QUICK_TOKEN_MS, Settings
+from tests.e2e.lab.watch import OVERLAP_RESOLUTION_S
 
 pytestmark = pytest.mark.slow
 
 SYNC_TIMEOUT_S = 10
-SETTINGS = Settings(token_ms=QUICK_TOKEN_MS, timeout_ms=2_500, sync_timeout_ms=1_000 * SYNC_TIMEOUT_S)
-RING_SECONDS_MAX = 5
-MOVES_SECONDS_MAX = SYNC_TIMEOUT_S + 10
+SETTINGS = Settings(
+    token_ms=QUICK_TOKEN_MS, timeout_ms=2_500, sync_timeout_ms=1_000 * SYNC_TIMEOUT_S
+)
+RING_TIMEOUT_S = 5
+FAILOVER_TIMEOUT_S = SYNC_TIMEOUT_S + 10
 
 
-def test_killed_daemon_is_waited_for_after_a_change_from_stock_to_safe(real_nodes, tmp_path):
-    """Corosync on node 1 still counts the vote for `sync_timeout`. The arbitrator has no connected node when the settings change."""
-    file = tmp_path / "thirdvote.toml"
+def test_change_from_stock_to_safe_waits_for_killed_daemon(real_nodes, tmp_path):
+    """Corosync on node 1 keeps counting the vote for `sync_timeout`.
 
-    def write(handover):
-        times = f'[clusters.{SETTINGS.cluster_name}]\nsync-timeout = "{SYNC_TIMEOUT_S}s"\n'
-        file.write_text(f'handover = "{handover}"\n{times}', encoding="utf-8")
+    No node is connected to the arbitrator when the setting changes.
+    """
+    config_path = tmp_path / "thirdvote.toml"
 
-    write("stock")
-    with running_cluster(SETTINGS, 2, partial(OwnNames, options=("--config", str(file))), tmp_path) as cluster:
-        one, two = cluster.nodes
+    def write_config(handover):
+        timeouts = f'[clusters.{SETTINGS.cluster_name}]\nsync-timeout = "{SYNC_TIMEOUT_S}s"\n'
+        config_path.write_text(f'handover = "{handover}"\n{timeouts}', encoding="utf-8")
+
+    write_config("stock")
+    create_arbitrator = partial(ThirdvoteArbitrator, options=("--config", str(config_path)))
+    with running_cluster(SETTINGS, 2, create_arbitrator, tmp_path) as cluster:
+        first, second = cluster.nodes
         start = time.monotonic()
-        one.qdevice.kill()
-        cluster.switch.partition([one.name], [two.name, ARBITRATOR])
-        two.stop_qdevice()
-        write("safe")
+        first.qdevice.kill()
+        cluster.switch.partition([first.name], [second.name, ARBITRATOR])
+        second.stop_qdevice()
+
+        write_config("safe")
         cluster.arbitrator.server.signal(signal.SIGHUP)
-        cluster.watch.wait(lambda now: now[2].ring == {2}, RING_SECONDS_MAX, "node 2 has a ring of its own")
-        two.start_qdevice()
-        cluster.watch.wait(lambda now: now[2].alone_quorate, MOVES_SECONDS_MAX, "node 2 goes on alone")
+        cluster.watch.wait(
+            lambda states: states[2].ring == {2}, RING_TIMEOUT_S, "node 2 has a ring of its own"
+        )
+        second.start_qdevice()
+        cluster.watch.wait(
+            lambda states: states[2].is_quorate_alone, FAILOVER_TIMEOUT_S, "node 2 is quorate alone"
+        )
+
         assert cluster.watch.lost_quorum(1, start)
-        assert cluster.watch.overlap(start) < 0.1
+        assert cluster.watch.overlap(start) < OVERLAP_RESOLUTION_S

@@ -1,17 +1,25 @@
-"""Two nodes whose heuristics take a second. After each change of the ring, the daemon casts no vote until they are over."""
+"""Tests for faults of two nodes whose heuristics take one second.
+
+After each ring change, the daemon casts no vote until the heuristics have finished.
+
+The `results` fixture of conftest.py injects the faults into clusters with the settings below.
+`expect_safe` checks that the expected nodes became quorate, and that no partitions overlapped.
+"""
 
 import pytest
 
-from tests.e2e.lab.faults import chosen, fault_name
+from tests.e2e.lab.faults import fault_name, select_faults
 from tests.e2e.lab.settings import QUICK_TOKEN_MS, Settings
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
-SETTINGS = Settings(timeout_ms=4000, token_ms=QUICK_TOKEN_MS, heuristics_s=1.0, sync_timeout_ms=12_000)
+SETTINGS = Settings(
+    timeout_ms=4000, token_ms=QUICK_TOKEN_MS, heuristics_s=1.0, sync_timeout_ms=12_000
+)
 NODES = 2
 CLUSTERS_AT_ONCE = 2
 
-FAULTS = chosen(
+FAULTS = select_faults(
     "node 2 without power",
     "split, then the holder's path is silent",
     "split, then the holder's daemon is killed",
@@ -21,5 +29,5 @@ FAULTS = chosen(
 
 
 @pytest.mark.parametrize("fault", FAULTS, ids=fault_name)
-def test_one_vote(results, fault):
+def test_failover_has_no_overlap(results, fault):
     results[fault.name].expect_safe()

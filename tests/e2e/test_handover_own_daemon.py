@@ -1,8 +1,14 @@
-"""Our daemon on both nodes, with default settings. The arbitrator waits for a lost node until its lease is over."""
+"""Tests for faults with `thirdvote node` on both nodes, and default settings.
+
+The arbitrator waits for a lost node until its lease has expired.
+
+The `results` fixture of conftest.py injects the faults into clusters with the settings below.
+`expect_safe` checks that the expected nodes became quorate, and that no partitions overlapped.
+"""
 
 import pytest
 
-from tests.e2e.lab.faults import chosen, fault_name
+from tests.e2e.lab.faults import fault_name, select_faults
 from tests.e2e.lab.settings import Settings
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
@@ -11,8 +17,8 @@ SETTINGS = Settings(own_daemons=frozenset({1, 2}))
 NODES = 2
 CLUSTERS_AT_ONCE = 4
 
-POWER_CUT = chosen("node 2 without power")
-FAULTS = chosen(
+POWER_CUT = select_faults("node 2 without power")
+FAULTS = select_faults(
     "node 1 isolated (cable)",
     "split, then the holder's path is silent",
     "split, then the holder's daemon is killed",
@@ -34,17 +40,18 @@ FAULTS = chosen(
     "a daemon is killed and starts again",
 )
 
-AFTER_DETECTION_SECONDS_MAX = 0.4 + 0.6 * SETTINGS.token_ms / 1000
-"""A survivor that ignored the lease would wait for a heartbeat of 8 s. `make bench-handover` has the exact figures."""
+# Without leases, the survivor would wait for a heartbeat of 8 s. `python -m bench.handover`
+# measures the exact times.
+MAX_DELAY_AFTER_DETECTION_S = 0.4 + 0.6 * SETTINGS.token_ms / 1000
 
 
 @pytest.mark.parametrize("fault", [*POWER_CUT, *FAULTS], ids=fault_name)
-def test_one_vote(results, fault):
+def test_failover_has_no_overlap(results, fault):
     results[fault.name].expect_safe()
 
 
 @pytest.mark.parametrize("fault", POWER_CUT, ids=fault_name)
-def test_a_node_without_power_is_not_waited_for(results, fault):
+def test_failover_after_power_cut_is_immediate(results, fault):
     outcome = results[fault.name].expect_safe()
     assert outcome.detected_s is not None
-    assert outcome.handover_s - outcome.detected_s < AFTER_DETECTION_SECONDS_MAX, outcome.evidence
+    assert outcome.handover_s - outcome.detected_s < MAX_DELAY_AFTER_DETECTION_S, outcome.evidence

@@ -1,41 +1,54 @@
-"""What `--handover` changes for the survivor of a power cut."""
+"""Tests for how `--handover` affects the failover time after a power cut."""
 
 from functools import partial
 
 import pytest
 
-from tests.e2e.lab.arbitrator import OwnNames
-from tests.e2e.lab.faults import LOWER, power_cut
-from tests.e2e.lab.fleet import Plan, run_side_by_side
+from tests.e2e.lab.arbitrator import ThirdvoteArbitrator
+from tests.e2e.lab.faults import NODE_1_WINS, power_cut
+from tests.e2e.lab.fleet import Plan, run_in_parallel
 from tests.e2e.lab.scene import Fault, heartbeat_s
 from tests.e2e.lab.settings import Settings
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
-POWER_CUT = Fault("node 2 without power", power_cut(2), LOWER, keeps=True)
+POWER_CUT = Fault("node 2 without power", power_cut(2), NODE_1_WINS, keeps=True)
 POLICIES = ("fast", "stock")
 SETTINGS = Settings()
 
-PROBE_SECONDS_MAX = 1.0
+MAX_PROBE_S = 1.0
 
-COROSYNC_SECONDS_MAX = 0.6 * SETTINGS.token_ms / 1000
-"""From a vote until Corosync has told its services. It takes up to three steps, each of 0.18 token timeouts."""
+# The time from a vote until Corosync notifies its services: up to three steps of 0.18 token
+# timeouts each.
+MAX_COROSYNC_DELAY_S = 0.6 * SETTINGS.token_ms / 1000
+
+
+def create_plan(policy):
+    """Return the plan for a cluster whose arbitrator has this handover policy."""
+    create_arbitrator = partial(ThirdvoteArbitrator, options=("--handover", policy))
+    return Plan(policy, SETTINGS, nodes=2, kind=create_arbitrator, faults=(POWER_CUT,))
 
 
 @pytest.fixture(scope="module")
-def by_policy(real_nodes, tmp_path_factory, certificates):
-    plans = [Plan(policy, SETTINGS, 2, partial(OwnNames, options=("--handover", policy)), (POWER_CUT,)) for policy in POLICIES]
-    return {result.plan.name: result for result in run_side_by_side(plans, tmp_path_factory.mktemp("policies"), certificates=certificates)}
+def results_by_policy(real_nodes, tmp_path_factory, certificates):
+    plans = [create_plan(policy) for policy in POLICIES]
+    results = run_in_parallel(plans, tmp_path_factory.mktemp("policies"), certificates=certificates)
+    return {result.plan.name: result for result in results}
 
 
-def test_fast_waits_for_a_probe_only(by_policy):
-    outcome = by_policy["fast"].expect_safe()
+def test_fast_handover_waits_only_for_probe(results_by_policy):
+    outcome = results_by_policy["fast"].expect_safe()
+
     assert outcome.detected_s is not None
-    assert outcome.handover_s - outcome.detected_s < PROBE_SECONDS_MAX + COROSYNC_SECONDS_MAX, outcome.evidence
+    delay_s = outcome.handover_s - outcome.detected_s
+    assert delay_s < MAX_PROBE_S + MAX_COROSYNC_DELAY_S, outcome.evidence
 
 
-def test_stock_waits_until_a_silent_node_counts_as_lost(by_policy):
-    """One and a half heartbeats after its last word, which was up to one heartbeat before the fault."""
-    outcome = by_policy["stock"].expect_safe()
-    heartbeat = heartbeat_s(SETTINGS)
-    assert 0.5 * heartbeat < outcome.handover_s < 1.5 * heartbeat + COROSYNC_SECONDS_MAX, outcome.evidence
+def test_stock_handover_waits_for_heartbeat_timeout(results_by_policy):
+    """The timeout is 1.5 heartbeats from the last message, up to one heartbeat before the fault."""
+    earliest_s = 0.5 * heartbeat_s(SETTINGS)
+    latest_s = 1.5 * heartbeat_s(SETTINGS) + MAX_COROSYNC_DELAY_S
+
+    outcome = results_by_policy["stock"].expect_safe()
+
+    assert earliest_s < outcome.handover_s < latest_s, outcome.evidence

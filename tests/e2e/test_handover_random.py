@@ -1,4 +1,10 @@
-"""Random steps on real nodes: whatever happens in whatever order, never two sides with quorum, and everybody in the end."""
+"""Tests for random fault sequences on real nodes.
+
+Two partitions must never be quorate at once, and all nodes must be quorate in the end.
+
+The `results` fixture of conftest.py injects the faults into clusters with the settings below.
+`expect_safe` checks that the expected nodes became quorate, and that no partitions overlapped.
+"""
 
 import pytest
 
@@ -14,5 +20,5 @@ CLUSTERS_AT_ONCE = 4
 
 
 @pytest.mark.parametrize("fault", [random_fault(number) for number in range(4)], ids=fault_name)
-def test_one_vote(results, fault):
+def test_random_faults_cause_no_overlap(results, fault):
     results[fault.name].expect_safe()

@@ -1,9 +1,24 @@
-"""Every fault of two nodes with the device's default timeouts: never two sides with quorum, and the right one in the end."""
+"""Tests for every fault of two nodes with the default device timeouts.
+
+Two partitions must never be quorate at once, and the right one must be quorate in the end.
+
+The `results` fixture of conftest.py injects the faults into clusters with the settings below.
+`expect_safe` checks that the expected nodes became quorate, and that no partitions overlapped.
+"""
 
 import pytest
 
-from tests.e2e.lab.faults import ARBITRATORS, HEALTHY, LOWER, TWO_NODES, UNREACHABLE_AND_HUNG, arbitrator_stopped, chosen, fault_name
-from tests.e2e.lab.moments import echo_due, sleep_until
+from tests.e2e.lab.echo_timing import next_echo_time, sleep_until
+from tests.e2e.lab.faults import (
+    ARBITRATOR_FAULTS,
+    HARMLESS_FAULTS,
+    NODE_1_WINS,
+    TWO_NODE_FAULTS,
+    UNREACHABLE_AND_HUNG,
+    fault_name,
+    select_faults,
+    suspend_arbitrator,
+)
 from tests.e2e.lab.scene import Fault
 from tests.e2e.lab.settings import Settings
 
@@ -13,57 +28,70 @@ SETTINGS = Settings()
 NODES = 2
 CLUSTERS_AT_ONCE = 7
 
-ORDERLY_SECONDS_MAX = 0.4 + 0.6 * SETTINGS.token_ms / 1000
-"""A round trip to the arbitrator, and up to three steps of Corosync, each of 0.18 token timeouts."""
+# A round trip to the arbitrator, plus up to three Corosync steps of 0.18 token timeouts each.
+MAX_CLEAN_HANDOVER_S = 0.4 + 0.6 * SETTINGS.token_ms / 1000
 
-SYNC_TIMEOUT_SECONDS = 30.0
-"""How long corosync waits for a device that does not answer in a change of membership."""
-
-
-def arbitrator_stops_before_an_echo(scene):
-    """Until the echo before is older than one and a half heartbeats: the next one waits to be read then."""
-    scene.part((1,), (2,))
-    scene.wait_side(1)
-    at = echo_due(scene, 1) - 0.5
-    sleep_until(at)
-    arbitrator_stopped(5)(scene)
-    return at
+# How long Corosync waits for an unresponsive device during a membership change.
+SYNC_TIMEOUT_S = 30.0
 
 
-STOPPED_BEFORE_AN_ECHO = Fault("split, then the arbitrator stops just before an echo", arbitrator_stops_before_an_echo, LOWER, keeps=True)
+def suspend_arbitrator_before_echo(scene):
+    """Suspend the arbitrator until the last echo that it read is over 1.5 heartbeats old.
+
+    The next echo is then already waiting in the socket.
+    """
+    scene.split((1,), (2,))
+    scene.wait_for_winners(1)
+    fault_time = next_echo_time(scene, node=1) - 0.5
+    sleep_until(fault_time)
+    suspend_for_5_s = suspend_arbitrator(5)
+    suspend_for_5_s(scene)
+    return fault_time
 
 
-PROMISED = chosen("node 1 isolated (cable)", "node 2 without power")
-OTHERS = tuple(fault for fault in (*TWO_NODES, *ARBITRATORS, STOPPED_BEFORE_AN_ECHO) if fault not in PROMISED)
+STOPPED_BEFORE_AN_ECHO = Fault(
+    "split, then the arbitrator stops just before an echo",
+    suspend_arbitrator_before_echo,
+    NODE_1_WINS,
+    keeps=True,
+)
+
+
+PROMISED_FAULTS = select_faults("node 1 isolated (cable)", "node 2 without power")
+OTHER_FAULTS = tuple(
+    fault
+    for fault in (*TWO_NODE_FAULTS, *ARBITRATOR_FAULTS, STOPPED_BEFORE_AN_ECHO)
+    if fault not in PROMISED_FAULTS
+)
 
 
 @pytest.mark.promise
-@pytest.mark.parametrize("fault", PROMISED, ids=fault_name)
-def test_node_that_is_left_goes_on_alone(results, fault):
+@pytest.mark.parametrize("fault", PROMISED_FAULTS, ids=fault_name)
+def test_surviving_node_stays_quorate_alone(results, fault):
     results[fault.name].expect_safe()
 
 
-@pytest.mark.parametrize("fault", OTHERS, ids=fault_name)
+@pytest.mark.parametrize("fault", OTHER_FAULTS, ids=fault_name)
 @pytest.mark.differs("S41")
-def test_one_vote(results, fault):
+def test_failover_has_no_overlap(results, fault):
     results[fault.name].expect_safe()
 
 
-@pytest.mark.parametrize("fault", HEALTHY, ids=fault_name)
-def test_a_fault_beside_a_healthy_cluster_takes_quorum_from_nobody(results, fault):
+@pytest.mark.parametrize("fault", HARMLESS_FAULTS, ids=fault_name)
+def test_healthy_cluster_keeps_quorum_during_fault(results, fault):
     results[fault.name].expect_safe()
 
 
-@pytest.mark.parametrize("fault", [fault for fault in TWO_NODES if fault.name == "node 2 shuts down"], ids=fault_name)
+@pytest.mark.parametrize("fault", select_faults("node 2 shuts down"), ids=fault_name)
 @pytest.mark.differs("L5")
-def test_nobody_waits_for_a_node_that_leaves_in_order(results, fault):
+def test_handover_after_clean_shutdown_is_immediate(results, fault):
     outcome = results[fault.name].expect_safe()
     assert outcome.detected_s is not None
-    assert outcome.handover_s - outcome.detected_s < ORDERLY_SECONDS_MAX, outcome.evidence
+    assert outcome.handover_s - outcome.detected_s < MAX_CLEAN_HANDOVER_S, outcome.evidence
 
 
 @pytest.mark.parametrize("fault", [UNREACHABLE_AND_HUNG], ids=fault_name)
-def test_a_daemon_that_hangs_out_of_reach_is_as_bad_as_it_is_said_to_be(results, fault):
-    """docs/promise.md: what is not promised."""
+def test_isolated_hung_daemon_overlaps_at_most_sync_timeout(results, fault):
+    """docs/promise.md lists this case as an exception."""
     outcome = results[fault.name].expect()
-    assert outcome.overlap_s <= SYNC_TIMEOUT_SECONDS, outcome.evidence
+    assert outcome.overlap_s <= SYNC_TIMEOUT_S, outcome.evidence

@@ -1,4 +1,4 @@
-"""`thirdvote tune` on real nodes that came by `pvecm qdevice setup`, and so vote with Corosync's default timeout."""
+"""Tests for `thirdvote tune` on real nodes that use Corosync's default device timeout."""
 
 from __future__ import annotations
 
@@ -9,96 +9,126 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.e2e.lab.joining import NAME, joining_lab
+from tests.e2e.lab.joining import CLUSTER_NAME, joining_lab
 from tests.e2e.lab.ssh import HOME, SshUser, run_on
-from tests.pvecm_here import Pvecm
-from thirdvote.cluster_setup import conf_edit
-from thirdvote.cluster_setup.cluster import choose_device, read
-from thirdvote.wording.node_commands import timeout_commands
+from tests.support.fakes.pvecm import FakePvecm
+from thirdvote.common.explain.node_commands import timeout_commands
+from thirdvote.node_setup import conf_edit
+from thirdvote.node_setup.cluster import choose_device, parse_cluster
 
 pytestmark = pytest.mark.slow
 
 
+def enroll_like_pvecm(lab, shared_directory):
+    """Give the nodes their certificates with the steps of `pvecm qdevice setup`."""
+    user = SshUser(lab.nodes[0])
+    window = json.loads(lab.arbitrator.thirdvote("enroll", "open", "--json"))
+    user.set_password(window["password"])
+    shared_directory.mkdir()
+
+    def run_on_node(node_id, command):
+        return user.run(command) if node_id == 1 else run_on(lab.nodes[node_id - 1], command)
+
+    pvecm = FakePvecm(
+        address=lab.arbitrator.address,
+        cluster=CLUSTER_NAME,
+        nodes=[node.number for node in lab.nodes],
+        run=user.run,
+        on_node=run_on_node,
+        shared=shared_directory,
+        identity=f"{HOME}/.ssh/id_rsa",
+    )
+    pvecm.certificates()
+
+
+def add_device_with_default_timeout(lab):
+    first, _ = lab.nodes
+    device = choose_device(parse_cluster(first.conf), forced=False)
+    conf = conf_edit.with_device(first.conf, lab.arbitrator.address, device)
+    assert "timeout:" not in conf
+    for node in lab.nodes:
+        (node.etc / "corosync.conf").write_text(conf)
+    first.reload()
+    for node in lab.nodes:
+        node.run("systemctl", "enable", "corosync-qdevice")
+        node.run("systemctl", "start", "corosync-qdevice")
+
+
+def wait_for_device_vote(lab):
+    lab.wait(
+        lambda: all(node.quorum.has_device_vote for node in lab.nodes), "all nodes have the vote"
+    )
+
+
 @pytest.fixture(scope="module")
-def joined(real_nodes, tmp_path_factory):
-    """Two nodes that came by the steps of `pvecm qdevice setup`."""
-    folder = tmp_path_factory.mktemp("tuned")
-    with joining_lab(folder, ssh="22") as lab:
-        user = SshUser(lab.nodes[0])
-        user.types(json.loads(lab.arbitrator.thirdvote("enroll", "open", "--json"))["password"])
-        shared = folder / "pve"
-        shared.mkdir()
-        numbers = [node.number for node in lab.nodes]
-        address = lab.arbitrator.address
-
-        def on_node(number, command):
-            return user.run(command) if number == 1 else run_on(lab.nodes[number - 1], command)
-
-        Pvecm(address, NAME, numbers, user.run, on_node, shared, f"{HOME}/.ssh/id_rsa").certificates()
-        text = conf_edit.with_device(lab.nodes[0].conf, address, choose_device(read(lab.nodes[0].conf), False))
-        assert "timeout:" not in text
-        for node in lab.nodes:
-            (node.etc / "corosync.conf").write_text(text)
-        lab.nodes[0].reload()
-        for node in lab.nodes:
-            node.run("systemctl", "enable", "corosync-qdevice")
-            node.run("systemctl", "start", "corosync-qdevice")
-        lab.wait(lambda: all(node.quorum.has_the_device_vote for node in lab.nodes), "all votes are there")
+def lab(real_nodes, tmp_path_factory):
+    """Two nodes that were set up with the steps of `pvecm qdevice setup`."""
+    directory = tmp_path_factory.mktemp("tuned")
+    with joining_lab(directory, ssh="22") as lab:
+        enroll_like_pvecm(lab, directory / "pve")
+        add_device_with_default_timeout(lab)
+        wait_for_device_vote(lab)
         yield lab
 
 
 @contextmanager
-def votes_watched(lab):
-    """Which nodes had quorum, and which the device's vote, again and again."""
-    seen: list[tuple[bool, ...]] = []
-    ended = threading.Event()
+def sample_votes(lab):
+    """Record every 0.2 s whether all nodes are quorate and any has the device's vote."""
+    samples: list[tuple[bool, ...]] = []
+    stop_event = threading.Event()
 
     def watch():
-        while not ended.wait(0.2):
-            found = [node.quorum for node in lab.nodes]
-            seen.append((all(each.quorate for each in found), any(each.device_votes for each in found)))
+        while not stop_event.wait(0.2):
+            statuses = [node.quorum for node in lab.nodes]
+            are_all_quorate = all(status.quorate for status in statuses)
+            has_device_vote = any(status.device_votes for status in statuses)
+            samples.append((are_all_quorate, has_device_vote))
 
-    watching = threading.Thread(target=watch)
-    watching.start()
+    thread = threading.Thread(target=watch)
+    thread.start()
     try:
-        yield seen
+        yield samples
     finally:
-        ended.set()
-        watching.join()
+        stop_event.set()
+        thread.join()
 
 
 def assert_timeout(lab, timeout_ms):
+    """Check that corosync.conf, the daemon and Corosync have this timeout on each node."""
     for node in lab.nodes:
-        device = read(node.conf).device
+        device = parse_cluster(node.conf).device
         assert device is not None
         assert device.timeout_ms == timeout_ms
         assert f"\nHB interval:\t\t{timeout_ms}ms\n" in node.qdevice_tool("-v")
-        assert node.quorum.has_the_device_vote
+        assert node.quorum.has_device_vote
         assert f"= {timeout_ms}\n" in node.run("corosync-cmapctl", "-g", "quorum.device.timeout")
 
 
-def test_the_timeout_of_a_running_cluster_is_shortened(joined):
-    with votes_watched(joined) as seen:
-        status, output = joined.on(joined.nodes[0], "tune", "--ssh", joined.ssh)
-    assert status == 0, f"{output}\n{joined.evidence()}"
+def test_tune_shortens_timeout_without_losing_vote(lab):
+    with sample_votes(lab) as samples:
+        status, output = lab.on(lab.nodes[0], "tune", "--ssh", lab.ssh)
+
+    assert status == 0, f"{output}\n{lab.evidence()}"
     (timeout_ms,) = re.findall(r"quorum\.device\.timeout becomes (\d+) ms", output)
-    assert_timeout(joined, int(timeout_ms))
-    assert len(seen) > 5
-    assert all(quorate and has_vote for quorate, has_vote in seen), seen
+    assert_timeout(lab, int(timeout_ms))
+    assert len(samples) > 5
+    assert all(quorate and has_vote for quorate, has_vote in samples), samples
 
 
-def test_what_is_typed_by_hand_does_the_same(joined):
-    """The nodes need none of our programs for that."""
-    every_node, for_the_file, at_the_end = (lines for _, lines in timeout_commands(2_500))
-    for node in joined.nodes:
-        typed(node, every_node)
-        joined.wait(lambda: all(each.quorum.has_the_device_vote for each in joined.nodes), "the vote is back")
-    for node in joined.nodes:
-        typed(node, for_the_file)
-    typed(joined.nodes[0], at_the_end)
-    assert_timeout(joined, 2_500)
-
-
-def typed(node, lines):
+def run_lines(node, lines):
     for line in lines:
         node.run("sh", "-c", line)
+
+
+def test_manual_commands_set_timeout_like_tune(lab):
+    """These commands do not need thirdvote on the nodes."""
+    node_commands, conf_commands, final_commands = (lines for _, lines in timeout_commands(2_500))
+
+    for node in lab.nodes:
+        run_lines(node, node_commands)
+        wait_for_device_vote(lab)
+    for node in lab.nodes:
+        run_lines(node, conf_commands)
+    run_lines(lab.nodes[0], final_commands)
+
+    assert_timeout(lab, 2_500)

@@ -1,6 +1,7 @@
-"""The arbitrator in a pod: what a kubelet does to a volume and to the environment before each start of a container.
+"""Tests for the arbitrator in a Kubernetes pod.
 
-Both follow the kubelet's own code: `SetVolumeOwnership` in pkg/volume, `FromServices` in pkg/kubelet/envvars.
+The helpers emulate what the kubelet does to the volume and the environment before each container
+start. They follow its `SetVolumeOwnership` (pkg/volume) and `FromServices` (pkg/kubelet/envvars).
 """
 
 import json
@@ -9,51 +10,83 @@ import stat
 import subprocess
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import yaml
 
-from tests.arbitrator_process import ArbitratorProcess
 from tests.style.tree import ROOT
-from thirdvote.certificates import child, files
+from tests.support.servers.arbitrator_process import ArbitratorProcess
+from thirdvote.common.certificates import files, worker_client
+from thirdvote.core.settings.options import GLOBAL_OPTIONS_BY_NAME
+from thirdvote.core.settings.sources import resolve
 from thirdvote.errors import UserError
-from thirdvote.settings.options import ALL
-from thirdvote.settings.sources import resolve
 
 pytestmark = pytest.mark.slow
 
-GROUP = os.getegid()
-MANIFEST = {each["kind"]: each for each in yaml.safe_load_all((ROOT / "packaging/kubernetes/thirdvote.yaml").read_text(encoding="utf-8"))}
+FS_GROUP = os.getegid()
+# The user and group ID of the container image.
+CONTAINER_UID = 5403
+
+MANIFEST_YAML = (ROOT / "packaging/kubernetes/thirdvote.yaml").read_text(encoding="utf-8")
+MANIFEST = {document["kind"]: document for document in yaml.safe_load_all(MANIFEST_YAML)}
+
+# Services that a user may run in the same namespace.
+OTHER_SERVICES = (
+    "thirdvote-vote",
+    "thirdvote-dashboard",
+    "thirdvote-2",
+    "thirdvote-enroll-ssh",
+    "postgres",
+)
 
 
-def mount(volume):
-    """Gives the volume to the pod's `fsGroup`, as for `fsGroupChangePolicy: Always`."""
+def get_mode(path):
+    return stat.S_IMODE(path.stat().st_mode)
+
+
+def apply_fs_group(volume):
+    """Hand the volume to the pod's `fsGroup`, as with `fsGroupChangePolicy: Always`."""
     for path in (volume, *volume.rglob("*")):
-        os.chown(path, -1, GROUP, follow_symlinks=False)
-        if not path.is_symlink():
-            added = 0o660 | (stat.S_ISGID | 0o110 if path.is_dir() else 0)
-            path.chmod(stat.S_IMODE(path.stat().st_mode) | added)
+        os.chown(path, -1, FS_GROUP, follow_symlinks=False)
+        if path.is_symlink():
+            continue
+        mode = get_mode(path) | 0o660
+        if path.is_dir():
+            mode |= stat.S_ISGID | 0o110
+        path.chmod(mode)
 
 
-def environment_of(name, ports):
-    """The variables that tell a pod of the service `name`; `ports` by their names."""
+def service_variables(name, ports):
+    """Return the variables that a pod gets for a service. `ports` maps names to numbers."""
     prefix = name.upper().replace("-", "_")
-    address, first = "10.96.0.17", next(iter(ports.values()))
-    found = {f"{prefix}_SERVICE_HOST": address, f"{prefix}_SERVICE_PORT": str(first), f"{prefix}_PORT": f"tcp://{address}:{first}"}
+    address = "10.96.0.17"
+    first_port = next(iter(ports.values()))
+    variables = {
+        f"{prefix}_SERVICE_HOST": address,
+        f"{prefix}_SERVICE_PORT": str(first_port),
+        f"{prefix}_PORT": f"tcp://{address}:{first_port}",
+    }
     for port_name, port in ports.items():
-        found[f"{prefix}_SERVICE_PORT_{port_name.upper().replace('-', '_')}"] = str(port)
+        variables[f"{prefix}_SERVICE_PORT_{port_name.upper().replace('-', '_')}"] = str(port)
         link = f"{prefix}_PORT_{port}_TCP"
-        found |= {link: f"tcp://{address}:{port}", f"{link}_PROTO": "tcp", f"{link}_PORT": str(port), f"{link}_ADDR": address}
-    return found
+        variables |= {
+            link: f"tcp://{address}:{port}",
+            f"{link}_PROTO": "tcp",
+            f"{link}_PORT": str(port),
+            f"{link}_ADDR": address,
+        }
+    return variables
 
 
-def all_services():
-    """The manifest's own service, and others that somebody may have in the same namespace."""
+def all_service_variables():
+    """Return the variables for the manifest's service and others that may share its namespace."""
     service = MANIFEST["Service"]
-    found = environment_of(service["metadata"]["name"], {each["name"]: each["port"] for each in service["spec"]["ports"]})
-    for name in ("thirdvote-vote", "thirdvote-dashboard", "thirdvote-2", "thirdvote-enroll-ssh", "postgres"):
-        found |= environment_of(name, {"vote": 5403, "page": 5480})
-    return found
+    ports = {port["name"]: port["port"] for port in service["spec"]["ports"]}
+    variables = service_variables(service["metadata"]["name"], ports)
+    for name in OTHER_SERVICES:
+        variables |= service_variables(name, {"vote": 5403, "page": 5480})
+    return variables
 
 
 @pytest.fixture
@@ -62,65 +95,86 @@ def _in_pod(monkeypatch):
 
 
 @pytest.mark.usefixtures("_in_pod")
-def test_pod_starts_again_and_again_on_its_volume(tmp_path):
+def test_pod_restarts_repeatedly_on_same_volume(tmp_path):
     arbitrator = ArbitratorProcess(tmp_path, "--tls", "on")
-    arbitrator.environment |= all_services()
+    arbitrator.environment |= all_service_variables()
     arbitrator.data.mkdir()
     for _ in range(3):
-        mount(arbitrator.data)
+        apply_fs_group(arbitrator.data)
         arbitrator.notified.clear()
+
         arbitrator.start()
+
         secrets = [path for path in arbitrator.data.rglob("*") if path.suffix in (".key", ".db")]
         assert len(secrets) >= 3
-        assert {stat.S_IMODE(path.stat().st_mode) for path in secrets} == {0o600}
-        assert {stat.S_IMODE(path.stat().st_mode) for path in (arbitrator.data, arbitrator.data / "pki")} <= {0o700, 0o755}
+        assert {get_mode(path) for path in secrets} == {0o600}
+        assert get_mode(arbitrator.data) in (0o700, 0o755)
+        assert get_mode(arbitrator.data / "pki") in (0o700, 0o755)
         assert arbitrator.stop() == 0
 
 
 @pytest.mark.usefixtures("_in_pod")
-def test_key_is_closed_again_when_another_pod_has_mounted_the_volume(tmp_path):
+def test_key_mode_is_restored_after_another_pod_mounts_it(tmp_path):
     key = tmp_path / "a.key"
     key.touch(0o600)
-    mount(tmp_path)
+    apply_fs_group(tmp_path)
+
     files.check_private(key, "key")
-    assert stat.S_IMODE(key.stat().st_mode) == 0o600
+
+    assert get_mode(key) == 0o600
 
 
 @pytest.mark.usefixtures("_in_pod")
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can make a file of another user")
-def test_key_of_another_user_is_refused_with_the_command_for_root(tmp_path, monkeypatch):
+def test_foreign_key_is_rejected_with_chown_hint(tmp_path, monkeypatch):
     key = tmp_path / "a.key"
     key.touch(0o600)
-    mount(tmp_path)
-    monkeypatch.setattr("os.geteuid", lambda: 5403)
-    monkeypatch.setattr(Path, "chmod", lambda path, mode: (_ for _ in ()).throw(PermissionError()))
+    apply_fs_group(tmp_path)
+    monkeypatch.setattr("os.geteuid", lambda: CONTAINER_UID)
+    monkeypatch.setattr(Path, "chmod", Mock(side_effect=PermissionError))
+
     with pytest.raises(UserError, match="open to other users") as caught:
         files.check_private(key, "key")
-    assert caught.value.hint == f"it belongs to root; as root run: chown 5403 {key} && chmod 600 {key}"
+
+    expected_hint = f"it belongs to root; as root run: chown 5403 {key} && chmod 600 {key}"
+    assert caught.value.hint == expected_hint
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can make files of another user")
-def test_doctor_finds_nothing_wrong_with_a_volume_whose_root_is_the_systems(tmp_path):
-    child.prepare_data(tmp_path / "data")
-    (tmp_path / "data" / "lock").touch(0o600)
-    for path in (tmp_path / "data").rglob("*"):
-        os.chown(path, 5403, 5403)
-    (tmp_path / "data").chmod(0o2775)
-    command = [sys.executable, "-m", "thirdvote", "doctor", "--as", "arbitrator", "--json", "--data", str(tmp_path / "data")]
-    found = json.loads(subprocess.run(command, capture_output=True, text=True, check=False).stdout)["findings"]
-    assert [each for each in found if each["id"].startswith(("data-", "key-"))] == []
+def test_doctor_accepts_root_owned_volume(tmp_path):
+    volume = tmp_path / "data"
+    worker_client.prepare_data(volume)
+    (volume / "lock").touch(0o600)
+    for path in volume.rglob("*"):
+        os.chown(path, CONTAINER_UID, CONTAINER_UID)
+    volume.chmod(0o2775)
+    arguments = ["doctor", "--as", "arbitrator", "--json", "--data", str(volume)]
+
+    result = subprocess.run(
+        [sys.executable, "-m", "thirdvote", *arguments], capture_output=True, text=True, check=False
+    )
+
+    findings = json.loads(result.stdout)["findings"]
+    assert [finding for finding in findings if finding["id"].startswith(("data-", "key-"))] == []
 
 
-def test_no_setting_has_a_name_that_a_service_can_have():
-    ours = {option.environment_name for option in ALL.values()}
-    assert ours & all_services().keys() == set()
-    assert resolve({}, all_services(), None, "/data").settings == resolve({}, {}, None, "/data").settings
+def resolve_settings(environ):
+    return resolve(flags={}, environ=environ, file=None, default_data="/data").settings
 
 
-def test_port_that_a_person_tried_to_set_is_still_refused():
+def test_service_variables_do_not_collide_with_settings():
+    variables = all_service_variables()
+    setting_variables = {option.environment_name for option in GLOBAL_OPTIONS_BY_NAME.values()}
+
+    assert setting_variables.isdisjoint(variables)
+    assert resolve_settings(variables) == resolve_settings({})
+
+
+def test_manually_set_port_variable_is_still_rejected():
     with pytest.raises(UserError, match="there is no setting for the variable 'THIRDVOTE_PORT'"):
-        resolve({}, {"THIRDVOTE_PORT": "5404"}, None, "/data")
+        resolve_settings({"THIRDVOTE_PORT": "5404"})
 
 
-def test_manifest_asks_for_no_variables_of_services():
-    assert MANIFEST["Deployment"]["spec"]["template"]["spec"]["enableServiceLinks"] is False
+def test_manifest_disables_service_links():
+    pod_spec = MANIFEST["Deployment"]["spec"]["template"]["spec"]
+    assert pod_spec["enableServiceLinks"] is False

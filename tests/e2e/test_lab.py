@@ -1,4 +1,4 @@
-"""The laboratory itself: what it cuts is cut, and nothing of it outlives its owner."""
+"""Tests for the lab itself: its network faults, power cuts and process cleanup."""
 
 import os
 import select
@@ -11,12 +11,13 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.lab.machine import Machine
-from tests.e2e.lab.namespaces import CommandFailed
+from tests.e2e.lab.namespaces import LabCommandError
 from tests.e2e.lab.network import Switch
 
 pytestmark = pytest.mark.slow
 
-OWNER = """
+# Starts a lab, prints the PIDs of its three processes, and waits.
+OWNER_SCRIPT = """
 import sys
 from pathlib import Path
 from tests.e2e.lab.machine import Machine
@@ -30,19 +31,19 @@ print(program.pid, machine.pid, switch.pid, flush=True)
 sys.stdin.read()
 """
 
-PROBE = """
+PROBE_SCRIPT = """
 import socket, sys
 probe = socket.socket()
 probe.settimeout(1.0)
 try:
     probe.connect((sys.argv[1], 9))
 except ConnectionRefusedError:
-    print("heard")
+    print("reachable")
 except OSError:
-    print("silence")
+    print("unreachable")
 """
 
-END_SECONDS_MAX = 60
+EXIT_TIMEOUT_S = 60
 
 
 @pytest.fixture
@@ -50,81 +51,109 @@ def switch_and_machines(real_nodes, tmp_path):
     with ExitStack() as stack:
         switch = Switch()
         stack.callback(switch.end)
-        machines = [Machine(switch, f"m{number}", number, tmp_path / f"m{number}") for number in (1, 2, 3)]
+        machines = [
+            Machine(switch, f"m{number}", number, tmp_path / f"m{number}") for number in (1, 2, 3)
+        ]
         for machine in machines:
             stack.callback(machine.end)
             machine.power_on()
         yield switch, machines
 
 
-def hears(machine, other):
-    """Nothing listens there: the other machine refuses, or nobody answers."""
-    return machine.run(sys.executable, "-I", "-S", "-c", PROBE, other.address).strip() == "heard"
+def has_exited(pidfd, timeout_s):
+    """Return whether a process exits within the timeout, which makes its pidfd readable."""
+    readable, _, _ = select.select([pidfd], [], [], timeout_s)
+    return bool(readable)
 
 
-def test_a_partition_and_a_pulled_cable_are_silent(switch_and_machines):
-    switch, (one, two, three) = switch_and_machines
-    assert hears(one, two)
+def can_reach(machine, other):
+    """Probe a closed port. A refused connection means that the other machine is reachable."""
+    output = machine.run(sys.executable, "-I", "-S", "-c", PROBE_SCRIPT, other.address)
+    return output.strip() == "reachable"
+
+
+def test_partition_and_pulled_cable_drop_packets(switch_and_machines):
+    switch, (first, second, third) = switch_and_machines
+    assert can_reach(first, second)
+
+    # A machine that is in no partition stays reachable from all of them.
     switch.partition(["m1"], ["m2"])
-    assert [hears(one, two), hears(two, one)] == [False, False]
-    assert [hears(one, three), hears(two, three)] == [True, True]
+    assert not can_reach(first, second)
+    assert not can_reach(second, first)
+    assert can_reach(first, third)
+    assert can_reach(second, third)
+
     switch.partition(["m1", "m2"], ["m3"])
-    assert [hears(one, two), hears(one, three)] == [True, False]
+    assert can_reach(first, second)
+    assert not can_reach(first, third)
+
     switch.heal()
     switch.pull("m3")
-    assert [hears(one, two), hears(one, three)] == [True, False]
+    assert can_reach(first, second)
+    assert not can_reach(first, third)
+
     switch.heal()
-    assert hears(one, three)
+    assert can_reach(first, third)
 
 
-def test_a_machine_comes_back_with_its_disk_and_without_its_programs(switch_and_machines):
-    _, (one, two, _) = switch_and_machines
-    program = one.start("sleeper", "sleep", "1000")
-    one.run("sh", "-c", "echo kept > /var/lib/corosync/file; echo lost > /run/file")
-    one.power_off()
+def test_power_cycle_keeps_disk_and_ends_programs(switch_and_machines):
+    _, (first, second, _) = switch_and_machines
+    program = first.start("sleeper", "sleep", "1000")
+    first.run("sh", "-c", "echo kept > /var/lib/corosync/file; echo lost > /run/file")
+    first.power_off()
     assert not program.running
-    assert not hears(two, one)
-    one.power_on()
-    assert one.run("cat", "/var/lib/corosync/file") == "kept\n"
-    with pytest.raises(CommandFailed):
-        one.run("cat", "/run/file")
-    assert hears(two, one)
+    assert not can_reach(second, first)
+
+    first.power_on()
+    assert first.run("cat", "/var/lib/corosync/file") == "kept\n"
+    with pytest.raises(LabCommandError):
+        first.run("cat", "/run/file")
+    assert can_reach(second, first)
 
 
 def test_signals_reach_the_program(switch_and_machines):
-    _, (one, _, _) = switch_and_machines
-    program = one.start("sleeper", "sleep", "1000")
-    for _ in range(200):  # one stop right after the other, too
+    _, (first, _, _) = switch_and_machines
+    program = first.start("sleeper", "sleep", "1000")
+    # A stop must also work immediately after the previous one.
+    for _ in range(200):
         program.signal(signal.SIGSTOP)
         program.signal(signal.SIGCONT)
     assert program.running
+
     program.kill()
     assert program.wait() == -signal.SIGKILL
-    ending = one.start("status", "sh", "-c", "exit 7")
-    assert ending.wait() == 7
+
+    exiting = first.start("status", "sh", "-c", "exit 7")
+    assert exiting.wait() == 7
 
 
-def test_a_machine_with_a_stopped_program_loses_its_power_like_any_other(switch_and_machines):
-    _, (one, _, _) = switch_and_machines
-    program = one.start("sleeper", "sleep", "1000")
+def test_power_off_ends_suspended_program(switch_and_machines):
+    _, (first, _, _) = switch_and_machines
+    program = first.start("sleeper", "sleep", "1000")
     program.signal(signal.SIGSTOP)
-    one.power_off()
+    first.power_off()
     assert not program.running
 
 
-@pytest.mark.parametrize("end", [signal.SIGTERM, signal.SIGKILL, signal.SIGINT])
-def test_nothing_outlives_its_owner(real_nodes, tmp_path, end):
+@pytest.mark.parametrize("signal_number", [signal.SIGTERM, signal.SIGKILL, signal.SIGINT])
+def test_lab_processes_exit_with_their_owner(real_nodes, tmp_path, signal_number):
     root = Path(__file__).parents[2]
     owner = subprocess.Popen(
-        [sys.executable, "-c", OWNER, str(tmp_path)], cwd=root, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
+        [sys.executable, "-c", OWNER_SCRIPT, str(tmp_path)],
+        cwd=root,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.DEVNULL,
     )
     with owner, ExitStack() as stack:
         assert owner.stdout is not None
-        watched = [os.pidfd_open(int(pid)) for pid in owner.stdout.readline().split()]
-        for descriptor in watched:
-            stack.callback(os.close, descriptor)
-        assert len(watched) == 3
-        assert select.select(watched, [], [], 0)[0] == []
-        owner.send_signal(end)
-        for descriptor in watched:
-            assert select.select([descriptor], [], [], END_SECONDS_MAX)[0] == [descriptor]
+        pidfds = [os.pidfd_open(int(pid)) for pid in owner.stdout.readline().split()]
+        for pidfd in pidfds:
+            stack.callback(os.close, pidfd)
+        assert len(pidfds) == 3
+        assert not any(has_exited(pidfd, timeout_s=0) for pidfd in pidfds)
+
+        owner.send_signal(signal_number)
+
+        for pidfd in pidfds:
+            assert has_exited(pidfd, timeout_s=EXIT_TIMEOUT_S)

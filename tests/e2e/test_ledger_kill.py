@@ -1,4 +1,8 @@
-"""A process that is killed at any instant has lost no record that it promised."""
+"""Tests that killing a process at any moment loses no ledger record that it confirmed.
+
+The process is `tests.support.ledger_driver`. It numbers its writes with increasing tickets, stores
+each ticket as the heartbeat of a cluster's record, and prints the ticket once that is durable.
+"""
 
 from __future__ import annotations
 
@@ -6,59 +10,83 @@ import random
 import subprocess
 import sys
 import time
+from contextlib import closing
 
 import pytest
 
-from tests.ledger_driver import CLUSTERS, cluster_of
-from tests.ledger_here import WEB, ended_ledger
-from thirdvote.server.ledger_file import LedgerFile
+from tests.support.ledger_driver import CLUSTER_COUNT, get_ticket_cluster
+from tests.support.samples.ledgers import WEB, create_ledger_file
+from thirdvote.arbitrator.ledger_file import LedgerFile
 from thirdvote.types import ClusterName
 
 pytestmark = pytest.mark.slow
 
 KILLS = 60
 
-LONGEST_S = 0.12
-"""After its first word: some hundred transactions, and a few moves of the log into the file."""
+# Long enough for a few hundred transactions and several WAL checkpoints.
+MAX_RUN_AFTER_OPEN_S = 0.12
 
 
-START_S = (0.05, 0.25)
-"""After its start: in most of these it is about to open the ledger."""
+# For most delays in this range, the process is about to open the ledger.
+RUN_AFTER_SPAWN_RANGE_S = (0.05, 0.25)
 
 
-def run_and_kill(path, first, after_s, is_open):
-    """What it said of what it found, and the tickets that it promised. `after_s` counts from its first word if `is_open`."""
-    command = [sys.executable, "-m", "tests.ledger_driver", str(path), str(first)]
+def run_and_kill(path, first_ticket, delay_s, wait_for_open):
+    """Run the ledger driver, kill it, and return its first line and the confirmed tickets.
+
+    `delay_s` counts from the first line if `wait_for_open`, and from the start otherwise.
+    """
+    command = [sys.executable, "-m", "tests.support.ledger_driver", str(path), str(first_ticket)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
-        opened = process.stdout.readline() if is_open else ""
-        time.sleep(after_s)  # the instant of the kill is what is tried
+        open_line = process.stdout.readline() if wait_for_open else ""
+        # The delay selects the moment of the kill.
+        time.sleep(delay_s)
         process.kill()
-        opened = opened or process.stdout.readline()
-        promised = [int(line) for line in process.stdout if line.endswith("\n")]
-    return opened.rstrip("\n"), promised
+        open_line = open_line or process.stdout.readline()
+        confirmed = [int(line) for line in process.stdout if line.endswith("\n")]
+    return open_line.rstrip("\n"), confirmed
 
 
-def test_no_kill_loses_what_was_promised(tmp_path):
+def read_tickets(path):
+    """Check that the ledger is complete, and return the stored ticket of each cluster."""
+    with closing(LedgerFile(path)) as ledger:
+        contents = ledger.open()
+    assert contents.incomplete_reason == ""
+    return {cluster: record.holders[0].heartbeat_ms for cluster, record in contents.records.items()}
+
+
+def test_kill_loses_no_confirmed_record(tmp_path):
     path = tmp_path / "ledger.db"
-    chance = random.Random(20)
-    ended_ledger(path)
-    newest: dict[ClusterName, int] = {WEB: 8_000}
-    first, killed_in_work = 1, 0
-    for number in range(KILLS):
-        is_open = number % 4 > 0
-        opened, promised = run_and_kill(path, first, chance.uniform(0, LONGEST_S) if is_open else chance.uniform(*START_S), is_open)
-        assert opened in ("", f"opened {len(newest)} "), "all records, and no doubt"
-        killed_in_work += bool(promised)
-        newest |= {cluster_of(ticket): ticket for ticket in sorted(promised)}
-        found = LedgerFile(path)
-        kept = found.open()
-        found.close()
-        assert kept.doubt == ""
-        for cluster, ticket in newest.items():
-            assert kept.records[cluster].holders[0].heartbeat_ms >= ticket, f"after kill {number}"
-        # What was written but not promised any more counts from here on, like an answer that was lost on its way.
-        newest = {cluster: record.holders[0].heartbeat_ms for cluster, record in kept.records.items()}
-        first = max([first, *newest.values()]) + 1
-    assert killed_in_work > KILLS / 2
-    assert len(newest) == CLUSTERS + 1
+    rng = random.Random(20)
+    create_ledger_file(path)
+    # The new ledger has one record, with the default heartbeat.
+    min_tickets: dict[ClusterName, int] = {WEB: 8_000}
+    first_ticket = 1
+    kills_while_writing = 0
+
+    for attempt in range(KILLS):
+        # Every fourth kill is aimed at the opening of the ledger.
+        wait_for_open = attempt % 4 > 0
+        if wait_for_open:
+            delay_s = rng.uniform(0, MAX_RUN_AFTER_OPEN_S)
+        else:
+            delay_s = rng.uniform(*RUN_AFTER_SPAWN_RANGE_S)
+        open_line, confirmed = run_and_kill(path, first_ticket, delay_s, wait_for_open)
+
+        # The line has the number of records, followed by a reason if the ledger is incomplete.
+        assert open_line in ("", f"opened {len(min_tickets)} ")
+        if confirmed:
+            kills_while_writing += 1
+        min_tickets |= {get_ticket_cluster(ticket): ticket for ticket in sorted(confirmed)}
+        stored_tickets = read_tickets(path)
+        for cluster, ticket in min_tickets.items():
+            assert stored_tickets[cluster] >= ticket, f"after kill {attempt}"
+
+        # Records that were written but not yet confirmed must also survive from now on, as if their
+        # confirmation had been lost in transit.
+        min_tickets = stored_tickets
+        first_ticket = max([first_ticket, *stored_tickets.values()]) + 1
+
+    assert kills_while_writing > KILLS / 2
+    assert len(min_tickets) == CLUSTER_COUNT + 1

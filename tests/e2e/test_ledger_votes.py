@@ -1,4 +1,7 @@
-"""Votes and the ledger together: no ACK leaves the process before its record is on the disk, and none is forgotten."""
+"""Tests that a real arbitrator records each vote on disk before it sends the ACK.
+
+The nodes are fakes. `make_record` returns the ledger record in which the given nodes hold the vote.
+"""
 
 from __future__ import annotations
 
@@ -11,51 +14,64 @@ from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 
-from tests.arbitrator_process import PATIENCE_S, ArbitratorProcess, arbitrator_process, ring
-from tests.ledger_here import WEB, record_with
-from thirdvote.protocol.codec import encode
-from thirdvote.protocol.messages import EchoReply, EchoRequest, InitReply, NodeListReply, StartTls, VoteInfo, VoteInfoReply
-from thirdvote.server.ledger_file import record_of
+from tests.support.samples.ledgers import WEB, make_record
+from tests.support.servers.arbitrator_process import (
+    WAIT_TIMEOUT_S,
+    arbitrator_process,
+    ring,
+)
+from thirdvote.arbitrator.ledger_file import record_from_row
+from thirdvote.core.protocol.codec import encode
+from thirdvote.core.protocol.messages import (
+    EchoReply,
+    EchoRequest,
+    InitReply,
+    NodeListReply,
+    StartTls,
+    VoteInfo,
+    VoteInfoReply,
+)
 from thirdvote.types import ClusterName, Vote
 
 pytestmark = pytest.mark.slow
 
+# The payload of an echo is arbitrary. This one is a message without its 6-byte header.
 ECHO = EchoRequest(encode(StartTls(7))[6:])
 KILLS = 12
 CLUSTERS = 6
-BOTH = (1, 2)
+BOTH_NODES = (1, 2)
 
 
-def records_in(path):
+def read_records(path):
     with closing(sqlite3.connect(path)) as database:
-        return dict(record_of(row) for row in database.execute("SELECT * FROM cluster"))
+        return dict(record_from_row(row) for row in database.execute("SELECT * FROM cluster"))
 
 
-def holders_in(path, cluster):
-    record = records_in(path).get(ClusterName(cluster))
+def read_holders(path, cluster):
+    record = read_records(path).get(ClusterName(cluster))
     return set() if record is None else {holder.node_id for holder in record.holders}
 
 
 def wait_for_record(path, record):
-    """What is not needed before an ACK leaves is written soon after."""
-    end = time.monotonic() + PATIENCE_S
-    while records_in(path).get(WEB) != record:
-        assert time.monotonic() < end, records_in(path)
+    """Wait for a record. Changes that no ACK depends on are written with a short delay."""
+    deadline = time.monotonic() + WAIT_TIMEOUT_S
+    while read_records(path).get(WEB) != record:
+        assert time.monotonic() < deadline, read_records(path)
         time.sleep(0.01)
 
 
-def version_of(database):
-    """Changes when somebody else has written."""
+def data_version(database):
+    """Return a number that changes whenever another connection has written."""
     version: int = database.execute("PRAGMA data_version").fetchone()[0]
     return version
 
 
-def vote_in(message):
+def get_vote(message):
     return message.vote if isinstance(message, NodeListReply | VoteInfo) else None
 
 
 @contextmanager
-def joined(arbitrator, cluster, *node_ids):
+def connect_fake_nodes(arbitrator, cluster, *node_ids):
     with ExitStack() as stack:
         nodes = [stack.enter_context(arbitrator.node()) for _ in node_ids]
         for node, node_id in zip(nodes, node_ids, strict=True):
@@ -63,117 +79,161 @@ def joined(arbitrator, cluster, *node_ids):
         yield nodes
 
 
-def wait_until(node, is_it):
-    """Answers what it is told, as a node does."""
+def receive_until(node, predicate):
+    """Receive until a message matches, and reply to each VOTE_INFO as a node would."""
     while True:
         message = node.receive()
-        assert message is not None, "the arbitrator ended"
+        assert message is not None, "the connection was closed"
         if isinstance(message, VoteInfo):
             node.send(VoteInfoReply(message.sequence_number))
-        if is_it(message):
+        if predicate(message):
             return
 
 
-def wait_for(node, wanted):
-    wait_until(node, lambda message: vote_in(message) is wanted)
+def wait_for_vote(node, vote):
+    receive_until(node, lambda message: get_vote(message) is vote)
 
 
-def test_a_vote_is_in_the_ledger_when_it_arrives_and_steady_state_writes_nothing(tmp_path):
-    with ExitStack() as stack:
-        arbitrator = stack.enter_context(arbitrator_process(tmp_path, "--tls", "off", "--late-answers", "off"))
-        nodes = stack.enter_context(joined(arbitrator, b"web", *BOTH))
-        for node in nodes:
-            node.lists(ring(1, 5), BOTH, BOTH)
-        for node, node_id in zip(nodes, BOTH, strict=True):
-            wait_for(node, Vote.ACK)
-            assert node_id in holders_in(arbitrator.data / "ledger.db", b"web")
-        found = arbitrator.status()["ledger"]
-        assert found["records"] == 1
-        assert found["last_commit_ms"] > 0
-        seen = stack.enter_context(closing(sqlite3.connect(arbitrator.data / "ledger.db", isolation_level=None)))
-        wait_for_record(arbitrator.data / "ledger.db", record_with(*BOTH, ring=5))
-        before = version_of(seen)
-        for node in [*nodes, *nodes]:
-            node.send(ECHO)
-            wait_until(node, lambda message: isinstance(message, EchoReply))
-        assert version_of(seen) == before
+def report_full_membership(nodes):
+    """Let each node report a ring with both nodes of its cluster."""
+    for node in nodes:
+        node.send_node_lists(ring(1, 5), configured=BOTH_NODES, members=BOTH_NODES)
 
 
-def acknowledged(node):
-    """Of what still arrives from an arbitrator that was killed."""
-    found = False
+def report_alone(node, node_id):
+    """Let a node report a later ring, of which it is the only member."""
+    node.send_node_lists(ring(node_id, 9), configured=BOTH_NODES, members=(node_id,))
+
+
+def test_vote_is_recorded_first_and_echoes_write_nothing(tmp_path):
+    with (
+        arbitrator_process(tmp_path, "--tls", "off", "--late-answers", "off") as arbitrator,
+        connect_fake_nodes(arbitrator, b"web", *BOTH_NODES) as nodes,
+    ):
+        path = arbitrator.data / "ledger.db"
+        report_full_membership(nodes)
+        for node, node_id in zip(nodes, BOTH_NODES, strict=True):
+            wait_for_vote(node, Vote.ACK)
+            assert node_id in read_holders(path, b"web")
+        status = arbitrator.status()["ledger"]
+        assert status["records"] == 1
+        assert status["last_commit_ms"] > 0
+
+        with closing(sqlite3.connect(path, isolation_level=None)) as database:
+            wait_for_record(path, make_record(*BOTH_NODES, ring=5))
+            version_before = data_version(database)
+            for node in nodes * 2:
+                node.send(ECHO)
+                receive_until(node, lambda message: isinstance(message, EchoReply))
+            assert data_version(database) == version_before
+
+
+def received_ack(node):
+    """Drain the connection to a killed arbitrator, and return whether an ACK arrived."""
+    has_ack = False
     while (message := node.receive()) is not None:
-        found |= vote_in(message) is Vote.ACK
-    return found
+        has_ack |= get_vote(message) is Vote.ACK
+    return has_ack
 
 
-def test_a_kill_at_any_instant_forgets_no_vote_that_left(tmp_path):
-    """Every other one comes while votes are leaving, however slow the machine is."""
-    chance = random.Random(4)
-    told = 0
-    for number in range(KILLS):
-        names = [b"%d-%d" % (number, cluster) for cluster in range(CLUSTERS)]
-        with ExitStack() as stack:
-            arbitrator = stack.enter_context(arbitrator_process(tmp_path, "--tls", "off"))
-            nodes = {(name, node_id): stack.enter_context(arbitrator.node()) for name in names for node_id in BOTH}
-            for (name, node_id), node in nodes.items():
-                node.join(name, node_id)
-            for node in nodes.values():
-                node.lists(ring(1, 5), BOTH, BOTH)
-            left = []
-            if number % 2:
-                left = [first := (names[0], BOTH[0])]
-                wait_for(nodes[first], Vote.ACK)
-            time.sleep(chance.uniform(0, 0.02))  # the instant of the kill is what is tried
-            arbitrator.stop(signal.SIGKILL)
-            left += [place for place, node in nodes.items() if acknowledged(node)]
-        kept = {name: holders_in(arbitrator.data / "ledger.db", name) for name in names}
-        assert [place for place in left if place[1] not in kept[place[0]]] == []
-        told += len(left)
-    assert told > KILLS, "no kill came while votes were leaving"
+def kill_while_granting(arbitrator, clusters, delay_s, wait_for_first_ack):
+    """Connect the clusters' nodes, kill the arbitrator, and return those that got an ACK.
+
+    Each node is identified by a (cluster, node ID) pair.
+    """
+    with ExitStack() as stack:
+        nodes = {
+            (cluster, node_id): stack.enter_context(arbitrator.node())
+            for cluster in clusters
+            for node_id in BOTH_NODES
+        }
+        for (cluster, node_id), node in nodes.items():
+            node.join(cluster, node_id)
+        report_full_membership(nodes.values())
+
+        granted = []
+        if wait_for_first_ack:
+            first = (clusters[0], BOTH_NODES[0])
+            wait_for_vote(nodes[first], Vote.ACK)
+            granted.append(first)
+        time.sleep(delay_s)
+        arbitrator.stop(signal.SIGKILL)
+        return granted + [key for key, node in nodes.items() if received_ack(node)]
+
+
+def test_kill_loses_no_granted_vote(tmp_path):
+    """Every second kill waits for the first ACK, so it hits the grants even on a slow machine."""
+    rng = random.Random(4)
+    total_granted = 0
+    for attempt in range(KILLS):
+        clusters = [b"%d-%d" % (attempt, index) for index in range(CLUSTERS)]
+        delay_s = rng.uniform(0, 0.02)
+        with arbitrator_process(tmp_path, "--tls", "off") as arbitrator:
+            granted = kill_while_granting(
+                arbitrator, clusters, delay_s, wait_for_first_ack=attempt % 2 == 1
+            )
+
+        path = arbitrator.data / "ledger.db"
+        holders = {cluster: read_holders(path, cluster) for cluster in clusters}
+        for cluster, node_id in granted:
+            assert node_id in holders[cluster], cluster
+        total_granted += len(granted)
+    assert total_granted > KILLS, "too few votes were granted before the kills"
 
 
 @pytest.mark.differs("S40")
-def test_after_a_kill_the_other_side_waits_for_who_had_the_vote(tmp_path):
-    with arbitrator_process(tmp_path, "--tls", "off") as arbitrator, joined(arbitrator, b"web", *BOTH) as nodes:
-        for node in nodes:
-            node.lists(ring(1, 5), BOTH, BOTH)
-        for node in nodes:
-            wait_for(node, Vote.ACK)
-        nodes[0].lists(ring(1, 9), BOTH, (1,))
-        nodes[1].lists(ring(2, 9), BOTH, (2,))
-        wait_for(nodes[1], Vote.NACK)
-        wait_for(nodes[0], Vote.ACK)
-        wait_for_record(arbitrator.data / "ledger.db", record_with(1, ring=9))
+def test_other_partition_waits_for_holder_after_kill(tmp_path):
+    # The cluster splits, node 1 keeps the vote, and the arbitrator is killed.
+    with (
+        arbitrator_process(tmp_path, "--tls", "off") as arbitrator,
+        connect_fake_nodes(arbitrator, b"web", *BOTH_NODES) as (holder, other),
+    ):
+        report_full_membership([holder, other])
+        wait_for_vote(holder, Vote.ACK)
+        wait_for_vote(other, Vote.ACK)
+        report_alone(holder, node_id=1)
+        report_alone(other, node_id=2)
+        wait_for_vote(other, Vote.NACK)
+        wait_for_vote(holder, Vote.ACK)
+        wait_for_record(arbitrator.data / "ledger.db", make_record(1, ring=9))
         arbitrator.stop(signal.SIGKILL)
-    with arbitrator_process(tmp_path, "--tls", "off") as arbitrator, joined(arbitrator, b"web", 2) as (other,):
-        other.lists(ring(2, 9), BOTH, (2,))
+
+    # After the restart, node 2 is the first to reconnect.
+    with (
+        arbitrator_process(tmp_path, "--tls", "off") as arbitrator,
+        connect_fake_nodes(arbitrator, b"web", 2) as (other,),
+    ):
+        report_alone(other, node_id=2)
         reply = other.receive()
         assert isinstance(reply, NodeListReply)
-        while reply is not None and vote_in(reply) is None:
+        while reply is not None and get_vote(reply) is None:
             reply = other.receive()
         assert reply is not None
-        assert vote_in(reply) is not Vote.ACK
+        assert get_vote(reply) is not Vote.ACK
         waiting = arbitrator.clusters()["web"]["waiting"]
         assert re.match(r"until \d\d:\d\d:\d\d for node 1, which ", waiting), waiting
-        with joined(arbitrator, b"web", 1) as (holder,):
-            holder.lists(ring(1, 9), BOTH, (1,))
-            wait_for(holder, Vote.ACK)
+
+        with connect_fake_nodes(arbitrator, b"web", 1) as (holder,):
+            report_alone(holder, node_id=1)
+            wait_for_vote(holder, Vote.ACK)
 
 
-def test_a_damaged_one_holds_votes_back_until_it_is_moved_away(tmp_path):
-    arbitrator = ArbitratorProcess(tmp_path, "--tls", "off")
-    arbitrator.data.mkdir()
-    path = arbitrator.data / "ledger.db"
+def test_corrupt_ledger_blocks_votes_until_moved_away(tmp_path):
+    path = tmp_path / "data" / "ledger.db"
+    path.parent.mkdir()
     path.write_bytes(b"nothing that could be read" * 400)
-    with arbitrator_process(tmp_path, "--tls", "off") as arbitrator, joined(arbitrator, b"web", *BOTH) as nodes:
-        for node in nodes:
-            node.lists(ring(1, 5), BOTH, BOTH)
+    with (
+        arbitrator_process(tmp_path, "--tls", "off") as arbitrator,
+        connect_fake_nodes(arbitrator, b"web", *BOTH_NODES) as nodes,
+    ):
+        report_full_membership(nodes)
         arbitrator.wait_for_log('cluster "web"', "is damaged (file is not a database)")
-        assert arbitrator.clusters()["web"]["nodes"][0]["has_vote"] is False
+        first_node = arbitrator.clusters()["web"]["nodes"][0]
+        assert first_node["has_vote"] is False
+
         path.rename(path.with_suffix(".db.broken"))
         for node in nodes:
-            wait_for(node, Vote.ACK)
+            wait_for_vote(node, Vote.ACK)
         arbitrator.wait_for_log(" info    ledger: the ledger can be written again")
-        assert holders_in(path, b"web") == {1, 2}
+        assert read_holders(path, b"web") == {1, 2}
         assert arbitrator.status()["ledger"]["state"] == "ok"

@@ -1,119 +1,202 @@
-"""Home Assistant's way to the clusters, with a real broker that asks for a password and speaks TLS."""
+"""Tests for publishing to Home Assistant through a real MQTT broker, with password and TLS.
+
+`build_cluster` and `build_degraded_cluster` return a cluster called "office" by default.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import signal
+from contextlib import asynccontextmanager
 from dataclasses import replace
-from typing import Any
 
 import pytest
 
-from tests.arbitrator_process import PATIENCE_S, ArbitratorProcess
-from tests.broker_here import broker_here
-from tests.clusters_seen import a_cluster, alone, named
-from tests.dashboard_here import NOW, STATUS, dashboard_here
-from tests.made_up_pair import pairs
-from tests.tls_material import make_authority
-from thirdvote.web import mqtt
-from thirdvote.web.mqtt import Link
+from tests.support.fakes.node_pair import connect_fake_pairs
+from tests.support.loop_clock import wait_until
+from tests.support.samples.clusters import build_cluster, build_degraded_cluster, build_node_names
+from tests.support.samples.tls_material import make_authority
+from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S, ArbitratorProcess
+from tests.support.servers.dashboard import NOW, STATUS, create_dashboard
+from tests.support.servers.mosquitto import run_mosquitto
+from thirdvote.extras.mqtt import publisher
+from thirdvote.extras.mqtt.publisher import MqttPublisher
 
 pytestmark = pytest.mark.slow
 
-HOSTILE = "a/b#+ \N{SNOWMAN}"
+# A cluster name with MQTT's separator and both of its wildcards.
+HOSTILE_NAME = "a/b#+ \N{SNOWMAN}"
 
 
-async def test_a_cluster_is_followed_through_everything(tmp_path):
+@pytest.fixture
+def broker(tmp_path):
+    with run_mosquitto(tmp_path) as broker:
+        yield broker
+
+
+def create_mqtt_dashboard(directory, broker, *clusters):
+    """Return a dashboard that has these clusters, and the settings to publish to `broker`."""
+    return create_dashboard(
+        directory,
+        *clusters,
+        mqtt=broker.url,
+        mqtt_password_file=str(broker.password_file),
+        mqtt_prefix="homeassistant",
+    )
+
+
+@asynccontextmanager
+async def run_publisher(dashboard):
+    mqtt_publisher = MqttPublisher(dashboard.context)
+    task = asyncio.create_task(mqtt_publisher.run())
+    try:
+        yield mqtt_publisher
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+
+
+async def wait_for_retained(broker, condition, topic="#"):
+    """Wait until `condition` holds for the retained payloads by topic, and return them."""
+    return await asyncio.to_thread(broker.wait, condition, topic)
+
+
+async def wait_for_states(broker, condition):
+    """Wait until `condition` holds for our state messages, and return them by last topic level."""
+
+    def by_last_level(retained):
+        return {topic.rpartition("/")[2]: value for topic, value in retained.items()}
+
+    def is_satisfied(retained):
+        return bool(retained) and condition(by_last_level(retained))
+
+    retained = await wait_for_retained(broker, is_satisfied, "thirdvote/#")
+    return by_last_level(retained)
+
+
+async def wait_for_clusters(broker, names):
+    await wait_for_retained(broker, lambda retained: published_clusters(retained) == names)
+
+
+def published_clusters(retained):
+    """Return the names of the clusters that have any retained message."""
+    names = set()
+    for topic in retained:
+        levels = topic.split("/")
+        if topic.startswith("homeassistant/"):
+            # homeassistant/<component>/thirdvote_<instance>/<cluster>_<entity>/config
+            names.add(levels[3].partition("_")[0])
+        elif topic.startswith("thirdvote/"):
+            # thirdvote/<instance>/<cluster>
+            names.add(levels[2])
+    # These are the arbitrator's own topics.
+    return names - {publisher.ARBITRATOR_ID, "status"}
+
+
+async def test_state_follows_split_broker_restart_and_crash(tmp_path):
+    def has_both_clusters(states):
+        return states.get("office", {}).get("quorum") == "ON" and HOSTILE_NAME in str(states)
+
+    def is_republished(states):
+        return states.get("office", {}).get("problem") == "ON" and states["status"] == "online"
+
     authority = make_authority(tmp_path / "tls")
     certificate = authority.issue("localhost")
-    with broker_here(tmp_path, (certificate, certificate, authority.path)) as broker:
-        files = ("--mqtt-password-file", str(broker.password_file), "--mqtt-ca-file", str(authority.path))
-        arbitrator = ArbitratorProcess(tmp_path / "arbitrator", "--tls", "off", "--mqtt", broker.url, *files)
+    with run_mosquitto(tmp_path, tls=(certificate, certificate, authority.path)) as broker:
+        options = ["--tls", "off", "--mqtt", broker.url]
+        options += ["--mqtt-password-file", str(broker.password_file)]
+        options += ["--mqtt-ca-file", str(authority.path)]
+        arbitrator = ArbitratorProcess(tmp_path / "arbitrator", *options)
         arbitrator.start()
         try:
-            async with pairs(arbitrator, "office", HOSTILE) as (office, _):
-                found = await shown(broker, lambda values: values.get("office", {}).get("quorum") == "ON" and HOSTILE in str(values))
-                assert (found["office"]["problem"], found["office"]["connected"]) == ("OFF", 2)
+            async with connect_fake_pairs(arbitrator, "office", HOSTILE_NAME) as (office, _):
+                initial_states = await wait_for_states(broker, has_both_clusters)
+                assert initial_states["office"]["problem"] == "OFF"
+                assert initial_states["office"]["connected"] == 2
+
                 await office.split()
-                await shown(broker, lambda values: values["office"]["problem"] == "ON")
+                await wait_for_states(broker, lambda states: states["office"]["problem"] == "ON")
+
+                # The restarted broker has lost all retained messages.
                 broker.stop()
-                broker.start()  # it has forgotten everything
-                await shown(broker, lambda values: values.get("office", {}).get("problem") == "ON" and values["status"] == "online")
-                dashboard = arbitrator.status()["dashboard"]["pid"]
+                broker.start()
+                await wait_for_states(broker, is_republished)
+
+                # After a crash, the broker publishes the dashboard's last will.
+                dashboard_pid = arbitrator.status()["dashboard"]["pid"]
                 arbitrator.kill(signal.SIGKILL)
-                os.kill(dashboard, signal.SIGKILL)
-                await shown(broker, lambda values: values["status"] == "offline")
+                os.kill(dashboard_pid, signal.SIGKILL)
+                await wait_for_states(broker, lambda states: states["status"] == "offline")
         finally:
             arbitrator.stop(signal.SIGKILL)
-        assert "a secret" not in arbitrator.log()
+        assert "a secret" not in arbitrator.log(), "the broker's password was logged"
 
 
-async def test_an_unknown_authority_is_named_with_its_setting(tmp_path):
+async def test_unknown_ca_error_names_setting(tmp_path):
     authority = make_authority(tmp_path / "tls")
     certificate = authority.issue("localhost")
-    with broker_here(tmp_path, (certificate, certificate, authority.path)) as broker:
-        await asyncio.to_thread(broker.wait, lambda kept: True)
-        here = dashboard_here(tmp_path, mqtt=broker.url, mqtt_prefix="homeassistant")
-        running = asyncio.create_task(Link(here.context).run())
-        while not here.said:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-        running.cancel()
-        await asyncio.gather(running, return_exceptions=True)
-    assert "unable to get local issuer certificate" in here.said[0]["text"]
-    assert "mqtt-ca-file" in here.said[0]["hint"]
+    with run_mosquitto(tmp_path, tls=(certificate, certificate, authority.path)) as broker:
+        # Reading once gives the broker time to start.
+        await wait_for_retained(broker, lambda retained: True)
+        dashboard = create_dashboard(tmp_path, mqtt=broker.url, mqtt_prefix="homeassistant")
+        async with run_publisher(dashboard):
+            await wait_until(lambda: dashboard.events)
+
+    first_event = dashboard.events[0]
+    assert "unable to get local issuer certificate" in first_event["text"]
+    assert "mqtt-ca-file" in first_event["hint"]
 
 
-async def shown(broker, condition):
-    """The last part of our topics, and what is in them."""
-
-    def values(kept):
-        return {topic.rpartition("/")[2]: value for topic, value in kept.items()}
-
-    return values(await asyncio.to_thread(broker.wait, lambda kept: bool(kept) and condition(values(kept)), "thirdvote/#"))
+def is_offline(retained):
+    return {retained[topic] for topic in retained if topic.endswith("/status")} == {"offline"}
 
 
-async def test_a_forgotten_cluster_is_taken_back_also_when_nobody_was_there(tmp_path):
-    with broker_here(tmp_path) as broker:
-        settings: dict[str, Any] = {"mqtt": broker.url, "mqtt_password_file": str(broker.password_file), "mqtt_prefix": "homeassistant"}
-        here = dashboard_here(tmp_path, a_cluster(), alone(name="attic"), alone(name="branch"), **settings)
-        running = asyncio.create_task(Link(here.context).run())
-        await asyncio.to_thread(broker.wait, lambda kept: clusters(kept) == {"office", "attic", "branch"})
-        here.context.board.name_nodes("office", named("pve1", "pve2"))
-        await asyncio.to_thread(broker.wait, lambda kept: "'name': 'pve2'" in str(kept))
-        here.context.board.forget("attic")
-        await asyncio.to_thread(broker.wait, lambda kept: clusters(kept) == {"office", "branch"})
-        running.cancel()
-        await asyncio.gather(running, return_exceptions=True)
-        await asyncio.to_thread(broker.wait, lambda kept: {kept[topic] for topic in kept if topic.endswith("/status")} == {"offline"})
-        later = dashboard_here(tmp_path, a_cluster(), **settings)
-        running = asyncio.create_task(Link(later.context).run())
-        await asyncio.to_thread(broker.wait, lambda kept: clusters(kept) == {"office"})
-        later.context.board.set_clusters([alone()], NOW)
-        running.cancel()
-        await asyncio.gather(running, return_exceptions=True)
+async def test_forgotten_cluster_is_unpublished_even_after_restart(broker, tmp_path):
+    attic = build_degraded_cluster(name="attic")
+    branch = build_degraded_cluster(name="branch")
+    dashboard = create_mqtt_dashboard(tmp_path, broker, build_cluster(), attic, branch)
+    live_state = dashboard.context.live_state
+    async with run_publisher(dashboard):
+        await wait_for_clusters(broker, {"office", "attic", "branch"})
+
+        live_state.set_node_names("office", build_node_names("pve1", "pve2"))
+        await wait_for_retained(broker, lambda retained: "'name': 'pve2'" in str(retained))
+
+        live_state.forget("attic")
+        await wait_for_clusters(broker, {"office", "branch"})
+    await wait_for_retained(broker, is_offline)
+
+    # "branch" was forgotten while no publisher was running.
+    restarted = create_mqtt_dashboard(tmp_path, broker, build_cluster())
+    async with run_publisher(restarted):
+        await wait_for_clusters(broker, {"office"})
+        restarted.context.live_state.set_clusters([build_degraded_cluster()], NOW)
 
 
-async def test_new_connection_ends_one_that_the_broker_still_believes_in(tmp_path, monkeypatch):
-    """Otherwise, the broker would report everything as unavailable 45 s after a crash, while the next process is connected."""
-    monkeypatch.setattr(mqtt, "KEEP_ALIVE_S", 600)  # the broker does not end it by itself
-    with broker_here(tmp_path) as broker:
-        settings: dict[str, Any] = {"mqtt": broker.url, "mqtt_password_file": str(broker.password_file), "mqtt_prefix": "homeassistant"}
-        links = [Link(dashboard_here(tmp_path, a_cluster(), **settings).context) for _ in range(2)]
-        running = [asyncio.create_task(links[0].run())]
-        await shown(broker, lambda values: values.get("status") == "online")
-        await asyncio.to_thread(links[0]._client.loop_stop)  # its socket stays open, and nobody uses it
-        running.append(asyncio.create_task(links[1].run()))
-        assert await asyncio.to_thread(is_closed, links[0]._client.socket())
-        await shown(broker, lambda values: values.get("status") == "online")
-        for task in reversed(running):
-            task.cancel()
-        await asyncio.gather(*running, return_exceptions=True)
+async def test_new_connection_replaces_stale_one(broker, tmp_path, monkeypatch):
+    """Otherwise the broker would mark everything unavailable 45 s after a crash.
+
+    By that time, the next process is already connected.
+    """
+    # Keep the broker from closing the stale connection by itself.
+    monkeypatch.setattr(publisher, "KEEP_ALIVE_S", 600)
+    old_dashboard = create_mqtt_dashboard(tmp_path, broker, build_cluster())
+    new_dashboard = create_mqtt_dashboard(tmp_path, broker, build_cluster())
+
+    async with run_publisher(old_dashboard) as stale_publisher:
+        await wait_for_states(broker, lambda states: states.get("status") == "online")
+        # The socket stays open, but is no longer used.
+        await asyncio.to_thread(stale_publisher._client.loop_stop)
+
+        async with run_publisher(new_dashboard):
+            assert await asyncio.to_thread(is_closed, stale_publisher._client.socket())
+            await wait_for_states(broker, lambda states: states.get("status") == "online")
 
 
 def is_closed(connection):
-    """Whether the other side closes it within the time of a test."""
-    connection.settimeout(PATIENCE_S)
+    """Return whether the peer closes the connection before the test's timeout."""
+    connection.settimeout(WAIT_TIMEOUT_S)
     try:
         while connection.recv(4_096):
             pass
@@ -122,35 +205,33 @@ def is_closed(connection):
     return True
 
 
-async def test_deleted_device_comes_back_when_home_assistant_has_started(tmp_path):
-    with broker_here(tmp_path) as broker:
-        settings: dict[str, Any] = {"mqtt": broker.url, "mqtt_password_file": str(broker.password_file), "mqtt_prefix": "homeassistant"}
-        running = asyncio.create_task(Link(dashboard_here(tmp_path, a_cluster(), **settings).context).run())
-        kept = await asyncio.to_thread(broker.wait, lambda kept: "office" in clusters(kept))
-        (topic,) = (topic for topic in kept if topic.endswith("office_problem/config"))
+async def test_deleted_device_returns_when_home_assistant_starts(broker, tmp_path):
+    dashboard = create_mqtt_dashboard(tmp_path, broker, build_cluster())
+    async with run_publisher(dashboard):
+        retained = await wait_for_retained(
+            broker, lambda retained: "office" in published_clusters(retained)
+        )
+        (topic,) = (topic for topic in retained if topic.endswith("office_problem/config"))
+        # An empty retained message deletes the topic.
         await asyncio.to_thread(broker.publish, topic, "", "-r")
+
         await asyncio.to_thread(broker.publish, "homeassistant/status", "online")
-        await asyncio.to_thread(broker.wait, lambda kept: topic in kept)
-        running.cancel()
-        await asyncio.gather(running, return_exceptions=True)
+
+        await wait_for_retained(broker, lambda retained: topic in retained)
 
 
-async def test_problems_while_nodes_connect_again_are_not_told(tmp_path):
-    with broker_here(tmp_path) as broker:
-        settings: dict[str, Any] = {"mqtt": broker.url, "mqtt_password_file": str(broker.password_file), "mqtt_prefix": "homeassistant"}
-        here = dashboard_here(tmp_path, a_cluster(), alone(name="attic"), **settings)
-        here.context.board.set_status(replace(STATUS, uptime_s=1.0))
-        running = asyncio.create_task(Link(here.context).run())
-        kept = await asyncio.to_thread(broker.wait, lambda kept: "office" in clusters(kept))
-        assert clusters(kept) == {"office"}
-        here.context.board.set_status(STATUS)
-        await asyncio.to_thread(broker.wait, lambda kept: clusters(kept) == {"office", "attic"})
-        running.cancel()
-        await asyncio.gather(running, return_exceptions=True)
+async def test_problems_are_withheld_while_nodes_reconnect(broker, tmp_path):
+    attic = build_degraded_cluster(name="attic")
+    dashboard = create_mqtt_dashboard(tmp_path, broker, build_cluster(), attic)
+    live_state = dashboard.context.live_state
+    just_started = replace(STATUS, uptime_s=1.0)
+    live_state.set_status(just_started)
 
+    async with run_publisher(dashboard):
+        retained = await wait_for_retained(
+            broker, lambda retained: "office" in published_clusters(retained)
+        )
+        assert published_clusters(retained) == {"office"}
 
-def clusters(kept):
-    """Of which anything is there."""
-    found = {topic.split("/")[3].partition("_")[0] for topic in kept if topic.startswith("homeassistant/")}
-    found |= {topic.split("/")[2] for topic in kept if topic.startswith("thirdvote/")}
-    return found - {"A", "status"}
+        live_state.set_status(STATUS)
+        await wait_for_clusters(broker, {"office", "attic"})

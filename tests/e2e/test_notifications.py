@@ -1,75 +1,155 @@
-"""From nodes that lose each other at a real arbitrator to messages at real receiving ends."""
+"""Tests for notifications from a real arbitrator to real HTTP and SMTP servers."""
 
 import asyncio
+import itertools
 import os
 import signal
 
 import pytest
 
-from tests.arbitrator_process import arbitrator_process
-from tests.made_up_pair import pairs
-from tests.notified_here import Mails, Posts, until
+from tests.support.fakes.node_pair import connect_fake_pairs
+from tests.support.fakes.notification_servers import FakeSmtpServer, FakeWebhookServer, poll_until
+from tests.support.servers.arbitrator_process import arbitrator_process
 from thirdvote.api.shapes import ProblemKind
-from thirdvote.web.notify.outbox import Outbox
-from thirdvote.web.notify.rules import Trouble
+from thirdvote.control_client import ControlClient
+from thirdvote.dashboard.notify.outbox import Outbox
+from thirdvote.dashboard.notify.rules import Alert
 
 pytestmark = pytest.mark.slow
 
+# Clusters that split together must be seen within a quarter of this, even on a busy machine.
 DELAY_S = 6.0
-"""Long enough that clusters which split together are seen within a quarter of it, also on a busy machine."""
 
 
-def options(folder, *urls):
-    file = folder / "notify"
-    file.write_text("\n".join(urls))
-    return ("--tls", "off", "--notify-file", str(file), "--notify-delay", f"{DELAY_S:.0f}s")
+def run_notifying_arbitrator(directory, *targets, options=()):
+    """Return the context of an arbitrator whose notification file has these lines."""
+    notify_file = directory / "notify"
+    notify_file.write_text("\n".join(targets))
+    notify_options = ("--notify-file", str(notify_file), "--notify-delay", f"{DELAY_S:.0f}s")
+    return arbitrator_process(directory, *options, "--tls", "off", *notify_options)
 
 
-async def test_two_clusters_behind_one_switch_are_one_message_by_post_and_by_mail(tmp_path):
+def split_title(cluster):
+    return f"{cluster}: the nodes cannot reach each other; node 1 keeps running"
+
+
+async def test_simultaneous_splits_share_one_notification(tmp_path):
     with (
-        Posts() as posts,
-        Mails() as mails,
-        arbitrator_process(tmp_path, *options(tmp_path, posts.url(), f"clusters=branch {mails.url()}")) as arbitrator,
+        FakeWebhookServer() as webhook,
+        FakeSmtpServer() as smtp,
+        run_notifying_arbitrator(
+            tmp_path, webhook.url(), f"clusters=branch {smtp.url()}"
+        ) as arbitrator,
     ):
-        async with pairs(arbitrator, "office", "branch") as clusters:
+        async with connect_fake_pairs(arbitrator, "office", "branch") as clusters:
             await asyncio.gather(*(pair.split() for pair in clusters))
-            (post,) = await asyncio.to_thread(posts.wait, 1)
-            (mail,) = await asyncio.to_thread(mails.wait, 1)
+            (post,) = await asyncio.to_thread(webhook.wait, 1)
+            (mail,) = await asyncio.to_thread(smtp.wait, 1)
+
             await asyncio.gather(*(pair.heal() for pair in clusters))
-            _, well = await asyncio.to_thread(posts.wait, 2)
-    both = [f"{name}: the nodes cannot reach each other; node 1 keeps running" for name in ("branch", "office")]
-    assert (sorted(post["title"].split("; ")), post["type"]) == (sorted("; ".join(both).split("; ")), "warning")
-    assert "office: the nodes cannot reach each other; node 1 keeps running" in post["message"]
-    assert mail["subject"] == "branch: the nodes cannot reach each other; node 1 keeps running"
+            _, recovery = await asyncio.to_thread(webhook.wait, 2)
+
+    # The title names both clusters, in either order.
+    expected_title = f"{split_title('branch')}; {split_title('office')}"
+    assert sorted(post["title"].split("; ")) == sorted(expected_title.split("; "))
+    assert post["type"] == "warning"
+    assert split_title("office") in post["message"]
+    assert mail["subject"] == split_title("branch")
     assert "repair the network between the nodes" in mail["text"]
-    assert well["type"] == "success"
-    assert "branch is healthy again" in well["title"]
+    assert recovery["type"] == "success"
+    assert "branch is healthy again" in recovery["title"]
 
 
-async def test_status_says_that_a_message_cannot_be_delivered_and_why(tmp_path):
-    with Mails(RCPT="554 5.7.1 Relay access denied") as mails, arbitrator_process(tmp_path, *options(tmp_path, mails.url())) as arbitrator:
-        async with pairs(arbitrator, "office") as (office,):
+async def test_status_reports_delivery_failure_and_reason(tmp_path):
+    with (
+        FakeSmtpServer(RCPT="554 5.7.1 Relay access denied") as smtp,
+        run_notifying_arbitrator(tmp_path, smtp.url()) as arbitrator,
+    ):
+        async with connect_fake_pairs(arbitrator, "office") as (office,):
             await office.split()
-            await asyncio.to_thread(until, lambda: arbitrator.status()["wrong_settings"])
-            (wrong,) = arbitrator.status()["wrong_settings"]
-    assert wrong["effect"] == "notifications cannot be delivered"
-    assert "Relay access denied" in wrong["text"]
+            await asyncio.to_thread(poll_until, lambda: arbitrator.status()["wrong_settings"])
+            (problem,) = arbitrator.status()["wrong_settings"]
+
+    assert problem["effect"] == "notifications cannot be delivered"
+    assert "Relay access denied" in problem["text"]
 
 
-async def test_a_kill_between_trouble_and_message_changes_nothing(tmp_path):
-    with Posts() as posts, arbitrator_process(tmp_path, *options(tmp_path, posts.url())) as arbitrator:
-        async with pairs(arbitrator, "office") as (office,):
+def is_split_alert_stored(arbitrator):
+    alerts, _ = Outbox(arbitrator.data).load()
+    return Alert(ProblemKind.SPLIT, "office") in alerts
+
+
+async def test_pending_alert_survives_dashboard_kill(tmp_path):
+    with (
+        FakeWebhookServer() as webhook,
+        run_notifying_arbitrator(tmp_path, webhook.url()) as arbitrator,
+    ):
+        async with connect_fake_pairs(arbitrator, "office") as (office,):
             await office.split()
-            await asyncio.to_thread(until, lambda: Trouble(ProblemKind.SPLIT, "office") in Outbox(arbitrator.data).load()[0])
-            os.kill(dashboard(arbitrator), signal.SIGKILL)
-            (post,) = await asyncio.to_thread(posts.wait, 1)
-            await asyncio.to_thread(posts.stays_at, 1, DELAY_S)
-        assert post["title"] == "office: the nodes cannot reach each other; node 1 keeps running"
-        assert "secret-token" not in arbitrator.log()
+            await asyncio.to_thread(poll_until, lambda: is_split_alert_stored(arbitrator))
+
+            dashboard_pid = arbitrator.status()["dashboard"]["pid"]
+            assert isinstance(dashboard_pid, int)
+            os.kill(dashboard_pid, signal.SIGKILL)
+
+            (post,) = await asyncio.to_thread(webhook.wait, 1)
+            await asyncio.to_thread(webhook.assert_no_more_than, 1, DELAY_S)
+
+        assert post["title"] == split_title("office")
+        assert "secret-token" not in arbitrator.log(), "the webhook's URL was logged"
         arbitrator.wait_for_log("json", "was notified")
 
 
-def dashboard(arbitrator):
-    pid = arbitrator.status()["dashboard"]["pid"]
-    assert isinstance(pid, int)
-    return pid
+async def send_request(arbitrator, **fields):
+    """Send a request to the control socket, without blocking the fake nodes."""
+
+    def send():
+        with ControlClient(arbitrator.control_path) as client:
+            return client.request(fields)
+
+    return await asyncio.to_thread(send)
+
+
+async def wait_for_post(webhook, title_prefix):
+    """Return the first post with such a title."""
+    for count in itertools.count(1):
+        posts = await asyncio.to_thread(webhook.wait, count)
+        post = posts[count - 1]
+        if post["title"].startswith(title_prefix):
+            break
+    return post
+
+
+async def test_mark_withdraws_the_warning(tmp_path):
+    """A takeover marks the survivor's /etc/pve as the newest, so the failed node may return."""
+    config = tmp_path / "settings.toml"
+    config.write_text('[clusters.office]\nha-guests = "off"\n')
+    options = ("--config", str(config))
+    timeouts = {
+        "token": 3_000,
+        "timeout": 1_250,
+        "sync_timeout": 3_000,
+        "wait_for_all": False,
+        "proxmox": True,
+    }
+    with (
+        FakeWebhookServer() as webhook,
+        run_notifying_arbitrator(tmp_path, webhook.url(), options=options) as arbitrator,
+    ):
+        async with connect_fake_pairs(arbitrator, "office") as (office,):
+            await send_request(arbitrator, command="tell-times", cluster="office", times=timeouts)
+            await office.split()
+            await office.lose_node_1()
+            warning = await wait_for_post(webhook, "office: do not start node 1 yet")
+            history = await send_request(arbitrator, command="history", limit=1)
+            last_event_id = history["events"][0]["id"]
+
+            await send_request(arbitrator, command="marked", cluster="office", node=2)
+            all_clear = await wait_for_post(webhook, "office: you can start node 1 now")
+            new_history = await send_request(arbitrator, command="history", after=last_event_id)
+
+    assert warning["message"].startswith("what to do: do not start node 1 yet")
+    assert "do not start" not in all_clear["message"]
+    # Without an event, the dashboard would keep the old hint until its next periodic snapshot.
+    new_events = [(event.get("cluster"), event["event"]) for event in new_history["events"]]
+    assert ("office", "operator") in new_events

@@ -1,4 +1,7 @@
-"""One pasted command gives a cluster its third vote: at a terminal, on nodes with the programs of four Debians and without thirdvote."""
+"""Tests for pasting the join command into a terminal, on four Debian releases.
+
+The nodes do not have thirdvote installed.
+"""
 
 import json
 import re
@@ -13,17 +16,19 @@ from tests.e2e.lab.terminal import Terminal
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_200)]
 
+# Debian 13, 12 and 11 have Python 3.13, 3.11 and 3.9, and the Corosync of Proxmox VE 9, 8 and 7.
+# Sid has the newest versions.
 SUITES = ("sid", "trixie", "bookworm", "bullseye")
-"""Debian 13, 12 and 11 have Python 3.13, 3.11 and 3.9, and the Corosync of Proxmox VE 9, 8 and 7. Sid has the newest of all."""
 
 QUESTION = "Type y or n: "
-RELOADS, WAITS = "all nodes: reload corosync.conf", "wait until the device's vote counts"
+RELOAD_TEXT = "all nodes: reload corosync.conf"
+WAIT_TEXT = "wait until the device's vote counts"
 
-FILES = """
+# Skips the lab's directory, this checkout, the shell history and the stock daemon's PID file.
+LIST_FILES_SCRIPT = """
 find /etc /root /run /tmp /var/lib /var/tmp ! -path "$1*" ! -path "$2*" \\
   ! -name .bash_history ! -name corosync-qdevice.pid -printf "%y %m %p\\n"
 """
-"""Without the folder of the lab, this checkout, the history of the shell, and what the stock daemon leaves in /run."""
 
 
 @pytest.fixture(scope="module", params=SUITES)
@@ -32,73 +37,100 @@ def lab(request, real_nodes, tmp_path_factory):
         yield started
 
 
-def opened(lab):
+def open_window(lab):
+    """Open an enrolment window, and return its details, which include the commands to paste."""
     return json.loads(lab.arbitrator.thirdvote("enroll", "open", "--json"))
 
 
-def files_of(lab):
-    found = [node.run("sh", "-c", FILES, "sh", lab.nodes[0].folder.parent, ROOT) for node in lab.nodes]
-    return [set(each.splitlines()) for each in found]
+def list_files(lab):
+    listings = [
+        node.run("sh", "-c", LIST_FILES_SCRIPT, "sh", lab.nodes[0].folder.parent, ROOT)
+        for node in lab.nodes
+    ]
+    return [set(listing.splitlines()) for listing in listings]
 
 
-def votes_of(lab):
+def total_votes(lab):
     return [node.quorum.total_votes for node in lab.nodes]
 
 
-def conf_of(lab):
-    """Without the version, which only grows."""
+def read_confs(lab):
+    """Return each node's corosync.conf without config_version, which only increases."""
     return [re.sub(r"config_version: \d+", "", node.conf) for node in lab.nodes]
 
 
-def test_a_cluster_gets_its_third_vote_and_gives_it_back(lab):
-    line, files, conf = opened(lab)["join_command"], files_of(lab), conf_of(lab)
+def test_third_vote_is_added_and_removed_without_leftovers(lab):
+    command = open_window(lab)["join_command"]
+    files_before = list_files(lab)
+    confs_before = read_confs(lab)
+
     with Terminal(lab.nodes[0]) as terminal:
-        joins(terminal, line)
-        assert votes_of(lab) == [3, 3]
-        status, output = terminal.run(line)
-        assert (status, "already" in output, QUESTION in output) == (0, True, False), output
-        status, output = terminal.run(f"{line} remove", (QUESTION, "y\n"))
+        join_and_print_timings(terminal, command)
+        assert total_votes(lab) == [3, 3]
+
+        # Pasting the command again has nothing to do.
+        status, output = terminal.run(command)
         assert status == 0, output
-    assert votes_of(lab) == [2, 2]
-    assert conf_of(lab) == conf
-    assert [now ^ before for now, before in zip(files_of(lab), files, strict=True)] == [set(), set()]
+        assert "already" in output
+        assert QUESTION not in output
+
+        status, output = terminal.run(f"{command} remove", (QUESTION, "y\n"))
+        assert status == 0, output
+
+    assert total_votes(lab) == [2, 2]
+    assert read_confs(lab) == confs_before
+    assert list_files(lab) == files_before
 
 
-def joins(terminal, line):
-    """Asks once. Shows how long it took until then, from then on, and until Corosync had counted the vote."""
-    moments = [time.monotonic()]
-    terminal.type(f"{line}\n")
-    for shown, answer in ((QUESTION, "y\n"), (WAITS, ""), ("done: ", "")):
-        terminal.wait_for(shown)
-        moments.append(time.monotonic())
+def join_and_print_timings(terminal, command):
+    """Join, and check that the command asks one question and prints no warnings.
+
+    Print the durations of the checks, the changes, and the wait for Corosync to count the vote.
+    """
+    timestamps = [time.monotonic()]
+    terminal.type(f"{command}\n")
+    for expected_text, answer in ((QUESTION, "y\n"), (WAIT_TEXT, ""), ("done: ", "")):
+        terminal.wait_for(expected_text)
+        timestamps.append(time.monotonic())
         terminal.type(answer)
     status = terminal.wait_for_prompt()
     print(terminal.screen)
-    print("looked for {:.1f} s, changed for {:.1f} s, waited for Corosync for {:.1f} s".format(*(b - a for a, b in pairwise(moments))))
+    check_s, change_s, wait_s = (end - start for start, end in pairwise(timestamps))
+    print(f"checks: {check_s:.1f} s, changes: {change_s:.1f} s, wait for Corosync: {wait_s:.1f} s")
+
     assert status == 0, terminal.screen
     assert terminal.screen.count("?") == 1, terminal.screen
     assert not re.search("error|warning|undo:", terminal.screen), terminal.screen
 
 
-def test_a_terminal_that_closes_changes_nothing(lab):
-    line, files, conf = opened(lab)["join_command"], files_of(lab), conf_of(lab)
-    for answer, last in (("", ""), ("y\n", RELOADS)):
-        with Terminal(lab.nodes[0]) as terminal:
-            terminal.type(f"{line}\n")
+def test_closed_terminal_leaves_nodes_unchanged(lab):
+    node = lab.nodes[0]
+    command = open_window(lab)["join_command"]
+    files_before = list_files(lab)
+    confs_before = read_confs(lab)
+
+    # Close the terminal at the question, and then in the middle of the changes.
+    for answer, last_output in (("", ""), ("y\n", RELOAD_TEXT)):
+        with Terminal(node) as terminal:
+            terminal.type(f"{command}\n")
             terminal.wait_for(QUESTION)
             terminal.type(answer)
-            terminal.wait_for(last)
-        lab.wait(lambda: "python3 -c" not in lab.nodes[0].run("ps", "-eo", "args"), "the program ends")
-        assert conf_of(lab) == conf
-        assert [now ^ before for now, before in zip(files_of(lab), files, strict=True)] == [set(), set()]
+            terminal.wait_for(last_output)
+        lab.wait(lambda: "python3 -c" not in node.run("ps", "-eo", "args"), "the script exits")
+
+        assert read_confs(lab) == confs_before
+        assert list_files(lab) == files_before
 
 
-def test_nodes_without_curl_and_without_the_package_of_the_device(lab):
-    """The package is installed by apt-get, from a folder on the node."""
+def test_join_works_without_curl_and_qdevice_package(lab):
+    """apt-get installs the package from a directory on the node."""
     for node in lab.nodes:
         node.run("dpkg", "--purge", "corosync-qdevice", "curl")
+    command = open_window(lab)["join_command_without_curl"]
+
     with Terminal(lab.nodes[1]) as terminal:
-        status, output = terminal.run(opened(lab)["join_command_without_curl"], (QUESTION, "y\n"))
+        status, output = terminal.run(command, (QUESTION, "y\n"))
+
     assert status == 0, output
     assert "n1: install the package corosync-qdevice (apt-get install corosync-qdevice)" in output
-    assert votes_of(lab) == [3, 3]
+    assert total_votes(lab) == [3, 3]

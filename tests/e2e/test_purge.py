@@ -1,4 +1,4 @@
-"""`apt purge` where the data directory is a mount point, as in an LXC container with a disk of its own."""
+"""Tests for `apt purge` if the data directory is a mount point, as in some LXC containers."""
 
 import os
 import subprocess
@@ -7,9 +7,13 @@ import pytest
 
 from tests.style.tree import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(os.geteuid() != 0, reason="needs root, for a mount namespace")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(os.geteuid() != 0, reason="needs root, for a mount namespace"),
+]
 
-PURGE = """
+# Creates fake data on private mounts, runs the postrm script "$1", and lists the remaining files.
+PURGE_SCRIPT = """
 set -e
 mount -t tmpfs tmpfs /var/lib
 mkdir -p /var/lib/thirdvote
@@ -25,11 +29,14 @@ find /var/lib/thirdvote /etc/thirdvote -type f
 """
 
 
-def test_purge_deletes_data_and_passwords_but_nothing_of_another_disk():
-    command = ("unshare", "--mount", "--propagation", "private", "sh", "-c", PURGE, "sh", ROOT / "packaging/debian/thirdvote.postrm")
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    assert done.stdout.splitlines()[-2:] == [
-        "Some files in /var/lib/thirdvote could not be removed. Delete them yourself.",
-        "/var/lib/thirdvote/backups/mine",
-    ]
+def test_purge_deletes_data_and_secrets_but_not_other_mounts():
+    postrm = ROOT / "packaging/debian/thirdvote.postrm"
+    with_private_mounts = ("unshare", "--mount", "--propagation", "private")
+    command = (*with_private_mounts, "sh", "-c", PURGE_SCRIPT, "sh", postrm)
+
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+
+    assert result.returncode == 0, result.stderr
+    *_, warning, remaining_file = result.stdout.splitlines()
+    assert warning == "Some files in /var/lib/thirdvote could not be removed. Delete them yourself."
+    assert remaining_file == "/var/lib/thirdvote/backups/mine"

@@ -1,4 +1,7 @@
-"""Somebody has a copy of the arbitrator's data. One command there and one line for each cluster, and the copy is worth nothing."""
+"""Tests for recovering after the arbitrator's data was stolen.
+
+One command on the arbitrator, and one pasted line per cluster, must make the copy useless.
+"""
 
 import json
 import re
@@ -10,43 +13,45 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
-from tests.e2e.lab.enrolled import enrol_anew
+from tests.e2e.lab.arbitrator import CONTROL_SOCKET
 from tests.e2e.lab.group import Group, running_group, wait
-from tests.e2e.lab.joining import NAME, joining_lab
-from tests.e2e.lab.namespaces import CommandFailed
+from tests.e2e.lab.joining import CLUSTER_NAME, joining_lab
+from tests.e2e.lab.namespaces import LabCommandError
 from tests.e2e.lab.pasting import paste
+from tests.e2e.lab.reenroll import reenroll_node
 from tests.e2e.lab.settings import QUICK_TOKEN_MS, Settings
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_200)]
 
-STAYS_OUT_SECONDS = 10
-"""A stock device tries again every two seconds or so."""
+# A stock daemon retries about every two seconds.
+RECONNECT_WAIT_S = 10
 
 
 class Thief:
-    """Has root on the arbitrator's machine, and a copy of its data from before."""
+    """An attacker with root on the arbitrator's host, and an earlier copy of its data."""
 
     def __init__(self, lab, folder):
         self.machine = lab.arbitrator
         self.folder = folder
         self.data = folder / "stolen"
-        shutil.copytree(self.machine.folder / "lib" / "thirdvote", self.data, ignore=shutil.ignore_patterns("*.sock"))
+        original = self.machine.folder / "lib" / "thirdvote"
+        shutil.copytree(original, self.data, ignore=shutil.ignore_patterns("*.sock"))
 
     def thirdvote(self, *arguments):
         return self.machine.run(sys.executable, "-m", "thirdvote", *arguments, "--data", self.data)
 
     def sign(self, request):
         certificate = self.folder / "forged.crt"
-        self.thirdvote("ca", "sign", request, "--name", NAME, "--out", certificate)
+        self.thirdvote("ca", "sign", request, "--name", CLUSTER_NAME, "--out", certificate)
         return certificate
 
     @contextmanager
-    def at_the_address(self):
-        """An arbitrator with the copy, in place of the real one."""
+    def impersonate_arbitrator(self):
+        """Run an arbitrator with the stolen data in place of the real one, and yield its log."""
         machine = self.machine
         options = machine.options
         machine.stop_server()
-        machine.options = (*options, "--data", str(self.data), "--control", "/var/lib/thirdvote/control.sock")
+        machine.options = (*options, "--data", str(self.data), "--control", CONTROL_SOCKET)
         machine.start_server()
         try:
             yield machine.server.log
@@ -59,136 +64,178 @@ class Thief:
 @pytest.fixture(scope="module")
 def lab(real_nodes, tmp_path_factory):
     with joining_lab(tmp_path_factory.mktemp("stolen"), ssh="*:2222") as lab:
-        pasted = paste(lab, lab.token(), "--yes")
-        assert pasted.status == 0, pasted.output
+        result = paste(lab, lab.token(), "--yes")
+        assert result.status == 0, result.output
         yield lab
 
 
-def votes(lab):
+def run_json(arbitrator, *arguments):
+    """Run a `thirdvote` command with `--json`, and return its parsed output."""
+    return json.loads(arbitrator.thirdvote(*arguments, "--json"))
+
+
+def get_ssh_host_keys(arbitrator):
+    status = run_json(arbitrator, "enroll", "status")
+    return set(status["ssh"]["host_keys"].values())
+
+
+def total_votes(lab):
     return [node.quorum.total_votes for node in lab.nodes]
 
 
-def typed(lab, node, line):
-    """What a person sees who pastes the line, and agrees."""
-    return node.run("sh", "-c", f"{{ {line} --yes --ssh {shlex.quote(lab.ssh)}; }} 2>&1", check=False)
+def run_pasted(lab, node, line):
+    """Run a pasted command with `--yes`, and return its output."""
+    return node.run(
+        "sh", "-c", f"{{ {line} --yes --ssh {shlex.quote(lab.ssh)}; }} 2>&1", check=False
+    )
 
 
-def lines_in(text):
+def curl_commands(text):
     return re.findall(r"^  (curl .*)$", text, re.MULTILINE)
 
 
-def show_certificate(node, authority, certificate_for):
-    """The node trusts this authority, and shows the certificate that `certificate_for` returns for its request."""
+def install_certificate(node, authority, sign_request):
+    """Make the node trust `authority`, and use the certificate from `sign_request`."""
     node.run("systemctl", "stop", "corosync-qdevice")
     shutil.rmtree(node.database)
     node.certutil("-i", "-c", shutil.copy(authority, node.folder))
-    node.certutil("-r", "-n", NAME)
-    node.certutil("-M", "-c", shutil.copy(certificate_for(node.database / "qdevice-net-node.crq"), node.folder))
+    node.certutil("-r", "-n", CLUSTER_NAME)
+    certificate = sign_request(node.database / "qdevice-net-node.crq")
+    node.certutil("-M", "-c", shutil.copy(certificate, node.folder))
     node.run("systemctl", "start", "corosync-qdevice")
 
 
-def connected(lab):
-    return {node["node"] for cluster in json.loads(lab.arbitrator.thirdvote("clusters", "--json")) for node in cluster["nodes"]}
+def connected_nodes(lab):
+    clusters = run_json(lab.arbitrator, "clusters")
+    return {node["node"] for cluster in clusters for node in cluster["nodes"]}
 
 
-def test_after_a_theft(lab, tmp_path):
-    arbitrator, (one, two) = lab.arbitrator, lab.nodes
-    old_line, old_url = lab.asked_token("branch")["join_command"], lab.token(NAME, "--replace")
-    old_host_keys = json.loads(arbitrator.thirdvote("enroll", "status", "--json"))["ssh"]["host_keys"]
+def test_renewal_makes_stolen_data_useless(lab, tmp_path):
+    arbitrator = lab.arbitrator
+    first, second = lab.nodes
+    old_line = lab.create_token("branch")["join_command"]
+    old_url = lab.token(CLUSTER_NAME, "--replace")
+    old_host_keys = get_ssh_host_keys(arbitrator)
     thief = Thief(lab, tmp_path)
 
-    said = arbitrator.thirdvote("ca", "renew", "--all")
-    assert votes(lab) == [3, 3]
-    (line,) = lines_in(said)
-    output = typed(lab, one, line)
+    renewal = arbitrator.thirdvote("ca", "renew", "--all")
+    assert total_votes(lab) == [3, 3]
+    (line,) = curl_commands(renewal)
+    output = run_pasted(lab, first, line)
     assert "done: " in output, f"{output}\n{lab.evidence()}"
-    assert votes(lab) == [3, 3]
-    shown = json.loads(arbitrator.thirdvote("ca", "show", "--json"))
-    assert shown["need_the_old_authority"] == {}
+    assert total_votes(lab) == [3, 3]
+    ca_status = run_json(arbitrator, "ca", "show")
+    assert ca_status["need_the_old_authority"] == {}
 
-    # what was given out is void
-    assert "pinned" in typed(lab, one, old_line)
+    # Earlier join commands, tokens and SSH host keys are no longer valid. curl reports that the
+    # server's key is not the pinned one.
+    assert "pinned" in run_pasted(lab, first, old_line)
     assert "fingerprint" in paste(lab, old_url, "--replace", "--yes").output
-    assert not set(old_host_keys.values()) & set(
-        json.loads(arbitrator.thirdvote("enroll", "status", "--json"))["ssh"]["host_keys"].values()
+    assert old_host_keys.isdisjoint(get_ssh_host_keys(arbitrator))
+
+    # A certificate that the thief signs is rejected.
+    saved_database = shutil.copytree(second.database, tmp_path / "kept")
+    install_certificate(second, thief.data / "pki" / "ca.crt", thief.sign)
+    lab.wait(
+        lambda: f"for '{CLUSTER_NAME}' is revoked" in arbitrator.server.log.read_text(),
+        "the forged certificate is rejected",
     )
+    assert connected_nodes(lab) == {1}
+    second.run("systemctl", "stop", "corosync-qdevice")
+    shutil.rmtree(second.database)
+    shutil.copytree(saved_database, second.database)
+    second.run("systemctl", "start", "corosync-qdevice")
+    lab.wait(lambda: total_votes(lab) == [3, 3], "all votes are back")
 
-    # he signs a certificate, and is not let in
-    kept = shutil.copytree(two.database, tmp_path / "kept")
-    show_certificate(two, thief.data / "pki" / "ca.crt", thief.sign)
-    lab.wait(lambda: f"for '{NAME}' is revoked" in arbitrator.server.log.read_text(), "the forged certificate is refused")
-    assert connected(lab) == {1}
-    two.run("systemctl", "stop", "corosync-qdevice")
-    shutil.rmtree(two.database)
-    shutil.copytree(kept, two.database)
-    two.run("systemctl", "start", "corosync-qdevice")
-    lab.wait(lambda: votes(lab) == [3, 3], "all votes are back")
-
-    # he has the arbitrator's address, and neither serves nodes nor runs a program on them
-    new_line = json.loads(arbitrator.thirdvote("enroll", "open", "--json"))["join_command"]
-    with thief.at_the_address() as log:
-        lab.wait(lambda: "alert" in log.read_text(), "a node refuses him")
-        time.sleep(STAYS_OUT_SECONDS)
-        assert connected(lab) == set()
-        refused = typed(lab, one, new_line)
-        assert "pinned" in refused
-        assert "checking the cluster" not in refused
-    lab.wait(lambda: votes(lab) == [3, 3], "all votes are back")
+    # At the arbitrator's address, the thief can neither serve the nodes nor run code on them.
+    new_line = run_json(arbitrator, "enroll", "open")["join_command"]
+    with thief.impersonate_arbitrator() as log:
+        lab.wait(lambda: "alert" in log.read_text(), "a node rejects the thief's certificate")
+        time.sleep(RECONNECT_WAIT_S)
+        assert connected_nodes(lab) == set()
+        output = run_pasted(lab, first, new_line)
+        assert "pinned" in output
+        assert "checking the cluster" not in output
+    lab.wait(lambda: total_votes(lab) == [3, 3], "all votes are back")
 
 
-def test_after_a_theft_of_the_host_itself(lab, tmp_path):
-    """Another host gets its address and its backup, and then every key is renewed."""
-    arbitrator, backup = lab.arbitrator, tmp_path / "backup.tar.gz"
+def test_renewal_works_after_restore_on_new_host(lab, tmp_path):
+    """The host itself was stolen, and its replacement gets its address and its backup."""
+    arbitrator = lab.arbitrator
+    backup = tmp_path / "backup.tar.gz"
     arbitrator.thirdvote("backup", backup)
     arbitrator.stop_server()
     shutil.rmtree(arbitrator.folder / "lib" / "thirdvote")
     arbitrator.thirdvote("restore", backup)
     arbitrator.start_server()
-    (line,) = lines_in(arbitrator.thirdvote("ca", "renew", "--all"))
-    output = typed(lab, lab.nodes[0], line)
+
+    renewal = arbitrator.thirdvote("ca", "renew", "--all")
+    (line,) = curl_commands(renewal)
+    output = run_pasted(lab, lab.nodes[0], line)
+
     assert "done: " in output, f"{output}\n{lab.evidence()}"
-    assert json.loads(arbitrator.thirdvote("ca", "show", "--json"))["need_the_old_authority"] == {}
-    lab.wait(lambda: votes(lab) == [3, 3], "all votes are back")
+    assert run_json(arbitrator, "ca", "show")["need_the_old_authority"] == {}
+    lab.wait(lambda: total_votes(lab) == [3, 3], "all votes are back")
+
+
+def read_ca_key(host):
+    return (host.data / "pki" / "ca.key").read_bytes()
+
+
+def count_members(leader):
+    return len(run_json(leader, "status")["group"]["members"])
 
 
 class EnrollingGroup(Group):
+    """A group whose arbitrators accept enrolments over HTTPS."""
+
     def __init__(self, switch, folder):
         super().__init__(switch, folder)
         for host in self.hosts:
             host.options += ("--enroll-https", "*:5443", "--enroll-address", host.address)
 
 
-def test_one_of_three_is_stolen(real_nodes, tmp_path):
-    """The thief can read and write etcd, as that arbitrator could."""
+def test_renewal_locks_out_stolen_group_member(real_nodes, tmp_path):
+    """The thief can read and write etcd with that arbitrator's access."""
     with running_group(Settings(token_ms=QUICK_TOKEN_MS), tmp_path, EnrollingGroup) as cluster:
-        group, start = cluster.arbitrator, time.monotonic()
+        group = cluster.arbitrator
+        start = time.monotonic()
         leader = group.leader()
         other, stolen = (host for host in group.hosts if host is not leader)
-        wait(lambda: (stolen.data / "pki" / "ca.key").exists(), "it has all files")
-        wait(lambda: len(json.loads(leader.thirdvote("status", "--json"))["group"]["members"]) == len(group.hosts), "the leader knows them")
-        old = (stolen.data / "pki" / "ca.key").read_bytes()
+        wait(lambda: (stolen.data / "pki" / "ca.key").exists(), "the CA key is replicated")
+        wait(lambda: count_members(leader) == len(group.hosts), "the leader knows all members")
+        old_key = read_ca_key(stolen)
         stolen.power_off()
 
-        said = leader.thirdvote("ca", "renew", "--all")
-        found = re.search(rf"^.*{re.escape(other.address)}.*\n  (.* --join -)$", said, re.MULTILINE)
-        assert found, said
-        assert "can take over" in other.run("sh", "-c", found[1].replace("thirdvote", f"{sys.executable} -m thirdvote"))
-        wait(lambda: (other.data / "pki" / "ca.key").read_bytes() == (leader.data / "pki" / "ca.key").read_bytes(), "it has the new files")
+        # The renewal prints a command with which the remaining member joins again.
+        renewal = leader.thirdvote("ca", "renew", "--all")
+        command_pattern = rf"^.*{re.escape(other.address)}.*\n  (.* --join -)$"
+        match = re.search(command_pattern, renewal, re.MULTILINE)
+        assert match, renewal
+        command = match[1].replace("thirdvote", f"{sys.executable} -m thirdvote")
+        output = other.run("sh", "-c", command)
+        assert "can take over" in output
+        wait(lambda: read_ca_key(other) == read_ca_key(leader), "the member has the new key")
         for node in cluster.nodes:
-            enrol_anew(node, leader, leader.data / "pki" / "ca.crt", "lab")
+            reenroll_node(node, leader, leader.data / "pki" / "ca.crt", "lab")
             cluster.wait_all_votes()
 
+        # The stolen member cannot obtain the new key.
         stolen.power_on()
         stolen.start_etcd(group.hosts)
-        with suppress(CommandFailed):  # it may answer for a moment before it ends
+        # The stolen arbitrator may respond briefly before it exits.
+        with suppress(LabCommandError):
             stolen.start_server()
-        wait(lambda: not stolen.server.running, "it ends")
+        wait(lambda: not stolen.server.running, "the stolen arbitrator exits")
         assert "cannot be opened with" in stolen.server.log.read_text()
-        with pytest.raises(CommandFailed):
+        with pytest.raises(LabCommandError):
             stolen.thirdvote("enroll", "arbitrator")
-        assert (stolen.data / "pki" / "ca.key").read_bytes() == old != (leader.data / "pki" / "ca.key").read_bytes()
+        assert read_ca_key(stolen) == old_key
+        assert read_ca_key(leader) != old_key
 
+        # The remaining member can still take over.
         leader.stop_server()
         assert group.leader(but=leader) is other
         cluster.wait_all_votes()
-        assert [cluster.watch.lost_quorum(node.number, start) for node in cluster.nodes] == [[], []]
+        for node in cluster.nodes:
+            assert cluster.watch.lost_quorum(node.number, start) == []

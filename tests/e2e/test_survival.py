@@ -1,18 +1,18 @@
-"""`survival.VoteCount` counts as Corosync does: real nodes with uneven votes lose one of them."""
+"""Tests that `VoteCount` agrees with Corosync when real nodes with uneven votes fail."""
 
 import re
 
 import pytest
 
 from tests.e2e.lab.joining import joining_lab
-from thirdvote.cluster_setup.corosync_conf import Document
-from thirdvote.cluster_setup.running_cluster import votes_now
+from thirdvote.node_setup.corosync_conf import ConfigDocument
+from thirdvote.node_setup.running_cluster import count_current_votes
 
 pytestmark = pytest.mark.slow
 
-NUMBERS = (1, 2, 3)
-LOST = "within the non-primary component"
-"""What Corosync logs when a node loses quorum."""
+NODE_IDS = (1, 2, 3)
+# Corosync logs this when a node loses quorum.
+QUORUM_LOST_TEXT = "within the non-primary component"
 
 
 @pytest.fixture(scope="module")
@@ -21,68 +21,116 @@ def lab(real_nodes, tmp_path_factory):
         yield lab
 
 
-@pytest.mark.parametrize(("votes", "line"), [((1, 1, 0), ""), ((3, 1, 1), ""), ((1, 1, 2), ""), ((1, 1, 1), "  two_node: 1\n")])
-def test_real_nodes_agree(lab, votes, line):
-    reload(lab, votes, line)
-    count = votes_now(lab.nodes[0].quorum, Document(lab.nodes[0].conf))
-    assert (count.total, count.quorum(3)) == (sum(votes), lab.nodes[0].quorum.quorum)
-    for lost in lab.nodes:
-        left = [node for node in lab.nodes if node is not lost]
-        lost.corosync.kill()
-        lab.wait(lambda left=left: all(len(node.quorum.members) == 2 for node in left), f"{lost.name} is gone")
-        assert {node.quorum.quorate for node in left} == {count.go_on([node.number for node in left])}, lost.name
-        lost.start_corosync()
-        lab.wait(lambda: all(len(node.quorum.members) == 3 and node.quorum.quorate for node in lab.nodes), "all nodes are back")
+def with_next_version(conf):
+    return re.sub(r"(?<=config_version: )\d+", lambda match: str(int(match[0]) + 1), conf)
 
 
-def reload(lab, votes, line):
-    """Gives the running nodes these votes."""
-    text = re.sub(r"    quorum_votes: \d+\n|  two_node: 1\n", "", lab.nodes[0].conf)
-    version = int(re.search(r"config_version: (\d+)", text)[1]) + 1
-    text = re.sub(r"config_version: \d+", f"config_version: {version}", text)
-    for number, each in zip(NUMBERS, votes, strict=True):
-        text = text.replace(f"    nodeid: {number}\n", f"    nodeid: {number}\n    quorum_votes: {each}\n")
-    text = text.replace("votequorum\n", f"votequorum\n{line}")
-    for node in lab.nodes:
-        (node.etc / "corosync.conf").write_text(text)
-    lab.nodes[0].reload()
-    wanted = dict(zip(NUMBERS, votes, strict=True))
+def wait_for_membership(lab, nodes):
+    """Wait until each of these nodes sees as many members as there are in `nodes`."""
     lab.wait(
-        lambda: all({number: member.votes for number, member in node.quorum.members.items()} == wanted for node in lab.nodes),
-        "all nodes count these votes",
+        lambda: all(len(node.quorum.members) == len(nodes) for node in nodes),
+        f"a membership of {len(nodes)} nodes",
     )
-    lab.wait(lambda: all(node.quorum.expected_votes == sum(votes) for node in lab.nodes), "and expect them")
 
 
-def test_last_node_does_without_the_arbitrator(real_nodes, tmp_path):
-    """The other one was taken out of the cluster. Then the last one needs the arbitrator's vote until its device is removed."""
+@pytest.mark.parametrize(
+    ("votes", "quorum_option"),
+    [((1, 1, 0), ""), ((3, 1, 1), ""), ((1, 1, 2), ""), ((1, 1, 1), "  two_node: 1\n")],
+    ids=["node without vote", "node with majority", "node with half", "two_node"],
+)
+def test_vote_count_predicts_quorum_of_real_nodes(lab, votes, quorum_option):
+    first = lab.nodes[0]
+    set_votes(lab, votes, quorum_option)
+
+    vote_count = count_current_votes(first.quorum, ConfigDocument(first.conf))
+
+    assert vote_count.total == sum(votes)
+    assert vote_count.quorum(3) == first.quorum.quorum
+    for lost in lab.nodes:
+        survivors = [node for node in lab.nodes if node is not lost]
+        can_survive = vote_count.can_survive([node.number for node in survivors])
+
+        lost.corosync.kill()
+        wait_for_membership(lab, survivors)
+        for node in survivors:
+            assert node.quorum.quorate == can_survive, f"{node.name} without {lost.name}"
+
+        lost.start_corosync()
+        lab.wait(lambda: all(is_quorate(node, members=3) for node in lab.nodes), "all are back")
+
+
+def is_quorate(node, members):
+    """Return whether the node is quorate in a membership of this size."""
+    quorum = node.quorum
+    return len(quorum.members) == members and quorum.quorate
+
+
+def set_votes(lab, votes, quorum_option=""):
+    """Give the running nodes these votes, and add a line to the quorum section."""
+    votes_by_node = dict(zip(NODE_IDS, votes, strict=True))
+    # Start by removing what an earlier call has added.
+    conf = re.sub(r"    quorum_votes: \d+\n|  two_node: 1\n", "", lab.nodes[0].conf)
+    for node_id, node_votes in votes_by_node.items():
+        id_line = f"    nodeid: {node_id}\n"
+        conf = conf.replace(id_line, f"{id_line}    quorum_votes: {node_votes}\n")
+    conf = conf.replace("votequorum\n", f"votequorum\n{quorum_option}")
+    for node in lab.nodes:
+        (node.etc / "corosync.conf").write_text(with_next_version(conf))
+    lab.nodes[0].reload()
+
+    def counts_new_votes(node):
+        members = node.quorum.members
+        return {node_id: member.votes for node_id, member in members.items()} == votes_by_node
+
+    lab.wait(lambda: all(map(counts_new_votes, lab.nodes)), "all nodes count the new votes")
+    lab.wait(
+        lambda: all(node.quorum.expected_votes == sum(votes) for node in lab.nodes),
+        "all nodes expect the new votes",
+    )
+
+
+def test_single_remaining_node_can_remove_device(real_nodes, tmp_path):
+    """After its peer was deleted, the node needs the third vote until the device is removed."""
     with joining_lab(tmp_path) as lab:
-        status, said = lab.join(lab.token())
-        assert status == 0, said
+        status, output = lab.join(lab.token())
+        assert status == 0, output
         last, lost = lab.nodes
         lost.power_off()
-        lab.wait(lambda: len(last.quorum.members) == 1 and last.quorum.quorate, "the last node goes on")
-        text = re.sub(r"  node \{[^}]*name: n2\n[^}]*\}\n", "", last.conf)
-        version = int(re.search(r"config_version: (\d+)", text)[1])
-        (last.etc / "corosync.conf").write_text(text.replace(f"config_version: {version}", f"config_version: {version + 1}"))
+        lab.wait(lambda: is_quorate(last, members=1), "the last node is quorate alone")
+
+        conf_without_node_2 = re.sub(r"  node \{[^}]*name: n2\n[^}]*\}\n", "", last.conf)
+        (last.etc / "corosync.conf").write_text(with_next_version(conf_without_node_2))
         last.reload()
-        lab.wait(lambda: last.quorum.expected_votes == 2, "Corosync expects the last node and the device")
-        assert "a single node does not need an arbitrator" in lab.on(last, "doctor", "--ssh", lab.ssh)[1]
-        status, said = lab.remove()
-        assert status == 0, f"{said}\n{lab.evidence()}"
-        assert (last.quorum.quorate, last.quorum.expected_votes) == (True, 1)
-        before, _, since = (last.logs / "corosync/corosync.log").read_text().rpartition("Config reload requested")
-        assert LOST not in before, "it could write its file, which needs quorum on Proxmox VE"
-        assert since.count(LOST) <= 1, "while Corosync reads it, it counts the votes once before it lowers the quorum"
+        lab.wait(
+            lambda: last.quorum.expected_votes == 2, "Corosync expects the last node and the device"
+        )
+        _, output = lab.on(last, "doctor", "--ssh", lab.ssh)
+        assert "a single node does not need an arbitrator" in output
+
+        status, output = lab.remove()
+        assert status == 0, f"{output}\n{lab.evidence()}"
+        assert last.quorum.quorate
+        assert last.quorum.expected_votes == 1
+
+        log = (last.logs / "corosync/corosync.log").read_text()
+        before_reload, _, after_reload = log.rpartition("Config reload requested")
+        # On Proxmox VE, writing corosync.conf needs quorum.
+        assert QUORUM_LOST_TEXT not in before_reload
+        # During the reload, Corosync counts the votes once before it lowers the quorum.
+        assert after_reload.count(QUORUM_LOST_TEXT) <= 1
 
 
-def test_node_without_a_vote_is_not_counted(real_nodes, tmp_path):
-    """Two nodes vote, so either may fail once they have the arbitrator's vote."""
+def test_node_without_vote_is_not_counted(real_nodes, tmp_path):
+    """Only two nodes vote, so with the third vote either of them may fail."""
     with joining_lab(tmp_path, nodes=3) as lab:
-        reload(lab, (1, 1, 0), "")
-        status, said = lab.join(lab.token())
-        assert status == 0, said
-        assert "has its third vote, and survives the loss of 1 of its 3 nodes" in said
-        assert "odd-nodes" not in lab.on(lab.nodes[0], "doctor", "--ssh", lab.ssh)[1]
-        lab.nodes[0].power_off()
-        lab.wait(lambda: len(lab.nodes[1].quorum.members) == 2 and lab.nodes[1].quorum.quorate, "node 2 goes on")
+        first, second, _ = lab.nodes
+        set_votes(lab, (1, 1, 0))
+
+        status, output = lab.join(lab.token())
+        assert status == 0, output
+        assert "has its third vote, and survives the loss of 1 of its 3 nodes" in output
+        _, output = lab.on(first, "doctor", "--ssh", lab.ssh)
+        assert "odd-nodes" not in output
+
+        first.power_off()
+        lab.wait(lambda: is_quorate(second, members=2), "node 2 is quorate without node 1")

@@ -1,69 +1,131 @@
-"""The wheel and the source archive: installed by pip, pipx and uv, and the same from any checkout of one commit."""
+"""Tests for installing from the wheel (pip, pipx, uv) or git, and for reproducible builds."""
 
 import hashlib
 import json
 import os
 import subprocess
+from urllib.request import urlopen
 
 import pytest
 
 from tests.e2e.lab.debian import ROOT
 from tests.e2e.lab.joining import joining_lab
+from tests.e2e.lab.source import copy_checkout
+from tests.support.ports import free_port
+from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S, ArbitratorProcess
 from thirdvote import __version__
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 TOOLS = ROOT / "build" / "dist-venv" / "bin"
 
+# In these scripts, $1 is the target directory, $2 the package, and $3 the directory of the tools.
 INSTALLERS = {
     "pip": 'python3 -m venv --system-site-packages "$1" && "$1/bin/pip" install -q "$2"',
     "pipx": 'PIPX_HOME="$1/pipx" PIPX_BIN_DIR="$1/bin" "$3/pipx" install "$2"',
     "uv": 'UV_TOOL_DIR="$1/uv" UV_TOOL_BIN_DIR="$1/bin" "$3/uv" tool install "$2"',
+    "git": 'python3 -m venv "$1" && "$1/bin/pip" install -q "$2"',
 }
 
 
 @pytest.fixture(scope="module")
 def wheel():
-    made = subprocess.run([ROOT / "scripts" / "dist"], capture_output=True, text=True, check=False, timeout=600)
-    assert made.returncode == 0, made.stderr
-    return ROOT / next(name for name in made.stdout.split() if name.endswith(".whl"))
+    result = subprocess.run(
+        [ROOT / "scripts/release/dist"], capture_output=True, text=True, check=False, timeout=600
+    )
+    assert result.returncode == 0, result.stderr
+    return ROOT / next(name for name in result.stdout.split() if name.endswith(".whl"))
+
+
+@pytest.fixture(scope="module")
+def git_url(tmp_path_factory):
+    repository = tmp_path_factory.mktemp("repository")
+    copy_checkout(repository)
+    return f"git+{repository.as_uri()}"
 
 
 @pytest.fixture(scope="module", params=INSTALLERS)
 def program(wheel, request, tmp_path_factory):
-    """The command `thirdvote` that an installer has made from the wheel."""
-    folder = tmp_path_factory.mktemp(request.param)
-    command = ["sh", "-c", INSTALLERS[request.param], "sh", folder, wheel, TOOLS]
+    """The `thirdvote` executable, as installed from the wheel or from a git URL."""
+    directory = tmp_path_factory.mktemp(request.param)
+    source = request.getfixturevalue("git_url") if request.param == "git" else wheel
+    command = ["sh", "-c", INSTALLERS[request.param], "sh", directory, source, TOOLS]
     installed = subprocess.run(command, capture_output=True, text=True, check=False, timeout=600)
     assert installed.returncode == 0, installed.stdout + installed.stderr
-    return folder / "bin" / "thirdvote"
+    return directory / "bin" / "thirdvote"
 
 
-def test_it_is_installed_and_runs(program):
-    for words, said in ((["--version"], f"thirdvote {__version__}\n"), (["ca", "--help"], "Usage: thirdvote"), (["config"], "default")):
-        ran = subprocess.run([program, *words], capture_output=True, text=True, check=False, timeout=60)
-        assert (ran.returncode, said in ran.stdout) == (0, True), ran.stderr
+@pytest.mark.parametrize(
+    ("arguments", "expected_text"),
+    [
+        (["--version"], f"thirdvote {__version__}\n"),
+        (["ca", "--help"], "Usage: thirdvote"),
+        (["config"], "default"),
+    ],
+    ids=["version", "help", "config"],
+)
+def test_installed_command_runs(program, arguments, expected_text):
+    result = subprocess.run(
+        [program, *arguments], capture_output=True, text=True, check=False, timeout=60
+    )
+
+    assert result.returncode == 0, result.stderr
+    assert expected_text in result.stdout
 
 
-def test_a_cluster_has_three_votes_from_it(program, real_nodes, tmp_path):
+def test_dashboard_runs_outside_the_checkout(program, tmp_path, monkeypatch):
+    """The dashboard is a child process, and needs the packaged templates and static files."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("PYTHONPATH", raising=False)
+    address = f"127.0.0.1:{free_port()}"
+    arbitrator = ArbitratorProcess(tmp_path, "--dashboard", address, "--dashboard-access", "open")
+    serve_arguments = arbitrator.command[arbitrator.command.index("serve") :]
+    arbitrator.command = [program, *serve_arguments]
+
+    arbitrator.start()
+    try:
+        arbitrator.wait_for_log(address)
+        for path in ("/", "/static/page.css"):
+            with urlopen(f"http://{address}{path}", timeout=WAIT_TIMEOUT_S) as response:
+                assert response.read()
+    finally:
+        status = arbitrator.stop()
+    assert status == 0, arbitrator.log()
+
+
+def test_installed_arbitrator_provides_third_vote(program, real_nodes, tmp_path):
     with joining_lab(tmp_path, suite="bookworm") as lab:
         lab.arbitrator.stop_server()
         lab.arbitrator.program = (str(program),)
         lab.arbitrator.start_server()
-        line = json.loads(lab.arbitrator.thirdvote("enroll", "open", "--json"))["join_command"]
-        lab.nodes[0].run("bash", "-c", f"{line} --yes")
+        window = json.loads(lab.arbitrator.thirdvote("enroll", "open", "--json"))
+
+        lab.nodes[0].run("bash", "-c", f"{window['join_command']} --yes")
+
         assert [node.quorum.total_votes for node in lab.nodes] == [3, 3]
 
 
-def test_two_checkouts_of_one_commit_give_the_same_files(wheel, tmp_path):
-    """Wherever they are, and whatever rights their files have."""
-    build = f'umask "$1" && git clone -q "{ROOT}" "$2" && cd "$2" && "{TOOLS}/hatchling" build -d dist && scripts/deb'
+def build_in_clone(directory, umask):
+    """Build the packages in a new clone, and return their SHA-256 sums."""
+    script = (
+        f'umask "$1" && git clone -q "{ROOT}" "$2" && cd "$2" && '
+        f'"{TOOLS}/hatchling" build -d dist && scripts/release/deb'
+    )
+    command = ["sh", "-c", script, "sh", umask, directory]
     environment = os.environ | {"SOURCE_DATE_EPOCH": "1700000000"}
-    sums = set()
-    for mask, place in (("022", "one"), ("077", "a longer path")):
-        command = ["sh", "-c", build, "sh", mask, tmp_path / place]
-        made = subprocess.run(command, capture_output=True, text=True, check=False, env=environment, timeout=600)
-        assert made.returncode == 0, made.stderr
-        sums.add(tuple(hashlib.sha256(file.read_bytes()).hexdigest() for file in sorted((tmp_path / place / "dist").iterdir())))
-    assert len(sums) == 1
-    assert len(next(iter(sums))) == 3
+    result = subprocess.run(
+        command, capture_output=True, text=True, check=False, env=environment, timeout=600
+    )
+    assert result.returncode == 0, result.stderr
+    packages = sorted((directory / "dist").iterdir())
+    return [hashlib.sha256(package.read_bytes()).hexdigest() for package in packages]
+
+
+def test_builds_are_reproducible(wheel, tmp_path):
+    """Two checkouts of one commit give identical files, whatever their path and umask."""
+    first_sums = build_in_clone(tmp_path / "one", umask="022")
+    second_sums = build_in_clone(tmp_path / "a longer path", umask="077")
+
+    assert first_sums == second_sums
+    # The wheel, the source archive and the Debian package.
+    assert len(first_sums) == 3

@@ -1,7 +1,8 @@
-"""All that a lost node may do, from its last sign of life until it no longer reports quorum.
+"""A model of a lost node, from its last sign of life until it stops reporting quorum.
 
-`latest_end` tries every story that agrees with what the arbitrator has seen. A story has no times of its own, only events, and how long
-after each other they come. It follows the real programs step by step, and knows none of the formulas of `release_time`.
+`latest_end` tries every scenario that is consistent with what the arbitrator observed. A scenario
+has no absolute times, only events and bounds on the delays between them. The model follows the real
+programs step by step, and uses none of the formulas in `release_time`.
 """
 
 from __future__ import annotations
@@ -10,210 +11,272 @@ from contextlib import suppress
 from enum import Enum, auto
 from math import inf
 
-from thirdvote.voting.holder import LossKind
-from thirdvote.voting.release_time import LEAVES_S, OthersLost
-from thirdvote.voting.timing import SKEW_S, TOKENS_TO_NOTICE_MAX
+from thirdvote.core.voting.holder import LossKind
+from thirdvote.core.voting.release_time import (
+    COROSYNC_SHUTDOWN_S,
+    MIN_DAEMON_RESTART_S,
+    OtherLostNodes,
+)
+from thirdvote.core.voting.timing import MAX_DETECTION_TOKENS, RING_CHANGE_SKEW_S
 
-TRAVEL_S = 0.05
-"""The longest that a message takes to the arbitrator."""
+# The longest transit time of a message to the arbitrator.
+MAX_TRANSIT_S = 0.05
 
-AT_ONCE_S = 0.001
-"""Two events that are not closer than this do not come at the same time."""
+# Events that are at least this far apart are not simultaneous.
+MIN_GAP_S = 0.001
 
+# The event at time 0 on the arbitrator's clock.
 START = 0
-"""The event at 0 on the arbitrator's clock."""
 
 
-class Impossible(Exception):
-    """The story contradicts itself, or what was seen."""
+class ImpossibleScenarioError(Exception):
+    """The scenario contradicts itself or the observations."""
 
 
-class Story:
-    """One way in which it may have happened. `choices` are the numbers of the options that it takes; later choices take the first."""
+class Scenario:
+    """One possible sequence of events.
+
+    `choices` holds the index of the option to take at each choice. Any further choice takes the
+    first option.
+    """
 
     def __init__(self, choices):
-        self.sizes = []
-        """How many options each choice had."""
+        # The number of options at each choice.
+        self.option_counts = []
         self._choices = choices
-        self._most = [[0.0]]
-        """For two events: how many seconds after the first one the second comes at most."""
+        # For each pair of events, the most seconds by which the second follows the first.
+        self._max_delay = [[0.0]]
 
     def choose(self, *options):
-        number = len(self.sizes)
-        self.sizes.append(len(options))
-        return options[self._choices[number] if number < len(self._choices) else 0]
+        """Return the option that this scenario takes. `latest_end` tries the others in turn."""
+        position = len(self.option_counts)
+        self.option_counts.append(len(options))
+        return options[self._choices[position] if position < len(self._choices) else 0]
 
-    def event(self, after=START, least=0.0, most=inf):
-        """An event that comes `least` to `most` seconds after another one."""
-        to_others = [seconds - least for seconds in self._most[after]]
-        for row in self._most:
-            row.append(row[after] + most)
-        self._most.append([*to_others, 0.0])
-        return len(self._most) - 1
+    def maybe(self, description):
+        """Return whether the described thing happens in this scenario."""
+        return self.choose(None, description) is not None
+
+    def add_message(self, received_at):
+        """Add the sending of a message that reached the arbitrator at this time."""
+        return self.add_event(START, received_at - MAX_TRANSIT_S, received_at)
+
+    def add_event(self, after=START, min_delay=0.0, max_delay=inf):
+        """Add an event that follows `after` by `min_delay` to `max_delay` seconds."""
+        to_others = [seconds - min_delay for seconds in self._max_delay[after]]
+        for row in self._max_delay:
+            row.append(row[after] + max_delay)
+        self._max_delay.append([*to_others, 0.0])
+        return len(self._max_delay) - 1
 
     def order(self, first, second):
-        """`second` does not come before `first`."""
-        if self._most[first][second] < 0.0:
-            raise Impossible
-        if self._most[second][first] <= 0.0:
-            return  # that is known already
-        after_first = self._most[first]
-        for row in self._most:
+        """Require that `second` does not precede `first`."""
+        if self._max_delay[first][second] < 0.0:
+            raise ImpossibleScenarioError
+        if self._max_delay[second][first] <= 0.0:
+            return  # Already implied.
+        # Tighten every bound that the new constraint affects, as in a shortest-path update.
+        after_first = self._max_delay[first]
+        for row in self._max_delay:
             for event, seconds in enumerate(after_first):
                 row[event] = min(row[event], row[second] + seconds)
 
     def last(self, *events):
+        """Choose one of the events, and require that it happens last."""
         last = self.choose(*events)
         for event in events:
             self.order(event, last)
         return last
 
     def first(self, *events):
+        """Choose one of the events, and require that it happens first."""
         first = self.choose(*events)
         for event in events:
             self.order(first, event)
         return first
 
     def latest(self, event):
-        return self._most[START][event]
+        """Return the latest time at which the event can happen."""
+        return self._max_delay[START][event]
 
 
-def latest_end(tell):
-    """The latest end of all stories. `tell` tells one, and returns the event that ends it."""
-    choices, latest = [], -inf
+def latest_end(build):
+    """Return the latest end of all scenarios. `build` builds one and returns its last event."""
+    choices = []
+    latest = -inf
     while True:
-        story = Story(choices)
-        with suppress(Impossible):
-            latest = max(latest, story.latest(tell(story)))
-        choices = choices[: len(story.sizes)] + [0] * (len(story.sizes) - len(choices))
-        while choices and choices[-1] + 1 == story.sizes[len(choices) - 1]:
+        scenario = Scenario(choices)
+        with suppress(ImpossibleScenarioError):
+            latest = max(latest, scenario.latest(build(scenario)))
+
+        # Advance the choices like an odometer: drop the exhausted ones, and increment the last.
+        counts = scenario.option_counts
+        choices = choices[: len(counts)] + [0] * (len(counts) - len(choices))
+        while choices and choices[-1] + 1 == counts[len(choices) - 1]:
             choices.pop()
         if not choices:
             return latest
         choices[-1] += 1
 
 
-class Daemon(Enum):
-    """What became of the daemon when it cast its vote for the last time."""
+class DaemonState(Enum):
+    """The state of the daemon after it last cast its vote."""
 
+    # It keeps running and casts "no".
     GAVE_UP = auto()
-    """It runs on, and casts "no"."""
+    # A new daemon replaced it and casts "no".
     STARTED = auto()
-    """Another one was started in its place, and casts "no"."""
+    # It was killed or hangs, so Corosync keeps its last vote until a timeout.
     DIED = auto()
+    # It was stopped cleanly.
     ENDED = auto()
 
 
-def quorum_ends(story, absence, change, others_lost, timing):
-    """When the node reports quorum no more. Its vote was in force, and the others know of one ring change at most."""
-    daemon, stops = _daemon(story, absence, change, timing)
-    alive_until = story.event(stops, 0.0, timing.timeout) if daemon is Daemon.DIED else stops
+def quorum_ends(scenario, loss, change, others_lost, timing):
+    """Return the event at which the node stops reporting quorum.
+
+    Its vote was in effect, and the other nodes know of at most one ring change.
+    """
+    daemon, last_poll = _add_last_poll(scenario, loss, change, timing)
+    if loss.kind is LossKind.STOPPED:
+        stopped_first = scenario.choose("the daemon", "Corosync")
+        if stopped_first == "Corosync":
+            return scenario.add_event(last_poll, max_delay=COROSYNC_SHUTDOWN_S)
+    alive_until = (
+        scenario.add_event(last_poll, max_delay=timing.timeout)
+        if daemon is DaemonState.DIED
+        else last_poll
+    )
     end = alive_until
     if change is not None:
-        ring = story.event(START, _earliest(daemon, absence, change, timing), change.at + timing.skew)
-        if daemon is Daemon.ENDED and change.at < absence.at + LEAVES_S:
-            return ring  # the whole node has left
-        end, alive_until = _new_ring(story, daemon, stops, alive_until, ring, absence, timing)
-    if others_lost is OthersLost.NONE or (daemon is Daemon.DIED and not absence.is_unattended):
-        return end  # the rule does not cover more of a daemon that hangs where nobody reaches it
-    match story.choose("keeps its ring", "joins others", *["loses its ring"] * (others_lost is OthersLost.IN_ITS_RING)):
+        ring = scenario.add_event(
+            START, _earliest_ring_change(daemon, loss, change, timing), change.at + timing.skew
+        )
+        if daemon is DaemonState.ENDED and change.at < loss.at + MIN_DAEMON_RESTART_S:
+            return ring  # The whole node has left.
+        end, alive_until = _add_new_ring(
+            scenario, daemon, last_poll, alive_until, ring, loss, timing
+        )
+    is_hung_and_unreachable = daemon is DaemonState.DIED and not loss.is_daemon_dead
+    if others_lost is OtherLostNodes.NONE or is_hung_and_unreachable:
+        return end  # The rule covers nothing further for an unreachable hung daemon.
+    outcomes = ["keeps its ring", "joins others"]
+    if others_lost is OtherLostNodes.IN_ITS_RING:
+        outcomes.append("loses its ring")
+    match scenario.choose(*outcomes):
         case "joins others":
-            ring = story.event()
-            story.order(ring, alive_until if daemon in (Daemon.ENDED, Daemon.DIED) else end)
-        case "loses its ring":  # what it cast since the token was lost does not count in the next ring
-            ring = story.event(end, 0.0, TOKENS_TO_NOTICE_MAX * timing.token)
+            ring = scenario.add_event()
+            scenario.order(
+                ring, alive_until if daemon in (DaemonState.ENDED, DaemonState.DIED) else end
+            )
+        case "loses its ring":
+            # Votes cast since the token was lost do not count in the next ring.
+            ring = scenario.add_event(end, max_delay=MAX_DETECTION_TOKENS * timing.token)
         case _:
             return end
-    return _new_ring(story, daemon, stops, alive_until, ring, absence, timing)[0]
+    end, _ = _add_new_ring(scenario, daemon, last_poll, alive_until, ring, loss, timing)
+    return end
 
 
-def _earliest(daemon, absence, change, timing):
-    """The earliest time of the ring change.
+def _earliest_ring_change(daemon, loss, change, timing):
+    """Return the earliest time of the ring change.
 
-    A node that receives nothing, but is received by the others, has its new ring a token timeout before them. They may report that late,
-    after their heuristics. It matters only if Corosync waits for a dead daemon.
+    A node that can send but not receive forms its new ring one token timeout before the others.
+    They may report theirs late, after their heuristics. This matters only if Corosync waits for a
+    dead daemon.
     """
-    if daemon is not Daemon.DIED:
-        return change.earliest - SKEW_S
-    return change.earliest - SKEW_S - timing.heuristics - min(timing.token, timing.token_before(change.at, absence.last_alive_at))
+    if daemon is not DaemonState.DIED:
+        return change.earliest - RING_CHANGE_SKEW_S
+    return (
+        change.earliest
+        - RING_CHANGE_SKEW_S
+        - timing.heuristics
+        - min(timing.token, timing.infer_token_timeout(change.at, loss.last_alive_at))
+    )
 
 
-# ---- the daemon
-
-
-def _daemon(story, absence, change, timing):
-    """What the daemon did, and when it cast its vote for the last time."""
-    at = story.event(START, absence.at - TRAVEL_S, absence.at)
-    match absence.kind:
+def _add_last_poll(scenario, loss, change, timing):
+    """Return the daemon's state and the event at which it last cast its vote."""
+    at = scenario.add_message(loss.at)
+    match loss.kind:
         case LossKind.SILENT | LossKind.DROPPED:
-            how = story.choose("is cut off", "hangs", *["hears that we hang up"] * (absence.kind is LossKind.DROPPED))
-            if how == "hangs":
-                return Daemon.DIED, _hangs(story, absence, timing)
-            gives_up = _gives_up(story, absence, timing)
-            return Daemon.GAVE_UP, gives_up if how == "is cut off" else story.first(gives_up, story.event(START, absence.at))
+            outcomes = ["is cut off", "hangs"]
+            if loss.kind is LossKind.DROPPED:
+                outcomes.append("notices our close")
+            outcome = scenario.choose(*outcomes)
+            if outcome == "hangs":
+                return DaemonState.DIED, _add_hang(scenario, loss, timing)
+            gives_up = _add_give_up(scenario, loss, timing)
+            if outcome == "notices our close":
+                gives_up = scenario.first(gives_up, scenario.add_event(START, min_delay=loss.at))
+            return DaemonState.GAVE_UP, gives_up
         case LossKind.HANGS:
-            return Daemon.DIED, _hangs(story, absence, timing)
-        case LossKind.CLOSED:
-            if change is not None and story.choose("stays off", "is started again") == "is started again":
-                return Daemon.STARTED, at
-            return Daemon.DIED, at
+            return DaemonState.DIED, _add_hang(scenario, loss, timing)
+        case LossKind.KILLED:
+            if change is not None and scenario.maybe("the daemon restarts"):
+                return DaemonState.STARTED, at
+            return DaemonState.DIED, at
         case LossKind.GAVE_UP:
-            return Daemon.GAVE_UP, at
-        case LossKind.ENDED:
-            is_late = change is not None and change.at >= absence.at + LEAVES_S
-            if is_late and story.choose("stays off", "is started again") == "is started again":
-                return Daemon.STARTED, at
-            return Daemon.ENDED, at
+            return DaemonState.GAVE_UP, at
+        case LossKind.STOPPED:
+            is_late = change is not None and change.at >= loss.at + MIN_DAEMON_RESTART_S
+            if is_late and scenario.maybe("the daemon restarts"):
+                return DaemonState.STARTED, at
+            return DaemonState.ENDED, at
 
 
-def _gives_up(story, absence, timing):
-    """An echo is due a heartbeat after the previous one. If that is unanswered, the daemon gives up. A lease ends by itself."""
-    answered = story.event(START, absence.answered_echo_at - TRAVEL_S, absence.answered_echo_at)
+def _add_give_up(scenario, loss, timing):
+    """Return the event at which the daemon gives up.
+
+    Each echo is due one heartbeat after the previous one, and the daemon gives up if that is still
+    unanswered. A lease expires by itself.
+    """
+    answered = scenario.add_message(loss.answered_echo_at)
     if timing.lease is not None:
-        return story.event(answered, timing.lease, timing.lease)
-    if absence.last_echo_at > absence.answered_echo_at:
-        unanswered = story.event(START, absence.last_echo_at - TRAVEL_S, absence.last_echo_at)
-    elif absence.in_doubt and story.choose("had our answer", "missed our answer") == "missed our answer":
+        return scenario.add_event(answered, timing.lease, timing.lease)
+    if loss.last_echo_at > loss.answered_echo_at:
+        unanswered = scenario.add_message(loss.last_echo_at)
+    elif loss.echo_reply_unconfirmed and scenario.maybe("the node missed our reply"):
         unanswered = answered
     else:
-        unanswered = story.event(answered, timing.heartbeat, timing.heartbeat)
-    return story.event(unanswered, timing.heartbeat, timing.heartbeat)
+        unanswered = scenario.add_event(answered, timing.heartbeat, timing.heartbeat)
+    return scenario.add_event(unanswered, timing.heartbeat, timing.heartbeat)
 
 
-def _hangs(story, absence, timing):
-    """The daemon polled until its next echo was due, at most."""
-    echo = story.event(START, absence.last_echo_at - TRAVEL_S, absence.last_echo_at)
-    return story.event(echo, 0.0, timing.heartbeat)
+def _add_hang(scenario, loss, timing):
+    """Return the last poll of a hung daemon, which precedes its next echo."""
+    echo = scenario.add_message(loss.last_echo_at)
+    return scenario.add_event(echo, max_delay=timing.heartbeat)
 
 
-# ---- Corosync
+def _add_new_ring(scenario, daemon, last_poll, alive_until, ring, loss, timing):
+    """Return when the old ring's quorum ends in a new ring, and when the device expires there.
 
-
-def _new_ring(story, daemon, stops, alive_until, ring, absence, timing):
-    """When the quorum of the old ring ends in a new one, and until when the device counts as alive there.
-
-    Corosync reports the old quorum until a daemon that is alive has polled in the new ring, or has not done so for S. It notices that when
-    the token next goes round.
+    Corosync reports the old quorum until a live daemon has polled in the new ring, or until the
+    sync timeout expires. It notices either on the next token rotation.
     """
-    is_quick = timing.lease is not None and timing.is_pair  # it is alone, and our daemon polls at once
-    decides = story.event(ring, 0.0, timing.hold)
-    waited = story.event(ring, timing.sync_timeout, timing.sync_timeout)
-    if daemon is Daemon.ENDED:
-        return story.last(stops, decides), stops
-    if daemon is Daemon.DIED:
-        if absence.is_unattended and story.choose("counts as dead", "counts as alive") == "counts as alive":
-            story.order(ring, alive_until)
-            return story.last(waited, decides), waited
-        story.order(alive_until, ring)
-        return decides, alive_until
+    # The node is alone, and `thirdvote node` polls immediately.
+    is_quick = timing.lease is not None and timing.is_pair
+    decision = scenario.add_event(ring, max_delay=timing.token_hold)
+    sync_timeout = scenario.add_event(ring, timing.sync_timeout, timing.sync_timeout)
+    if daemon is DaemonState.ENDED:
+        return scenario.last(last_poll, decision), last_poll
+    if daemon is DaemonState.DIED:
+        if loss.is_daemon_dead and scenario.maybe("the device still counts as alive"):
+            scenario.order(ring, alive_until)
+            return scenario.last(sync_timeout, decision), sync_timeout
+        scenario.order(alive_until, ring)
+        return decision, alive_until
     awake = ring
-    if daemon is Daemon.GAVE_UP:
-        if story.choose("gives up before", "gives up after") == "gives up after":
-            story.order(ring, stops)
-            return story.last(stops, decides), stops  # its "no" is the first poll
-        story.order(story.event(stops, AT_ONCE_S), ring)
+    if daemon is DaemonState.GAVE_UP:
+        if scenario.maybe("the daemon gives up after the ring change"):
+            scenario.order(ring, last_poll)
+            return scenario.last(last_poll, decision), last_poll  # Its "no" is the first poll.
+        scenario.order(scenario.add_event(last_poll, MIN_GAP_S), ring)
         if is_quick:
-            return decides, stops
-        awake = story.last(ring, story.event(stops, 0.0, timing.sleep))
-    polls = story.event(story.event(awake, 0.0, timing.pause), 0.0, timing.timer)
-    return story.first(story.event(polls, 0.0, timing.hold), waited), stops
+            return decision, last_poll
+        awake = scenario.last(ring, scenario.add_event(last_poll, max_delay=timing.reconnect_delay))
+    heuristics_done = scenario.add_event(awake, max_delay=timing.heuristics_delay)
+    first_poll = scenario.add_event(heuristics_done, max_delay=timing.first_poll_delay)
+    poll_noticed = scenario.add_event(first_poll, max_delay=timing.token_hold)
+    return scenario.first(poll_noticed, sync_timeout), last_poll

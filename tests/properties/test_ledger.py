@@ -1,4 +1,4 @@
-"""Whatever is written in whatever batches, with restarts and kills in between: a ledger is a dictionary that lasts."""
+"""Property tests that the ledger acts as a durable dictionary across batches and restarts."""
 
 from __future__ import annotations
 
@@ -8,40 +8,60 @@ from pathlib import Path
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.examples import examples
-from thirdvote.server.ledger_file import Found, LedgerFile, record_of, row_of
+from tests.support.hypothesis_examples import scale_examples
+from thirdvote.arbitrator.ledger_file import (
+    LedgerFile,
+    LedgerLoadResult,
+    record_from_row,
+    record_to_row,
+)
+from thirdvote.core.voting.interface import ClusterRecord, HolderRecord
 from thirdvote.types import Algorithm, ClusterName, NodeId
-from thirdvote.voting.interface import ClusterRecord, HolderRecord
 
-numbers = st.integers(0, 2**32 - 1)
-node_ids = numbers.map(NodeId)
-holders = st.lists(st.builds(HolderRecord, node_ids, numbers), max_size=4).map(tuple)
-records = st.builds(ClusterRecord, st.sampled_from(Algorithm), st.frozensets(node_ids, max_size=5), holders)
-names = st.one_of(st.sampled_from([b"", b"a", b"b", b"\x00", b"\xff"]), st.binary(max_size=40)).map(ClusterName)
+uint32s = st.integers(0, 2**32 - 1)
+node_ids = uint32s.map(NodeId)
+holders = st.lists(st.builds(HolderRecord, node_id=node_ids, heartbeat_ms=uint32s), max_size=4).map(
+    tuple
+)
+records = st.builds(
+    ClusterRecord,
+    algorithm=st.sampled_from(Algorithm),
+    partition=st.frozensets(node_ids, max_size=5),
+    holders=holders,
+)
+# A few fixed names make it likely that batches overwrite each other's records.
+common_names = st.sampled_from([b"", b"a", b"b", b"\x00", b"\xff"])
+names = st.one_of(common_names, st.binary(max_size=40)).map(ClusterName)
+# In a batch, None deletes the cluster's record.
 batches = st.dictionaries(names, st.one_of(st.none(), records), min_size=1, max_size=8)
 
 
 @given(names, records)
-def test_every_record_has_its_row(name, record):
-    assert record_of(row_of(name, record)) == (name, record)
+def test_record_round_trips_through_row(name, record):
+    row = record_to_row(name, record)
+
+    assert record_from_row(row) == (name, record)
 
 
-@settings(max_examples=examples(25), deadline=None)
+@settings(max_examples=scale_examples(25), deadline=None)
 @given(st.lists(st.one_of(batches, st.just("restart")), max_size=12))
-def test_a_ledger_is_a_dictionary(steps):
+def test_ledger_behaves_like_dictionary(steps):
     expected: dict[ClusterName, ClusterRecord] = {}
-    with tempfile.TemporaryDirectory() as folder:
-        path = Path(folder) / "ledger.db"
+    with tempfile.TemporaryDirectory() as directory:
+        path = Path(directory) / "ledger.db"
         ledger = LedgerFile(path)
         ledger.open()
-        ledger.trust()
+        ledger.mark_complete()
+
         for step in [*steps, "restart"]:
             if isinstance(step, dict):
                 ledger.write(step)
-                expected = {name: record for name, record in {**expected, **step}.items() if record is not None}
+                merged = expected | step
+                expected = {name: record for name, record in merged.items() if record is not None}
             else:
                 ledger.close()
                 ledger = LedgerFile(path)
-                assert ledger.open() == Found(expected)
-            assert ledger.records == len(expected)
+                loaded = ledger.open()
+                assert loaded == LedgerLoadResult(expected)
+            assert ledger.record_count == len(expected)
         ledger.close()

@@ -1,5 +1,6 @@
-"""Names of nodes decide nothing, and are in every text that leaves the arbitrator. Both are seen in all stories, and in clusters that do as
-they like.
+"""Tests that node names affect no decision and appear in every text of the arbitrator.
+
+Both properties are checked in all golden scenarios and in randomized clusters.
 """
 
 from __future__ import annotations
@@ -9,132 +10,142 @@ from dataclasses import replace
 
 import pytest
 
-from tests.examples import examples
-from tests.properties.test_arbiter import nothing, play, script
-from tests.scenarios import story
-from tests.scenarios.story import HERE, Stage, stories
-from tests.world import PLAIN, SAFE, Client, World
+from tests.golden.scenarios import story
+from tests.golden.scenarios.story import STORY_DIR, StoryPlayer, find_stories
+from tests.properties.test_vote_exclusivity import no_check, play, script
+from tests.support.fakes.world import SAFE_SETTINGS, STOCK_SETTINGS, FakeClient, VotingWorld
+from tests.support.hypothesis_examples import scale_examples
 from thirdvote.api.codec import to_json
-from thirdvote.facts.events import EventKind
-from thirdvote.facts.names import ADMINISTRATOR
-from thirdvote.protocol.messages import NodeList
-from thirdvote.server.name_book import NameBook, event_of
-from thirdvote.settings import ClusterSettings, Settings
+from thirdvote.arbitrator.node_names import NodeNameRegistry, to_log_event
+from thirdvote.common.explain.reasons import format_reason
+from thirdvote.core.model.events import EventKind
+from thirdvote.core.model.node_names import SOURCE_ADMINISTRATOR
+from thirdvote.core.protocol.messages import NodeList
+from thirdvote.core.settings import ClusterSettings, Settings
+from thirdvote.core.voting.interface import ReportConfig
 from thirdvote.types import Algorithm, ClusterName, NodeId
-from thirdvote.voting.interface import Configured
-from thirdvote.wording.reasons import sentence
 
 pytestmark = pytest.mark.slow
 
-RUNS = examples(40)
+RUNS = scale_examples(40)
 NAMES = {NodeId(node): f"pve{node}" for node in range(1, 10)}
-CLUSTERS = {ClusterName(name): ClusterSettings(names=NAMES) for name in (b"c", story.NAME)}
+CLUSTERS = {ClusterName(name): ClusterSettings(names=NAMES) for name in (b"c", story.CLUSTER_NAME)}
 
-NUMBER = re.compile(r'"(?:[^"\\]|\\.)*"|(\bnodes? \d)')
-"""A node that is called by its number, but not within a quoted name."""
+# Group 1 matches a reference to a node by its ID. The first alternative skips quoted names.
+NODE_ID_PATTERN = re.compile(r'"(?:[^"\\]|\\.)*"|(\bnodes? \d)')
 
 
 @pytest.fixture
 def effects(monkeypatch):
-    """All effects of all arbiters from now on."""
-    found = []
-    carry_out = World.carry_out
+    """Record the effects of every state machine from now on."""
+    recorded = []
+    apply_effects = VotingWorld.apply_effects
 
-    def listen(world, effects):
-        found.extend(effects)
-        carry_out(world, effects)
+    def record(world, effects):
+        recorded.extend(effects)
+        apply_effects(world, effects)
 
-    monkeypatch.setattr(World, "carry_out", listen)
-    return found
+    monkeypatch.setattr(VotingWorld, "apply_effects", record)
+    return recorded
 
 
-def tell_names(monkeypatch):
-    """From now on, the settings have names, and every node sends some with each list."""
-    send = Client.send
+def enable_names(monkeypatch):
+    """Add names to the settings and to every list that a node sends."""
+    send = FakeClient.send
 
     def send_names(client, *messages):
-        named = (replace(each, names=tuple(NAMES.items())) if isinstance(each, NodeList) else each for each in messages)
+        named = (
+            replace(item, names=tuple(NAMES.items())) if isinstance(item, NodeList) else item
+            for item in messages
+        )
         return send(client, *named)
 
-    monkeypatch.setattr(Client, "send", send_names)
-    monkeypatch.setattr(story, "PLAIN", replace(PLAIN, clusters=CLUSTERS))
-    monkeypatch.setattr(story, "SAFE", replace(SAFE, clusters=CLUSTERS))
+    monkeypatch.setattr(FakeClient, "send", send_names)
+    monkeypatch.setattr(story, "STOCK_SETTINGS", replace(STOCK_SETTINGS, clusters=CLUSTERS))
+    monkeypatch.setattr(story, "SAFE_SETTINGS", replace(SAFE_SETTINGS, clusters=CLUSTERS))
 
 
 def play_story(path, check=lambda world: None):
-    stage = Stage()
+    """Play a golden scenario, and call `check` after each command."""
+    player = StoryPlayer()
     for line in path.read_text(encoding="utf-8").splitlines():
         if line and not line.startswith(("#", " ")):
-            stage.play(line)
-            check(stage.world)
+            player.play(line)
+            check(player.world)
 
 
-def taken(effects):
-    found = list(effects)
+def decisions(effects):
+    """Return the effects other than the reports that carry the names."""
+    return [effect for effect in effects if not isinstance(effect, ReportConfig)]
+
+
+def assert_names_change_no_effect(effects, monkeypatch, run):
+    """Call `run` without names and then with them, and compare the effects."""
+    run()
+    without_names = list(effects)
     effects.clear()
-    return found
+
+    enable_names(monkeypatch)
+    run()
+
+    assert decisions(effects) == decisions(without_names)
+    assert any(effect.names for effect in effects if isinstance(effect, ReportConfig))
 
 
-def compare(effects, monkeypatch, work):
-    work()
-    without = taken(effects)
-    tell_names(monkeypatch)
-    work()
-    with_names = taken(effects)
-    assert [effect for effect in with_names if not isinstance(effect, Configured)] == [
-        effect for effect in without if not isinstance(effect, Configured)
-    ]
-    assert any(effect.names for effect in with_names if isinstance(effect, Configured))
-
-
-@pytest.mark.parametrize("path", stories(), ids=lambda path: str(path.relative_to(HERE)))
-def test_names_decide_nothing_in_a_story(path, effects, monkeypatch):
-    compare(effects, monkeypatch, lambda: play_story(path))
+@pytest.mark.parametrize("path", find_stories(), ids=lambda path: str(path.relative_to(STORY_DIR)))
+def test_names_do_not_affect_scenarios(path, effects, monkeypatch):
+    assert_names_change_no_effect(effects, monkeypatch, lambda: play_story(path))
 
 
 @pytest.mark.parametrize("algorithm", [Algorithm.FFSPLIT, Algorithm.LMS])
-def test_names_decide_nothing_whatever_nodes_report(algorithm, effects, monkeypatch):
-    compare(effects, monkeypatch, lambda: [play(algorithm, script(seed), nothing) for seed in range(RUNS)])
+def test_names_do_not_affect_random_runs(algorithm, effects, monkeypatch):
+    def play_all_seeds():
+        for seed in range(RUNS):
+            play(algorithm, script(seed), no_check)
+
+    assert_names_change_no_effect(effects, monkeypatch, play_all_seeds)
 
 
-# ---- texts
-
-BOOK = NameBook(Settings())
+REGISTRY = NodeNameRegistry(Settings())
 for cluster in ("c", "story"):
-    BOOK.learn(cluster, ADMINISTRATOR, NAMES)
+    REGISTRY.update(cluster, SOURCE_ADMINISTRATOR, NAMES)
 
 
-def numbers_in(value):
-    """The texts in a JSON value that call a node by its number."""
+def texts_with_ids(value):
+    """Return the strings in a JSON value that refer to a node by its ID."""
     match value:
         case str():
-            return [value] if any(match[1] for match in NUMBER.finditer(value)) else []
+            return [value] if any(match[1] for match in NODE_ID_PATTERN.finditer(value)) else []
         case dict():
-            return [text for each in value.values() for text in numbers_in(each)]
+            return [text for item in value.values() for text in texts_with_ids(item)]
         case list():
-            return [text for each in value for text in numbers_in(each)]
+            return [text for item in value for text in texts_with_ids(item)]
     return []
 
 
-def say(why):
-    return sentence(why, NAMES, str)
+def format_with_names(reason):
+    return format_reason(reason, NAMES, str)
 
 
-def check_texts(world):
-    for name in world.arbiter.cluster_names():
-        assert numbers_in(to_json(BOOK.in_cluster(world.arbiter.snapshot(name, world.now, say=say)))) == []
-    for note in world.notes:
-        if note.kind is not EventKind.REFUSED:  # such a node has only claimed its number
-            assert numbers_in(BOOK.in_event(event_of(note, float)).fields()) == []
-    world.notes.clear()
+def assert_texts_use_names(world):
+    """Check the snapshots, and the events since the last call."""
+    for name in world.state_machine.get_cluster_names():
+        snapshot = world.state_machine.snapshot(name, world.now, format_reason=format_with_names)
+        annotated = REGISTRY.annotate_cluster(snapshot)
+        assert texts_with_ids(to_json(annotated)) == []
+    for event in world.events:
+        if event.kind is not EventKind.REFUSED:  # A rejected node's ID is unverified.
+            annotated = REGISTRY.annotate_event(to_log_event(event, float))
+            assert texts_with_ids(annotated.as_json()) == []
+    world.events.clear()
 
 
-@pytest.mark.parametrize("path", stories(), ids=lambda path: str(path.relative_to(HERE)))
-def test_every_text_of_a_story_has_names(path):
-    play_story(path, check_texts)
+@pytest.mark.parametrize("path", find_stories(), ids=lambda path: str(path.relative_to(STORY_DIR)))
+def test_scenario_texts_use_names(path):
+    play_story(path, assert_texts_use_names)
 
 
 @pytest.mark.parametrize("algorithm", [Algorithm.FFSPLIT, Algorithm.LMS])
-def test_every_text_has_names_whatever_nodes_report(algorithm):
+def test_random_run_texts_use_names(algorithm):
     for seed in range(RUNS):
-        play(algorithm, script(seed), lambda site: check_texts(site.world))
+        play(algorithm, script(seed), lambda site: assert_texts_use_names(site.world))

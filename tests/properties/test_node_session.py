@@ -1,4 +1,4 @@
-"""Whatever an arbitrator sends, a node's session neither fails nor speaks after its end."""
+"""Property tests that no input makes a node's session crash or send after it has closed."""
 
 from __future__ import annotations
 
@@ -7,93 +7,149 @@ import struct
 from hypothesis import given
 from hypothesis import strategies as st
 
-from thirdvote.protocol.codec import encode
-from thirdvote.protocol.messages import InitReply, MessageType, OptionType, PreinitReply
-from thirdvote.protocol.node_session import Close, CorosyncState, Identity, NodeSession, Output, Send
-from thirdvote.protocol.node_session_rules import Follows, SessionState
-from thirdvote.types import Algorithm, ClusterName, Heuristics, NodeId, NodeInfo, RingId, TieBreaker, TieBreakerMode, TlsSupport, Vote
+from thirdvote.core.protocol.client_rules import DisconnectAction, SessionState
+from thirdvote.core.protocol.client_session import (
+    ClientSession,
+    Close,
+    CorosyncState,
+    NodeIdentity,
+    Output,
+    Send,
+)
+from thirdvote.core.protocol.codec import HEADER, encode
+from thirdvote.core.protocol.messages import InitReply, MessageType, OptionType, PreinitReply
+from thirdvote.types import (
+    Algorithm,
+    ClusterName,
+    Heuristics,
+    NodeId,
+    NodeInfo,
+    RingId,
+    TieBreaker,
+    TieBreakerMode,
+    TlsSupport,
+    Vote,
+)
 
 RING = RingId(NodeId(1), 9)
 NODES = (NodeInfo(NodeId(1)), NodeInfo(NodeId(2)))
 
-ACCEPTED = InitReply(0, tuple(range(18)), tuple(range(24)), 2, 32_768, 32_768, (0, 1, 2, 3))
-BOOT = encode(PreinitReply(1, TlsSupport.UNSUPPORTED, True)), encode(ACCEPTED)
+PREINIT_REPLY = PreinitReply(
+    sequence_number=1, tls_supported=TlsSupport.UNSUPPORTED, client_certificate_required=True
+)
+INIT_REPLY = InitReply(
+    error_code=0,
+    supported_messages=tuple(range(18)),
+    supported_options=tuple(range(24)),
+    sequence_number=2,
+    maximum_request_size=32_768,
+    maximum_reply_size=32_768,
+    supported_algorithms=(0, 1, 2, 3),
+)
+HANDSHAKE_REPLIES = (encode(PREINIT_REPLY), encode(INIT_REPLY))
 
-values = st.one_of(st.binary(max_size=14), st.sampled_from([b"\0\0\0\1", b"\0\0\0\2", b"\1", b"\2", b"\0\0\0\1" + bytes(7) + b"\x09"]))
-options = st.tuples(st.sampled_from([int(number) for number in OptionType] + [99]), values).map(
-    lambda option: struct.pack(">HH", option[0], len(option[1])) + option[1]
-)
+UNKNOWN_OPTION = 99
+UNKNOWN_MESSAGE = 18
+ENCODED_RING = struct.pack(">IQ", RING.node_id, RING.sequence)
+
+
+def pack_option(option_type, value):
+    return struct.pack(">HH", option_type, len(value)) + value
+
+
+def pack_message(message_type, body):
+    return HEADER.pack(message_type, len(body)) + body
+
+
+# Random bytes are rarely valid, so add likely sequence numbers, enum values and the node's ring.
+likely_values = st.sampled_from([b"\0\0\0\1", b"\0\0\0\2", b"\1", b"\2", ENCODED_RING])
+option_types = st.sampled_from([*map(int, OptionType), UNKNOWN_OPTION])
+options = st.builds(pack_option, option_types, st.binary(max_size=14) | likely_values)
 bodies = st.lists(options, max_size=6).map(b"".join)
-messages = st.tuples(st.sampled_from([int(kind) for kind in MessageType] + [18]), bodies).map(
-    lambda message: struct.pack(">HI", message[0], len(message[1])) + message[1]
-)
-pieces = st.lists(st.one_of(messages, st.binary(max_size=40)), max_size=12)
+message_types = st.sampled_from([*map(int, MessageType), UNKNOWN_MESSAGE])
+messages = st.builds(pack_message, message_types, bodies)
+reply_counts = st.integers(0, len(HANDSHAKE_REPLIES))
+chunks = st.lists(st.one_of(messages, st.binary(max_size=40)), max_size=12)
 
 algorithms = st.sampled_from(list(Algorithm))
 
 
-def session(algorithm, steps):
-    """After that many of the arbitrator's regular answers."""
-    identity = Identity(ClusterName(b"c"), NodeId(1), algorithm, TieBreaker(TieBreakerMode.LOWEST))
-    made = NodeSession(identity, CorosyncState(RING, NODES, NODES, NODES, quorate=True), 0.0)
-    made.start()
-    for answer in BOOT[:steps]:
-        made.receive(answer, 0.0)
-    made.introduce()
-    return made
+def make_session(algorithm, reply_count):
+    """Return a session that has received the first `reply_count` handshake replies."""
+    identity = NodeIdentity(
+        ClusterName(b"c"), NodeId(1), algorithm, TieBreaker(TieBreakerMode.LOWEST)
+    )
+    corosync = CorosyncState(RING, config=NODES, members=NODES, quorum=NODES, quorate=True)
+    session = ClientSession(identity, corosync, connecting_since=0.0)
+    session.start()
+    for reply in HANDSHAKE_REPLIES[:reply_count]:
+        session.receive(reply, 0.0)
+    session.send_initial_state()
+    return session
 
 
-def speak(node, now):
-    """Everything that a node may have to say or do."""
+def trigger_all_events(session, now):
+    """Trigger every local event and return the outputs."""
     return [
-        *node.membership_changed(RING, NODES, Heuristics.PASS),
-        *node.config_changed(NODES, 2),
-        *node.quorum_changed(NODES, True),
-        *node.heuristics_changed(Heuristics.FAIL),
-        *node.echo(now),
-        *node.elapsed(now),
-        *node.introduce(),
-        *node.secured(),
+        *session.on_membership_changed(RING, NODES, Heuristics.PASS),
+        *session.on_config_changed(NODES, 2),
+        *session.on_quorum_changed(NODES, True),
+        *session.on_heuristics_changed(Heuristics.FAIL),
+        *session.send_echo(now),
+        *session.on_timer(now),
+        *session.send_initial_state(),
+        *session.on_handshake_completed(),
     ]
 
 
-@given(algorithms, st.integers(0, 2), pieces)
-def test_any_bytes(algorithm, steps, data):
-    node = session(algorithm, steps)
+@given(algorithms, reply_counts, chunks)
+def test_arbitrary_bytes_close_at_most_once(algorithm, reply_count, data):
+    session = make_session(algorithm, reply_count)
+
     outputs: list[Output] = []
-    for now, piece in enumerate(data):
-        outputs += node.receive(piece, float(now))
-    ends = [output for output in outputs if isinstance(output, Close)]
-    assert len(ends) == (1 if node.state is SessionState.CLOSED else 0)
-    if ends:
-        assert outputs[-1] is ends[0]
-        assert node.deadline() is None
-        assert speak(node, 1e6) == []
-        assert algorithm is not Algorithm.LMS or ends[0].follows is Follows.RECONNECT
+    for now, chunk in enumerate(data):
+        outputs += session.receive(chunk, float(now))
+
+    closes = [output for output in outputs if isinstance(output, Close)]
+    assert len(closes) == (1 if session.state is SessionState.CLOSED else 0)
+    if closes:
+        assert outputs[-1] is closes[0]
+        assert session.deadline() is None
+        assert trigger_all_events(session, 1e6) == []
+        if algorithm is Algorithm.LMS:
+            assert closes[0].action is DisconnectAction.RECONNECT
 
 
-@given(st.integers(0, 2), pieces)
-def test_a_vote_counts_only_for_the_ring_that_was_sent(steps, data):
-    node = session(Algorithm.FFSPLIT, steps)
-    for piece in data:
-        before = node.vote
-        counted = [output for output in node.receive(piece, 0.0) if getattr(output, "counts", False)]
-        assert all(output.ring_id == RING for output in counted)  # type: ignore[union-attr]
-        assert counted or node.vote is before
+@given(reply_counts, chunks)
+def test_vote_counts_only_for_reported_ring(reply_count, data):
+    session = make_session(Algorithm.FFSPLIT, reply_count)
+    for chunk in data:
+        previous_vote = session.vote
+
+        outputs = session.receive(chunk, 0.0)
+
+        counted_votes = [output for output in outputs if getattr(output, "counts", False)]
+        assert all(vote.ring_id == RING for vote in counted_votes)
+        if not counted_votes:
+            assert session.vote is previous_vote
 
 
-@given(st.integers(0, 2), messages)
-def test_each_answer_is_a_whole_message(steps, data):
-    node = session(Algorithm.FFSPLIT, steps)
-    for output in node.receive(data, 0.0):
+@given(reply_counts, messages)
+def test_every_reply_is_complete_message(reply_count, data):
+    session = make_session(Algorithm.FFSPLIT, reply_count)
+
+    for output in session.receive(data, 0.0):
         if isinstance(output, Send):
-            _, length = struct.unpack_from(">HI", output.data)
-            assert len(output.data) == 6 + length
+            _, length = HEADER.unpack_from(output.data)
+            assert len(output.data) == HEADER.size + length
 
 
 @given(messages)
-def test_only_the_arbitrators_word_gives_the_vote(data):
-    node = session(Algorithm.FFSPLIT, 2)
-    speak(node, 100.0)
-    node.receive(data, 0.0)
-    assert node.vote is not Vote.ACK or bytes((0, OptionType.VOTE, 0, 1, Vote.ACK)) in data
+def test_only_ack_from_arbitrator_grants_vote(data):
+    session = make_session(Algorithm.FFSPLIT, len(HANDSHAKE_REPLIES))
+    trigger_all_events(session, 100.0)
+
+    session.receive(data, 0.0)
+
+    if session.vote is Vote.ACK:
+        assert pack_option(OptionType.VOTE, bytes([Vote.ACK])) in data

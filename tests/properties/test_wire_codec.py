@@ -1,3 +1,5 @@
+"""Property tests for encoding and decoding messages."""
+
 from __future__ import annotations
 
 from typing import Any
@@ -5,9 +7,9 @@ from typing import Any
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from thirdvote.protocol.codec import HEADER, MESSAGES, decode, encode
-from thirdvote.protocol.errors import Undecodable
-from thirdvote.protocol.messages import EchoReply, EchoRequest, MessageType
+from thirdvote.core.protocol.codec import HEADER, MESSAGE_SCHEMAS, decode, encode
+from thirdvote.core.protocol.errors import DecodeError
+from thirdvote.core.protocol.messages import EchoReply, EchoRequest, MessageType
 from thirdvote.types import (
     Heuristics,
     Lease,
@@ -27,21 +29,28 @@ def unsigned(bits):
     return st.integers(0, 2**bits - 1)
 
 
-numbers = st.lists(unsigned(16), max_size=40).map(tuple)
+positive = st.integers(1, 2**32 - 1)
+uint16_lists = st.lists(unsigned(16), max_size=40).map(tuple)
 ring_ids = st.builds(RingId, unsigned(32).map(NodeId), unsigned(64))
-tie_breakers = st.sampled_from([TieBreaker(TieBreakerMode.LOWEST), TieBreaker(TieBreakerMode.HIGHEST)]) | st.builds(
-    TieBreaker, st.just(TieBreakerMode.NODE_ID), unsigned(32).map(NodeId)
+tie_breakers = st.sampled_from(
+    [TieBreaker(TieBreakerMode.LOWEST), TieBreaker(TieBreakerMode.HIGHEST)]
+) | st.builds(TieBreaker, st.just(TieBreakerMode.NODE_ID), unsigned(32).map(NodeId))
+node_infos = st.builds(
+    NodeInfo,
+    positive.map(NodeId),
+    unsigned(32),
+    st.none() | st.sampled_from(NodeState),
 )
-node_infos = st.builds(NodeInfo, st.integers(1, 2**32 - 1).map(NodeId), unsigned(32), st.none() | st.sampled_from(NodeState))
 
-VALUES: dict[str, st.SearchStrategy[Any]] = {
+# The strategy for each message field that is encoded as one option.
+SINGLE_FIELDS: dict[str, st.SearchStrategy[Any]] = {
     "sequence_number": unsigned(32),
     "cluster_name": st.binary(max_size=300),
     "tls_supported": st.sampled_from(TlsSupport),
     "client_certificate_required": st.booleans(),
-    "supported_messages": numbers,
-    "supported_options": numbers,
-    "supported_algorithms": numbers,
+    "supported_messages": uint16_lists,
+    "supported_options": uint16_lists,
+    "supported_algorithms": uint16_lists,
     "error_code": unsigned(16),
     "maximum_request_size": unsigned(32),
     "maximum_reply_size": unsigned(32),
@@ -58,78 +67,112 @@ VALUES: dict[str, st.SearchStrategy[Any]] = {
     "keep_active_partition": st.booleans(),
     "token_ms": unsigned(32),
     "lone_lease_ms": unsigned(32),
-    "lease": st.builds(Lease, *(3 * [st.integers(1, 2**32 - 1)])),
+    "lease": st.builds(Lease, lease_ms=positive, timeout_ms=positive, sync_timeout_ms=positive),
 }
 
 
 texts = st.text(st.characters(codec="utf-8"), max_size=80)
-LISTS = {"nodes": node_infos, "names": st.tuples(unsigned(32), texts), "arbitrators": texts}
+# The strategy for one item of each field that is encoded as an option per item.
+REPEATED_FIELDS = {
+    "nodes": node_infos,
+    "names": st.tuples(unsigned(32), texts),
+    "arbitrators": texts,
+}
+
+
+# Echoes have an opaque body instead of fields.
+MESSAGE_CLASSES = [
+    schema.message_class
+    for schema in MESSAGE_SCHEMAS.values()
+    if schema.message_class not in (EchoRequest, EchoReply)
+]
+
+
+def encode_body(message):
+    return encode(message)[HEADER.size :]
 
 
 @st.composite
 def messages(draw):
-    """Any message that has at least one option: one without any can be written but not read."""
-    kind = draw(st.sampled_from([schema.kind for schema in MESSAGES.values() if schema.kind not in (EchoRequest, EchoReply)]))
-    names = [name for _, name in MESSAGES[kind.type].fields]
-    present: dict[str, Any] = {name: draw(st.none() | VALUES[name]) for name in names if name not in LISTS}
-    present |= {name: draw(st.lists(LISTS[name], max_size=20).map(tuple)) for name in names if name in LISTS}
-    if all(value is None or value == () for value in present.values()):
-        present["sequence_number"] = draw(VALUES["sequence_number"])
-    return kind(**present)
+    """Draw a message with at least one option. An empty one can be encoded but not decoded."""
+    message_class = draw(st.sampled_from(MESSAGE_CLASSES))
+    names = [name for _, name in MESSAGE_SCHEMAS[message_class.type].fields]
+    fields = {
+        name: draw(st.none() | SINGLE_FIELDS[name]) for name in names if name not in REPEATED_FIELDS
+    }
+    for name in names:
+        if name in REPEATED_FIELDS:
+            fields[name] = tuple(draw(st.lists(REPEATED_FIELDS[name], max_size=20)))
+    if all(value is None or value == () for value in fields.values()):
+        fields["sequence_number"] = draw(SINGLE_FIELDS["sequence_number"])
+    return message_class(**fields)
 
 
 @given(messages())
-def test_what_is_written_is_read_back(message):
+def test_round_trip(message):
     data = encode(message)
-    number, length = HEADER.unpack_from(data)
-    assert (number, length) == (message.type, len(data) - HEADER.size)
-    assert decode(message.type, data[HEADER.size :]) == message
+
+    type_number, length = HEADER.unpack_from(data)
+    body = data[HEADER.size :]
+    assert type_number == message.type
+    assert length == len(body)
+    assert decode(message.type, body) == message
 
 
 @given(messages())
-def test_any_body_is_an_echo_that_comes_back_unchanged(message):
-    body = encode(message)[HEADER.size :]
+def test_echo_returns_any_body_unchanged(message):
+    body = encode_body(message)
+
     request = decode(MessageType.ECHO_REQUEST, body)
+
     assert isinstance(request, EchoRequest)
     assert request == EchoRequest(body, message.sequence_number)
-    assert encode(EchoReply(request.body))[HEADER.size :] == body
+    assert encode_body(EchoReply(request.body)) == body
 
 
 def option_bytes(number, value):
     return number.to_bytes(2, "big") + len(value).to_bytes(2, "big") + value
 
 
-runs_of_options = st.lists(st.tuples(st.integers(0, 26), st.binary(max_size=14)).map(lambda option: option_bytes(*option)), max_size=8).map(
-    b"".join
-)
+SEQUENCE_NUMBER_OPTION = 0
+
+runs_of_options = st.lists(
+    st.tuples(st.integers(0, 26), st.binary(max_size=14)).map(lambda option: option_bytes(*option)),
+    max_size=8,
+).map(b"".join)
 
 
 @given(st.sampled_from(MessageType), st.binary(max_size=200) | runs_of_options)
-@example(MessageType.NODE_LIST, b"\0\x11\0\x04\0\x11\0\0")
-def test_any_body_is_a_message_or_undecodable(kind, body):
-    result = read(kind, body)
-    if isinstance(result, Undecodable):
-        number = result.sequence_number
+@example(MessageType.NODE_LIST, b"\0\x11\0\x04\0\x11\0\0")  # A NODE_INFO inside a NODE_INFO.
+def test_any_body_decodes_or_raises_decode_error(message_type, body):
+    result = try_decode(message_type, body)
+
+    if isinstance(result, DecodeError):
         assert str(result)
-        assert number is None or option_bytes(0, number.to_bytes(4, "big")) in body
+        if result.sequence_number is not None:
+            value = result.sequence_number.to_bytes(4, "big")
+            assert option_bytes(SEQUENCE_NUMBER_OPTION, value) in body
     else:
-        assert result.type is kind
+        assert result.type is message_type
 
 
-def read(kind, body):
+def try_decode(message_type, body):
+    """Return the decoded message, or the error that decoding raised."""
     try:
-        return decode(kind, body)
-    except Undecodable as fault:
-        return fault
+        return decode(message_type, body)
+    except DecodeError as error:
+        return error
 
 
 @given(messages(), st.data())
-def test_cut_anywhere_it_is_undecodable_or_the_options_before_the_cut(message, data):
-    body = encode(message)[HEADER.size :]
-    cut = body[: data.draw(st.integers(0, len(body) - 1))]
+def test_truncated_body_fails_or_decodes_as_prefix(message, data):
+    body = encode_body(message)
+    prefix = body[: data.draw(st.integers(0, len(body) - 1))]
+
     try:
-        shorter = decode(message.type, cut)
-    except Undecodable:
+        shorter = decode(message.type, prefix)
+    except DecodeError:
         return
-    assert len(encode(shorter)) == HEADER.size + len(cut)
-    assert encode(message)[HEADER.size :].startswith(cut)
+
+    assert len(encode_body(shorter)) == len(prefix)
+    assert body.startswith(prefix)

@@ -1,3 +1,5 @@
+"""Property tests for `FrameReader`."""
+
 from __future__ import annotations
 
 from copy import deepcopy
@@ -6,75 +8,88 @@ from itertools import pairwise
 from hypothesis import given
 from hypothesis import strategies as st
 
-from thirdvote.protocol.codec import HEADER, Frame, FrameReader, Skipped
-from thirdvote.protocol.errors import ReplyCode
-from thirdvote.protocol.messages import MessageType
+from thirdvote.core.protocol.codec import HEADER, Frame, FrameReader, SkippedFrame
+from thirdvote.core.protocol.errors import ReplyCode
+from thirdvote.core.protocol.messages import MessageType
 
-MAXIMUM = 64
+MAX_FRAME_BYTES = 64
+LAST_MESSAGE_TYPE = 17
 
-wire_messages = st.tuples(st.integers(0, 20), st.binary(max_size=MAXIMUM + 10))
-
-
-def on_the_wire(message):
-    number, body = message
-    return HEADER.pack(number, len(body)) + body
+# Pairs of a type number and a body. Some types are unknown, and some bodies are too long.
+wire_messages = st.tuples(st.integers(0, 20), st.binary(max_size=MAX_FRAME_BYTES + 10))
 
 
-def expected(message):
-    number, body = message
-    if number > 17:
-        return Skipped(ReplyCode.UNSUPPORTED_MESSAGE)
-    if len(on_the_wire(message)) > MAXIMUM:
-        return Skipped(ReplyCode.MESSAGE_TOO_LONG)
-    return Frame(MessageType(number), body)
+def to_bytes(message):
+    type_number, body = message
+    return HEADER.pack(type_number, len(body)) + body
+
+
+def expected_frame(message):
+    type_number, body = message
+    if type_number > LAST_MESSAGE_TYPE:
+        return SkippedFrame(ReplyCode.UNSUPPORTED_MESSAGE)
+    if len(to_bytes(message)) > MAX_FRAME_BYTES:
+        return SkippedFrame(ReplyCode.MESSAGE_TOO_LONG)
+    return Frame(MessageType(type_number), body)
 
 
 @st.composite
 def chunked_streams(draw):
-    """Whole messages, the beginning of one more, and all of it cut into chunks anyhow."""
+    """Draw (complete messages, the bytes of a partial one, both as arbitrary chunks)."""
     sent = draw(st.lists(wire_messages, max_size=6))
-    unfinished = on_the_wire(draw(wire_messages))
-    rest = unfinished[: draw(st.integers(0, len(unfinished) - 1))]
-    stream = b"".join(map(on_the_wire, sent)) + rest
+    unfinished = to_bytes(draw(wire_messages))
+    partial = unfinished[: draw(st.integers(0, len(unfinished) - 1))]
+    stream = b"".join(map(to_bytes, sent)) + partial
     cuts = sorted(draw(st.lists(st.integers(0, len(stream)), max_size=12)))
-    return sent, rest, [stream[start:end] for start, end in pairwise([0, *cuts, len(stream)])]
+    return sent, partial, [stream[start:end] for start, end in pairwise([0, *cuts, len(stream)])]
 
 
-def drain(reader):
-    return list(iter(reader.next, None))
+def read_frames(reader):
+    return list(iter(reader.next_frame, None))
+
+
+def buffered_size(reader):
+    """Return how many bytes the reader holds, without consuming them."""
+    return len(deepcopy(reader).drain())
 
 
 @given(chunked_streams())
-def test_chunks_make_no_difference_and_little_is_kept(case):
+def test_chunking_is_irrelevant_and_buffer_is_bounded(case):
     sent, _, chunks = case
-    reader = FrameReader(MAXIMUM)
-    found: list[Frame | Skipped] = []
+    reader = FrameReader(MAX_FRAME_BYTES)
+    frames: list[Frame | SkippedFrame] = []
+
     for chunk in chunks:
         reader.feed(chunk)
-        assert len(deepcopy(reader).take_rest()) < MAXIMUM + len(chunk)
-        found += drain(reader)
-        assert len(deepcopy(reader).take_rest()) < MAXIMUM
-    assert found == [expected(message) for message in sent]
+        assert buffered_size(reader) < MAX_FRAME_BYTES + len(chunk)
+        frames += read_frames(reader)
+        assert buffered_size(reader) < MAX_FRAME_BYTES
+
+    assert frames == [expected_frame(message) for message in sent]
 
 
 @given(chunked_streams(), st.integers(0, 8))
-def test_no_byte_is_lost_or_told_twice_when_the_rest_is_taken(case, taken):
-    """As for STARTTLS: stop after some messages, and what follows them is all there."""
-    sent, rest, _ = case
-    readable = [message for message in sent if isinstance(expected(message), Frame)]
-    stream = b"".join(map(on_the_wire, readable))
-    reader = FrameReader(MAXIMUM)
-    reader.feed(stream + rest)
-    for message in readable[:taken]:
-        assert reader.next() == expected(message)
-    assert reader.take_rest() == b"".join(map(on_the_wire, readable[taken:])) + rest
-    assert reader.next() is None
+def test_drain_returns_exactly_the_unread_bytes(case, read_count):
+    """STARTTLS relies on this: it stops after some messages and needs all that follows."""
+    sent, partial, _ = case
+    readable = [message for message in sent if isinstance(expected_frame(message), Frame)]
+    stream = b"".join(map(to_bytes, readable))
+    reader = FrameReader(MAX_FRAME_BYTES)
+    reader.feed(stream + partial)
+
+    for message in readable[:read_count]:
+        assert reader.next_frame() == expected_frame(message)
+    unread = reader.drain()
+
+    assert unread == b"".join(map(to_bytes, readable[read_count:])) + partial
+    assert reader.next_frame() is None
 
 
-@given(st.binary(max_size=300), st.integers(6, 100))
-def test_any_bytes_are_frames_skipped_messages_or_an_unfinished_one(data, maximum):
+@given(st.binary(max_size=300), st.integers(HEADER.size, 100))
+def test_arbitrary_bytes_respect_size_limit(data, maximum):
     reader = FrameReader(maximum)
     reader.feed(data)
-    for found in drain(reader):
-        assert isinstance(found, Skipped) or HEADER.size + len(found.body) <= maximum
-    assert len(reader.take_rest()) < maximum
+
+    for frame in read_frames(reader):
+        assert isinstance(frame, SkippedFrame) or HEADER.size + len(frame.body) <= maximum
+    assert len(reader.drain()) < maximum

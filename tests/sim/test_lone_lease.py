@@ -1,25 +1,39 @@
-"""A node that needs the vote keeps it for longer without an answer, as long as no other node is connected."""
+"""Tests for the lone lease.
+
+While no other node is connected, a node that needs the vote keeps it longer without a reply.
+In the `sides` of a split, host 0 is the arbitrator.
+"""
 
 from dataclasses import replace
 
 import pytest
 
-from thirdvote.node_daemon.core import Qdevice
+from thirdvote.core.voting.holder_registry import HolderRegistry
+from thirdvote.extras.node_daemon.core import QdeviceStateMachine
 from thirdvote.sim.faults import run
 from thirdvote.sim.invariants import Invariant
-from thirdvote.sim.schedule import DiskFails, HangArbitrator, KillArbitrator, PowerCut, PowerOn, Schedule, Setup, Split
+from thirdvote.sim.schedule import (
+    DiskFails,
+    HangArbitrator,
+    KillArbitrator,
+    PowerCut,
+    PowerOn,
+    Schedule,
+    Setup,
+    Split,
+)
 from thirdvote.types import LONE_LEASE_MS, Handover
-from thirdvote.voting.holders import Holders
 
 LONE_LEASE_S = LONE_LEASE_MS / 1000
-OURS = Setup(own_daemons=(1, 2))
+THIRDVOTE_NODES = Setup(own_daemons=(1, 2))
 
 NODE_2_IS_OFF = PowerCut(at=12.0, host=2)
-NODE_2_IS_BACK_BUT_APART = (Split(at=39.0, sides=((1,), (2,))), PowerOn(at=40.0, host=2))
+NODE_2_RETURNS_PARTITIONED = (Split(at=39.0, sides=((1,), (2,))), PowerOn(at=40.0, host=2))
 
 
-def after(*faults, until=90.0, seed=5):
-    return run(Schedule(seed=seed, setup=OURS, faults=(NODE_2_IS_OFF, *faults), until=until))
+def run_with_node_2_off(*faults, until=90.0, seed=5):
+    """Run a schedule in which node 2 loses power before the given faults."""
+    return run(Schedule(seed, setup=THIRDVOTE_NODES, faults=(NODE_2_IS_OFF, *faults), until=until))
 
 
 @pytest.mark.parametrize(
@@ -32,37 +46,44 @@ def after(*faults, until=90.0, seed=5):
     ],
     ids=["restarted", "off for a while", "hangs", "cut off"],
 )
-def test_arbitrator_that_is_soon_back_takes_quorum_from_nobody(faults):
-    outcome = after(*faults)
+def test_short_arbitrator_outage_keeps_quorum(faults):
+    outcome = run_with_node_2_off(*faults)
     assert outcome.failure is None
     assert outcome.went_on_without(1, lost=2)
     assert outcome.lost_quorum(1) == []
 
 
-def test_nobody_waits_for_the_longer_lease():
-    """It ends when the other node connects, so the vote moves as fast as between two nodes that have just lost each other."""
+def test_lone_lease_ends_when_peer_connects():
+    """The vote therefore moves as fast as between two nodes that have just split."""
     lost_at = 55.0
-    outcome = after(*NODE_2_IS_BACK_BUT_APART, Split(at=lost_at, sides=((1,), (0, 2))))
+    outcome = run_with_node_2_off(
+        *NODE_2_RETURNS_PARTITIONED, Split(at=lost_at, sides=((1,), (0, 2)))
+    )
+
     assert outcome.failure is None
     assert outcome.went_on_without(2, lost=1, after=lost_at) - lost_at < 5.0
 
 
-def test_fast_hand_over_knows_no_longer_lease():
-    """It would not wait for its end."""
-    setup = replace(OURS, handover=Handover.FAST)
-    starts_twice = (PowerOn(at=39.1, host=2), PowerCut(at=40.5, host=2), PowerOn(at=41.0, host=2))  # so its ring is the latest
+def test_fast_handover_grants_no_lone_lease():
+    """The `fast` handover would not wait for a lone lease to expire."""
+    setup = replace(THIRDVOTE_NODES, handover=Handover.FAST)
+    # Node 2 starts twice, so that its ring is the newest.
+    starts_twice = (PowerOn(at=39.1, host=2), PowerCut(at=40.5, host=2), PowerOn(at=41.0, host=2))
     faults = (NODE_2_IS_OFF, Split(at=39.0, sides=((1,), (0, 2))), *starts_twice)
-    assert run(Schedule(seed=5, setup=setup, faults=faults, until=90.0)).measures.overlap_s < 1.0
+
+    outcome = run(Schedule(seed=5, setup=setup, faults=faults, until=90.0))
+
+    assert outcome.measures.overlap_s < 1.0
 
 
-def test_node_that_comes_back_later_waits_for_it():
-    """Node 1 has lost the arbitrator before node 2 connects, and may still count on its lease."""
-    outcome = after(Split(at=39.0, sides=((1,), (0, 2))), PowerOn(at=40.0, host=2))
+def test_returning_node_waits_for_lone_lease():
+    """Node 1 loses the arbitrator before node 2 connects, so it may still rely on its lease."""
+    outcome = run_with_node_2_off(Split(at=39.0, sides=((1,), (0, 2))), PowerOn(at=40.0, host=2))
     assert outcome.failure is None
     assert outcome.went_on_without(2, lost=1)
 
 
-NOT_IN_THE_LEDGER = (
+UNRECORDED_LEASE_FAULTS = (
     DiskFails(at=13.0, seconds=30.0),
     KillArbitrator(at=20.0, restart_s=0.5),
     Split(at=20.0, sides=((1,), (0, 2))),
@@ -70,20 +91,33 @@ NOT_IN_THE_LEDGER = (
 )
 
 
-def test_lease_that_is_not_in_the_ledger_is_not_given():
-    outcome = after(*NOT_IN_THE_LEDGER)
+def test_lone_lease_requires_ledger_write():
+    outcome = run_with_node_2_off(*UNRECORDED_LEASE_FAULTS)
     assert outcome.failure is None
     assert outcome.went_on_without(2, lost=1) < 20.0 + LONE_LEASE_S
 
 
-def test_simulator_finds_an_arbitrator_that_does_not_wait_for_the_ledger(monkeypatch):
-    is_on_disk = Holders.is_on_disk
-    monkeypatch.setattr(Holders, "is_on_disk", lambda self, node_id, lease=None: lease is not None or is_on_disk(self, node_id))
-    assert after(*NOT_IN_THE_LEDGER).failure.invariant is Invariant.OVERLAP
+def test_detects_lease_granted_before_ledger_write(monkeypatch):
+    real_is_grant_persisted = HolderRegistry.is_grant_persisted
+
+    def assume_lease_is_persisted(registry, node_id, lease=None):
+        return lease is not None or real_is_grant_persisted(registry, node_id)
+
+    monkeypatch.setattr(HolderRegistry, "is_grant_persisted", assume_lease_is_persisted)
+
+    outcome = run_with_node_2_off(*UNRECORDED_LEASE_FAULTS)
+
+    assert outcome.failure.invariant is Invariant.OVERLAP
 
 
-def test_simulator_finds_a_daemon_that_keeps_the_longer_lease(monkeypatch):
-    take = Qdevice._take_lease
-    monkeypatch.setattr(Qdevice, "_take_lease", lambda self, lone_lease_ms: lone_lease_ms and take(self, lone_lease_ms))
-    outcome = after(*NODE_2_IS_BACK_BUT_APART, Split(at=55.0, sides=((1,), (0, 2))))
+def test_detects_daemon_that_keeps_lone_lease(monkeypatch):
+    real_switch_lease = QdeviceStateMachine._switch_lease
+
+    def never_end_lone_lease(state_machine, lone_lease_ms):
+        return lone_lease_ms and real_switch_lease(state_machine, lone_lease_ms)
+
+    monkeypatch.setattr(QdeviceStateMachine, "_switch_lease", never_end_lone_lease)
+
+    outcome = run_with_node_2_off(*NODE_2_RETURNS_PARTITIONED, Split(at=55.0, sides=((1,), (0, 2))))
+
     assert outcome.failure.invariant is Invariant.OVERLAP

@@ -1,169 +1,251 @@
-"""An arbiter, a disk or a node with a fault of its own is found: the invariants bite."""
+"""Mutation tests: the invariants detect bugs injected into the arbitrator, disk or nodes.
+
+In the `sides` of a split, host 0 is the arbitrator.
+"""
 
 from dataclasses import replace
 from math import inf
 
 import pytest
 
-from thirdvote.protocol import server_session
-from thirdvote.quorum_device import TOKEN_MS
+from thirdvote.core.portable.quorum_device import DEFAULT_TOKEN_MS
+from thirdvote.core.protocol import server_session
+from thirdvote.core.voting import release_rules, timing
+from thirdvote.core.voting.evidence import NodeEvidence
+from thirdvote.core.voting.interface import Persisted
+from thirdvote.core.voting.release_pass import ReleasePass
+from thirdvote.core.voting.release_time import compute_quorum_expiry
+from thirdvote.core.voting.safety_check import SafetyCheck
+from thirdvote.sim import arbitrator
 from thirdvote.sim.arbitrator import Disk
 from thirdvote.sim.campaign import shrink
 from thirdvote.sim.faults import run
-from thirdvote.sim.invariants import OVERLAP_S_MAX, Invariant
-from thirdvote.sim.schedule import DiskFails, Enrol, KillArbitrator, KillDaemon, OneWayLoss, Schedule, Setup, Split
+from thirdvote.sim.invariants import MAX_OVERLAP_S, Invariant
+from thirdvote.sim.schedule import (
+    DiskFails,
+    Enrol,
+    KillArbitrator,
+    KillDaemon,
+    OneWayLoss,
+    Schedule,
+    Setup,
+    Split,
+)
 from thirdvote.sim.world import World
 from thirdvote.types import Handover
-from thirdvote.voting import releases, timing
-from thirdvote.voting.evidence import Evidence
-from thirdvote.voting.interface import Persisted
-from thirdvote.voting.last_look import LastLook
-from thirdvote.voting.release_time import quorum_ends
-from thirdvote.voting.safe_votes import SafeVotes
 
 pytestmark = pytest.mark.slow
 
-ISOLATED = Schedule(3, Setup(), (Split(at=9.0, sides=((2,), (0, 1))),), 40.0)
+ISOLATED = Schedule(
+    seed=3, setup=Setup(), faults=(Split(at=9.0, sides=((2,), (0, 1))),), until=40.0
+)
 
 
 @pytest.fixture
-def no_last_look(monkeypatch):
-    """So that the simulator shows what a wrong rule does."""
-    monkeypatch.setattr(LastLook, "still_quorate", lambda *arguments: [])
+def no_safety_check(monkeypatch):
+    """Disable the final safety check, so that the effect of a broken rule is visible."""
+    monkeypatch.setattr(SafetyCheck, "find_blockers", lambda *arguments: [])
+
+
+def expire_immediately(lost, others, timing):
+    """A broken `compute_quorum_expiry`, which releases a node as soon as it is lost."""
+    return lost.loss.at
 
 
 KILLED = replace(ISOLATED, faults=(Split(at=9.0, sides=((1,), (2,))), KillDaemon(at=16.0, node=1)))
 
 
 @pytest.mark.parametrize(
-    ("schedule", "where", "name", "wrong"),
+    ("schedule", "target", "name", "mutant"),
     [
-        pytest.param(ISOLATED, releases, "quorum_ends", lambda lost, others, timing: lost.absence.at, id="the times of silent nodes"),
-        pytest.param(KILLED, releases, "quorum_ends", lambda lost, others, timing: lost.absence.at, id="the times of killed daemons"),
-        pytest.param(KILLED, SafeVotes, "_find_blockers", lambda votes, members: [], id="what the vote waits for"),
+        pytest.param(
+            ISOLATED,
+            release_rules,
+            "compute_quorum_expiry",
+            expire_immediately,
+            id="expiry of a silent node",
+        ),
+        pytest.param(
+            KILLED,
+            release_rules,
+            "compute_quorum_expiry",
+            expire_immediately,
+            id="expiry of a killed daemon",
+        ),
+        pytest.param(KILLED, ReleasePass, "run", lambda votes, members: [], id="list of blockers"),
     ],
 )
-def test_last_look_holds_back_a_vote_that_a_wrong_rule_would_send(schedule, where, name, wrong, monkeypatch):
+def test_safety_check_blocks_vote_from_broken_rule(schedule, target, name, mutant, monkeypatch):
     assert run(schedule).failure is None
-    monkeypatch.setattr(where, name, wrong)
+
+    monkeypatch.setattr(target, name, mutant)
     outcome = run(schedule)
     assert outcome.failure.invariant is Invariant.CHECK
     assert outcome.measures.overlap_s == 0.0
+
+    # If the run goes on after the violation, the check still prevents an overlap.
     monkeypatch.setattr(World, "fail", lambda world, invariant, text: None)
-    assert run(schedule).measures.overlap_s <= OVERLAP_S_MAX
-    monkeypatch.setattr(LastLook, "still_quorate", lambda *arguments: [])
+    assert run(schedule).measures.overlap_s <= MAX_OVERLAP_S
+
+    # Without the check, the broken rule does cause one.
+    monkeypatch.setattr(SafetyCheck, "find_blockers", lambda *arguments: [])
     assert run(schedule).measures.overlap_s > 1.0
 
 
-def at_once(lost, others, timing):
-    return lost.absence.at
-
-
-@pytest.mark.usefixtures("no_last_look")
-def test_releases_at_once_are_found_as_overlap(monkeypatch):
+@pytest.mark.usefixtures("no_safety_check")
+def test_detects_immediate_release_as_overlap(monkeypatch):
     assert run(ISOLATED).failure is None
-    monkeypatch.setattr(releases, "quorum_ends", at_once)
+    monkeypatch.setattr(release_rules, "compute_quorum_expiry", expire_immediately)
     failure = run(ISOLATED).failure
     assert failure.invariant is Invariant.OVERLAP
 
 
-@pytest.mark.usefixtures("no_last_look")
-def test_releases_that_come_half_a_second_early_are_found(monkeypatch):
-    monkeypatch.setattr(releases, "quorum_ends", lambda lost, others, timing: quorum_ends(lost, others, timing) - 0.5)
+@pytest.mark.usefixtures("no_safety_check")
+def test_detects_release_half_a_second_early(monkeypatch):
+    monkeypatch.setattr(
+        release_rules,
+        "compute_quorum_expiry",
+        lambda lost, others, timing: compute_quorum_expiry(lost, others, timing) - 0.5,
+    )
     assert run(ISOLATED).failure.invariant is Invariant.OVERLAP
 
 
-def test_a_token_timeout_without_what_corosync_adds_for_more_nodes_is_found(monkeypatch):
-    """Half of six nodes lose the others, and each other just before they give up the arbitrator: nobody hears them say "no"."""
-    halves, alone = Split(9.4, ((4, 5, 6), (0, 1, 2, 3))), Split(17.4, ((0, 1, 2, 3), (4,), (5,), (6,)))
-    schedule = Schedule(0, Setup(nodes=6, timeout_ms=4_000, sync_timeout_ms=12_000, tells_token=True), (halves, alone), 50.0)
+def test_detects_ignored_token_coefficient(monkeypatch):
+    """Corosync extends the token timeout in larger clusters.
+
+    Three of six nodes lose the others, and then each other just before they time out on the
+    arbitrator. Nobody hears them withdraw the vote.
+    """
+    halves = Split(at=9.4, sides=((4, 5, 6), (0, 1, 2, 3)))
+    alone = Split(at=17.4, sides=((0, 1, 2, 3), (4,), (5,), (6,)))
+    schedule = Schedule(
+        seed=0,
+        setup=Setup(nodes=6, timeout_ms=4_000, sync_timeout_ms=12_000, tells_token=True),
+        faults=(halves, alone),
+        until=50.0,
+    )
     assert run(schedule).failure is None
-    monkeypatch.setattr(timing, "token_in_force_ms", lambda nodes, token_ms: token_ms)
+
+    monkeypatch.setattr(timing, "effective_token_ms", lambda nodes, token_ms: token_ms)
     failure = run(schedule).failure
     assert failure.invariant is Invariant.OVERLAP
 
 
-def test_a_token_timeout_that_our_daemon_does_not_tell_is_found(monkeypatch):
-    """10 s, and no setting: Corosync's default is presumed then."""
-    halves, alone = Split(9.0, ((3, 4), (0, 1, 2))), Split(31.5, ((0, 1, 2), (3,), (4,)))
-    schedule = Schedule(0, Setup(nodes=4, token_ms=10_000, own_daemons=(1, 2, 3, 4)), (halves, alone), 120.0)
+def test_detects_ignored_token_timeout_from_daemon(monkeypatch):
+    """The timeout is 10 s and not configured, so without a report the default is assumed."""
+    halves = Split(at=9.0, sides=((3, 4), (0, 1, 2)))
+    alone = Split(at=31.5, sides=((0, 1, 2), (3,), (4,)))
+    schedule = Schedule(
+        seed=0,
+        setup=Setup(nodes=4, token_ms=10_000, own_daemons=(1, 2, 3, 4)),
+        faults=(halves, alone),
+        until=120.0,
+    )
     assert run(schedule).failure is None
-    monkeypatch.setattr(server_session, "TOKEN_MS_MAX", TOKEN_MS)
+
+    monkeypatch.setattr(server_session, "MAX_TOKEN_MS", DEFAULT_TOKEN_MS)
     failure = run(schedule).failure
     assert failure.invariant is Invariant.OVERLAP
 
 
-def test_a_daemon_that_is_started_again_and_refused_is_found(monkeypatch):
-    """Node 2 is enrolled again while node 1 does not hear it. Its Corosync waits for the new daemon, which the arbitrator refuses."""
-    schedule = Schedule(1, Setup(tells_token=True, persist_s=0.2), (OneWayLoss(6.891, 2, 1), Enrol(9.276, 2)), 52.1)
+def test_detects_ignored_rejection_of_restarted_daemon(monkeypatch):
+    """Node 2 is enrolled again while node 1 cannot hear it.
+
+    Its Corosync waits for the new daemon, which the arbitrator rejects.
+    """
+    schedule = Schedule(
+        seed=1,
+        setup=Setup(tells_token=True, persist_s=0.2),
+        faults=(OneWayLoss(at=6.891, source=2, target=1), Enrol(at=9.276, node=2)),
+        until=52.1,
+    )
     assert run(schedule).failure is None
-    monkeypatch.setattr(Evidence, "on_refused", lambda evidence, now: None)
+
+    monkeypatch.setattr(NodeEvidence, "on_rejected", lambda evidence, now: None)
     failure = run(schedule).failure
     assert failure.invariant is Invariant.OVERLAP
 
 
-def test_a_disk_that_answers_before_it_has_written_is_found(monkeypatch):
-    keep = Disk.keep
+def test_detects_disk_that_confirms_before_writing(monkeypatch):
+    real_submit = Disk.submit
 
-    def lies(disk, wanted, answer):
-        assert callable(answer)
-        keep(disk, wanted, lambda written: None)
-        answer(Persisted((wanted.ticket,)))
+    def confirm_early(disk, request, on_persisted):
+        assert callable(on_persisted)
+        real_submit(disk, request, lambda written: None)
+        on_persisted(Persisted((request.ticket,)))
 
-    monkeypatch.setattr(Disk, "keep", lies)
+    monkeypatch.setattr(Disk, "submit", confirm_early)
     failure = run(ISOLATED).failure
     assert failure.invariant is Invariant.LEDGER
 
 
-def test_an_arbiter_that_does_not_wait_for_its_ledger_is_found(monkeypatch):
-    """As if it were told `stock` and the watch not: a vote leaves, and no record names its holder."""
-    from thirdvote.sim import arbitrator
+def test_detects_grant_without_ledger_record(monkeypatch):
+    """The arbitrator uses `stock` while the invariants expect `safe`.
 
-    settings_of = arbitrator.settings_of
-    monkeypatch.setattr(arbitrator, "settings_of", lambda setup: settings_of(replace(setup, handover=Handover.STOCK)))
+    It sends a vote whose holder is in no ledger record.
+    """
+    real_settings = arbitrator.build_settings
+    monkeypatch.setattr(
+        arbitrator,
+        "build_settings",
+        lambda setup: real_settings(replace(setup, handover=Handover.STOCK)),
+    )
     failure = run(ISOLATED).failure
+
     assert failure.invariant is Invariant.LEDGER
 
 
-def test_a_vote_that_never_comes_is_found(monkeypatch):
-    """Holders that are never released: the survivor waits without end."""
-    monkeypatch.setattr(releases, "quorum_ends", lambda *arguments: inf)
+def test_detects_vote_that_is_never_granted(monkeypatch):
+    """Holders are never released, so the survivor waits forever."""
+    monkeypatch.setattr(release_rules, "compute_quorum_expiry", lambda *arguments: inf)
     failure = run(replace(ISOLATED, until=90.0)).failure
     assert failure.invariant is Invariant.WAIT
 
 
-def test_a_disk_that_never_answers_is_found(monkeypatch):
-    monkeypatch.setattr(Disk, "keep", lambda disk, wanted, answer: None)
-    failure = run(Schedule(1, Setup(), (), 5.0)).failure
+def test_detects_disk_that_never_responds(monkeypatch):
+    monkeypatch.setattr(Disk, "submit", lambda disk, request, on_persisted: None)
+    failure = run(Schedule(seed=1, setup=Setup(), faults=(), until=5.0)).failure
     assert failure.invariant is Invariant.LIVENESS
 
 
-def test_a_healthy_cluster_that_loses_quorum_is_found(monkeypatch):
-    """As if corosync needed the device's vote even while all nodes are there."""
-    monkeypatch.setattr("thirdvote.sim.corosync.quorum_of", lambda setup: setup.nodes + setup.device_votes)
-    failure = run(Schedule(1, Setup(), (KillArbitrator(at=9.0, restart_s=1.0),), 20.0)).failure
+def test_detects_quorum_loss_in_healthy_cluster(monkeypatch):
+    """Make Corosync require the device's vote even while all nodes are present."""
+    monkeypatch.setattr(
+        "thirdvote.sim.corosync.quorum_threshold", lambda setup: setup.nodes + setup.device_votes
+    )
+    failure = run(
+        Schedule(seed=1, setup=Setup(), faults=(KillArbitrator(at=9.0, restart_s=1.0),), until=20.0)
+    ).failure
+
     assert failure.invariant is Invariant.HEALTHY
 
 
-def test_a_fault_of_the_program_is_one_of_the_run(monkeypatch):
-    def breaks(*arguments):
+def test_exception_is_reported_as_failure(monkeypatch):
+    def raise_error(*arguments):
         raise ZeroDivisionError
 
-    monkeypatch.setattr(releases, "quorum_ends", breaks)
+    monkeypatch.setattr(release_rules, "compute_quorum_expiry", raise_error)
     failure = run(ISOLATED).failure
     assert failure.invariant is Invariant.PROGRAM
     assert "ZeroDivisionError" in failure.text
 
 
-@pytest.mark.usefixtures("no_last_look")
-def test_a_failing_schedule_is_made_small(monkeypatch):
-    monkeypatch.setattr(releases, "quorum_ends", at_once)
+@pytest.mark.usefixtures("no_safety_check")
+def test_shrink_minimizes_failing_schedule(monkeypatch):
+    monkeypatch.setattr(release_rules, "compute_quorum_expiry", expire_immediately)
     big = replace(
         ISOLATED,
-        setup=Setup(latency_s=0.03, tie_breaker=Setup().tie_breaker, heuristics_s=0.0, persist_s=0.2),
-        faults=(DiskFails(at=3.0, seconds=0.5), *ISOLATED.faults, KillArbitrator(at=35.0, restart_s=1.0)),
+        setup=Setup(
+            latency_s=0.03, tie_breaker=Setup().tie_breaker, heuristics_s=0.0, persist_s=0.2
+        ),
+        faults=(
+            DiskFails(at=3.0, seconds=0.5),
+            *ISOLATED.faults,
+            KillArbitrator(at=35.0, restart_s=1.0),
+        ),
     )
     small = shrink(run(big))
+
     assert small.failure.invariant is Invariant.OVERLAP
     assert small.schedule.faults == ISOLATED.faults
     assert small.schedule.setup == Setup()

@@ -1,19 +1,24 @@
-"""After a pause of the arbitrator, the vote is where it was before."""
+"""Tests that a pause of the arbitrator does not move the vote."""
 
 import pytest
 
 from thirdvote.sim.faults import run
 from thirdvote.sim.schedule import HangArbitrator, Schedule, Setup, Split
 
-SPLIT = Split(20.0, ((1,), (2,)))
+SPLIT = Split(at=20.0, sides=((1,), (2,)))
 
 
 @pytest.mark.parametrize(("seed", "pause_s"), [(8, 7.0), (13, 12.0), (37, 8.0), (46, 10.0)])
-def test_half_that_had_the_vote_gets_it_again(seed, pause_s):
-    """Both daemons have given up, and here that of node 2 connects again first."""
+def test_previous_holder_regains_vote_after_pause(seed, pause_s):
+    """Both daemons time out. With these seeds, the daemon of node 2 reconnects first."""
     setup = Setup(timeout_ms=2_500, token_ms=3_000, tells_times=True)
-    outcome = run(Schedule(seed, setup, (SPLIT, HangArbitrator(50.0, pause_s)), 90.0))
+    pause = HangArbitrator(at=50.0, seconds=pause_s)
+    schedule = Schedule(seed, setup, faults=(SPLIT, pause), until=90.0)
+
+    outcome = run(schedule)
+
     assert outcome.failure is None
-    assert outcome.lost_quorum(1, after=50.0)
-    gained = [change.node for change in outcome.changes if 50.0 < change.at < 90.0 and change.report.quorate]
-    assert gained == [1]
+    assert outcome.lost_quorum(1, after=pause.at)
+    later_changes = [change for change in outcome.changes if pause.at < change.at < schedule.until]
+    quorate_nodes = [change.node for change in later_changes if change.report.quorate]
+    assert quorate_nodes == [1]

@@ -1,60 +1,101 @@
-"""What the planner promises for the next failure comes true: exactly the promised nodes have quorum afterwards."""
+"""Tests that the planner correctly predicts which nodes are quorate after the next failure."""
 
 from random import Random
 
 import pytest
 
-from tests.examples import examples
-from thirdvote.planner.quorum import Failure, after, quorate_nodes, seen
+from tests.support.hypothesis_examples import scale_examples
+from thirdvote.common.explain.plan.quorum import (
+    Failure,
+    apply_failure,
+    model_cluster,
+    quorate_nodes,
+)
 from thirdvote.sim.faults import happen
 from thirdvote.sim.schedule import ARBITRATOR, KillDaemon, PowerCut, Schedule, Setup, Split
 from thirdvote.sim.world import World
 from thirdvote.types import Algorithm, ClusterName, NodeId
 
-FIRST_AT_S, SECOND_AT_S, END_S = 5.0, 40.0, 80.0
-"""Each pause is longer than the longest wait for the vote with these timeouts."""
+# Each fault is followed by more time than the longest wait for the vote with these timeouts.
+FIRST_AT_S = 5.0
+SECOND_AT_S = 40.0
+END_S = 80.0
 
 
-def a_setup(dice):
-    algorithm = dice.choice((Algorithm.FFSPLIT, Algorithm.LMS))
-    return Setup(nodes=dice.choice((2, 2, 3, 4)), algorithm=algorithm, timeout_ms=1_250, sync_timeout_ms=5_000, token_coefficient_ms=0)
+def draw_setup(rng):
+    algorithm = rng.choice((Algorithm.FFSPLIT, Algorithm.LMS))
+    return Setup(
+        nodes=rng.choice((2, 2, 3, 4)),
+        algorithm=algorithm,
+        timeout_ms=1_250,
+        sync_timeout_ms=5_000,
+        token_coefficient_ms=0,
+    )
 
 
-def a_fault(dice, nodes):
-    """A node is lost, or loses others, or only the arbitrator."""
-    node = dice.choice(nodes)
+def draw_fault(rng, nodes):
+    """Draw a fault in which a node loses power, its daemon, its peers or the arbitrator."""
+    node = rng.choice(nodes)
     rest = tuple(other for other in nodes if other != node)
-    return dice.choice((PowerCut(0.0, node), KillDaemon(0.0, node), Split(0.0, ((node,), (ARBITRATOR,))), Split(0.0, ((node,), rest))))
+    return rng.choice(
+        (
+            PowerCut(at=0.0, host=node),
+            KillDaemon(at=0.0, node=node),
+            Split(at=0.0, sides=((node,), (ARBITRATOR,))),
+            Split(at=0.0, sides=((node,), rest)),
+        )
+    )
 
 
-def a_failure(dice, nodes, fault):
-    """The same failure for the simulator, and for the planner. A second split would replace the first one."""
-    node = dice.choice(nodes)
-    one, others = frozenset({NodeId(node)}), frozenset(map(NodeId, nodes)) - {node}
-    failures = [(PowerCut(0.0, node), Failure(one)), (PowerCut(0.0, ARBITRATOR), Failure(arbitrator=True))]
+def draw_next_failure(rng, nodes, fault):
+    """Draw the next failure, as a pair of a simulator fault and a planner `Failure`.
+
+    A split is not drawn after a split, because the second would replace the first.
+    """
+    node = rng.choice(nodes)
+    failed_nodes = frozenset({NodeId(node)})
+    others = frozenset(map(NodeId, nodes)) - {node}
+    failures = [
+        (PowerCut(at=0.0, host=node), Failure(failed_nodes)),
+        (PowerCut(at=0.0, host=ARBITRATOR), Failure(arbitrator=True)),
+    ]
     if not isinstance(fault, Split):
-        failures.append((Split(0.0, ((node,), tuple(others))), Failure(parts=(one, others))))
-    return dice.choice(failures)
+        failures.append(
+            (Split(at=0.0, sides=((node,), tuple(others))), Failure(parts=(failed_nodes, others)))
+        )
+    return rng.choice(failures)
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_promised_nodes_have_quorum(seed):
-    dice = Random(seed)
-    for _ in range(examples(100)):
-        setup = a_setup(dice)
+def test_exactly_the_predicted_nodes_are_quorate(seed):
+    rng = Random(seed)
+    for _ in range(scale_examples(100)):
+        setup = draw_setup(rng)
         nodes = tuple(range(1, setup.nodes + 1))
-        fault = a_fault(dice, nodes)
-        next_fault, failure = a_failure(dice, nodes, fault)
-        world = World(Schedule(dice.randrange(1_000), setup, (fault, next_fault), END_S))
+        fault = draw_fault(rng, nodes)
+        next_fault, failure = draw_next_failure(rng, nodes, fault)
+
+        schedule = Schedule(
+            seed=rng.randrange(1_000), setup=setup, faults=(fault, next_fault), until=END_S
+        )
+        world = World(schedule)
         world.engine.run(FIRST_AT_S)
         happen(world, fault)
         world.engine.run(SECOND_AT_S)
-        (name,) = world.arbitrator.arbiter.cluster_names() or (ClusterName(b""),)
-        snapshot = world.arbitrator.arbiter.snapshot(name, world.engine.now)
+
+        # A cluster without a snapshot offers nothing to predict from.
+        (name,) = world.arbitrator.state_machine.get_cluster_names() or (ClusterName(b""),)
+        snapshot = world.arbitrator.state_machine.snapshot(name, world.engine.now)
         if snapshot is None:
             continue
-        plan, state = seen(snapshot)
-        promised = {node for side in after(plan, state, failure).sides for node in quorate_nodes(plan, side)}
+        plan, state = model_cluster(snapshot)
+        predicted = {
+            node
+            for partition in apply_failure(plan, state, failure).partitions
+            for node in quorate_nodes(plan, partition)
+        }
+
         happen(world, next_fault)
         world.engine.run(END_S)
-        assert {node for node, report in world.reports.now.items() if report.quorate} == promised, (world.schedule, failure)
+        quorate = {node for node, report in world.reports.latest.items() if report.quorate}
+        assert quorate == predicted, (world.schedule, failure)

@@ -1,52 +1,78 @@
-"""Nodes behind a proxy, which acknowledges whatever the arbitrator sends, also for a host that is off, and nodes behind NAT."""
+"""Tests for nodes behind a proxy or NAT.
+
+A proxy acknowledges everything that the arbitrator sends, even when the node is off.
+"""
 
 from dataclasses import replace
 
 import pytest
 
-from tests.examples import examples
-from tests.sim.test_found import FOUND
-from thirdvote.sim.draw import Daemons, FixedValues, draw
+from tests.sim.test_regressions import REGRESSION_SCHEDULES
+from tests.support.hypothesis_examples import scale_examples
 from thirdvote.sim.faults import run
-from thirdvote.sim.invariants import OVERLAP_S_MAX
+from thirdvote.sim.generate import DaemonMix, Overrides, draw
+from thirdvote.sim.invariants import MAX_OVERLAP_S
 from thirdvote.sim.schedule import HangDaemon, PowerCut, Schedule, Setup, Split
 
 PROXY = Setup(through_proxy=True)
 NAT = Setup(behind_nat=True)
-TOLD = {"tells_times": True, "tells_direct": True}
-AT = 20.0
+REPORTED_DIRECT = {"tells_times": True, "tells_direct": True}
+FAULT_AT_S = 20.0
 
 
 @pytest.mark.parametrize(("timeout_ms", "within_s"), [(1_250, 4.0), (10_000, 17.0)])
-def test_power_cut_does_not_look_like_a_daemon_that_hangs(timeout_ms, within_s):
+def test_power_cut_is_not_mistaken_for_hung_daemon(timeout_ms, within_s):
+    setup = replace(PROXY, timeout_ms=timeout_ms)
+    power_cut = PowerCut(at=FAULT_AT_S, host=2)
+
     for seed in range(5):
-        outcome = run(Schedule(seed, replace(PROXY, timeout_ms=timeout_ms), (PowerCut(AT, 2),), AT + 20.0))
+        outcome = run(Schedule(seed, setup, faults=(power_cut,), until=FAULT_AT_S + 20.0))
+
+        failover_at = outcome.went_on_without(1, lost=2, after=FAULT_AT_S)
         assert outcome.failure is None
-        went_on_at = outcome.went_on_without(1, lost=2, after=AT)
-        assert went_on_at is not None
-        assert went_on_at < AT + within_s
+        assert failover_at is not None
+        assert failover_at < FAULT_AT_S + within_s
 
 
 @pytest.mark.parametrize(
     ("setup", "has_overlap"),
-    [(Setup(), False), (PROXY, True), (NAT, True), (replace(NAT, **TOLD), False), (replace(PROXY, **TOLD), False)],
-    ids=["direct", "proxy", "NAT", "NAT that is known", "proxy that is taken for NAT"],
+    [
+        (Setup(), False),
+        (PROXY, True),
+        (NAT, True),
+        (replace(NAT, **REPORTED_DIRECT), False),
+        (replace(PROXY, **REPORTED_DIRECT), False),
+    ],
+    ids=["direct", "proxy", "NAT", "reported NAT", "proxy reported as NAT"],
 )
-def test_only_a_daemon_that_hangs_in_a_split_gives_both_sides_quorum(setup, has_overlap):
-    """docs/promise.md names it as an exception."""
-    outcome = run(Schedule(1, setup, (Split(AT, ((1,), (2,))), HangDaemon(AT + 1.0, 1, 60.0)), AT + 40.0))
+def test_hung_daemon_in_split_overlaps_only_if_proxied(setup, has_overlap):
+    """docs/promise.md lists this overlap as an exception.
+
+    It occurs behind a proxy or NAT, unless the cluster reported that it has no proxy.
+    """
+    split = Split(at=FAULT_AT_S, sides=((1,), (2,)))
+    hang = HangDaemon(at=FAULT_AT_S + 1.0, node=1, seconds=60.0)
+
+    outcome = run(Schedule(seed=1, setup=setup, faults=(split, hang), until=FAULT_AT_S + 40.0))
+
     assert outcome.failure is None
-    assert (outcome.measures.excused_overlap_s > OVERLAP_S_MAX) == has_overlap
+    assert (outcome.measures.excused_overlap_s > MAX_OVERLAP_S) == has_overlap
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "way",
-    [{"through_proxy": True}, {"behind_nat": True, **TOLD}, {"through_proxy": True, **TOLD}],
-    ids=["proxy", "NAT that is known", "proxy that is taken for NAT"],
+    "connection_options",
+    [
+        {"through_proxy": True},
+        {"behind_nat": True, **REPORTED_DIRECT},
+        {"through_proxy": True, **REPORTED_DIRECT},
+    ],
+    ids=["proxy", "reported NAT", "proxy reported as NAT"],
 )
-def test_everything_else_holds(way):
-    drawn = [draw(seed, FixedValues(daemons=Daemons.ANY)) for seed in range(examples(150))]
-    for schedule in (*drawn, *FOUND.values()):
-        outcome = run(replace(schedule, setup=replace(schedule.setup, **way)))
+def test_invariants_hold_behind_proxy_or_nat(connection_options):
+    random_schedules = [
+        draw(seed, Overrides(daemons=DaemonMix.ANY)) for seed in range(scale_examples(150))
+    ]
+    for schedule in (*random_schedules, *REGRESSION_SCHEDULES.values()):
+        outcome = run(replace(schedule, setup=replace(schedule.setup, **connection_options)))
         assert outcome.failure is None, schedule

@@ -1,13 +1,21 @@
-import pickle
-from dataclasses import field, replace
+"""Tests for the helpers and value types in `thirdvote.types`."""
 
 import pytest
 
-from thirdvote.types import PRINTED_NAME, ClusterName, NodeId, RingId, TieBreaker, TieBreakerMode, plain_address, printable, value
+from thirdvote.types import (
+    MAX_PRINTED_NAME_LENGTH,
+    ClusterName,
+    NodeId,
+    RingId,
+    TieBreaker,
+    TieBreakerMode,
+    format_cluster_name,
+    unmap_ipv4,
+)
 
 
 @pytest.mark.parametrize(
-    ("name", "shown"),
+    ("name", "expected"),
     [
         (b"cluster1", "cluster1"),
         ("büro".encode(), "büro"),
@@ -20,23 +28,23 @@ from thirdvote.types import PRINTED_NAME, ClusterName, NodeId, RingId, TieBreake
         (b"", ""),
     ],
 )
-def test_name_is_shown_on_one_line_without_control_characters(name, shown):
-    assert printable(ClusterName(name)) == shown
+def test_cluster_name_escapes_control_characters(name, expected):
+    assert format_cluster_name(ClusterName(name)) == expected
 
 
-def test_very_long_name_is_cut():
-    shown = printable(ClusterName(b"x" * 32_000))
-    assert len(shown) == PRINTED_NAME + 1
-    assert shown.endswith("…")
+def test_long_cluster_name_is_truncated():
+    formatted = format_cluster_name(ClusterName(b"x" * 32_000))
+    assert len(formatted) == MAX_PRINTED_NAME_LENGTH + 1
+    assert formatted.endswith("…")
 
 
-def test_different_names_look_different():
-    """An escape in the name must not look like one of ours."""
-    assert printable(ClusterName(b"a\nb")) != printable(ClusterName(b"a\\nb"))
-    assert printable(ClusterName(b"\xff")) != printable(ClusterName(b"\\xff"))
+def test_escaped_cluster_names_stay_distinct():
+    """A literal backslash sequence in a name must not look like an escaped character."""
+    assert format_cluster_name(ClusterName(b"a\nb")) != format_cluster_name(ClusterName(b"a\\nb"))
+    assert format_cluster_name(ClusterName(b"\xff")) != format_cluster_name(ClusterName(b"\\xff"))
 
 
-def test_ring_id_looks_as_in_corosync():
+def test_ring_id_is_formatted_like_corosync():
     assert str(RingId(NodeId(1), 26)) == "1.1a"
 
 
@@ -48,55 +56,17 @@ def test_ring_id_looks_as_in_corosync():
         (TieBreaker(TieBreakerMode.NODE_ID, NodeId(7)), 7),
     ],
 )
-def test_tie_breaker_prefers_one_node(tie_breaker, preferred):
-    assert tie_breaker.preferred([NodeId(3_000_000_000), NodeId(2), NodeId(5)]) == preferred
+def test_tie_breaker_chooses_preferred_node(tie_breaker, preferred):
+    assert tie_breaker.choose_node([NodeId(3_000_000_000), NodeId(2), NodeId(5)]) == preferred
 
 
-@value
-class Point:
-    x: int
-    y: int = 0
-
-
-def test_values_compare_and_cannot_get_new_fields():
-    assert {Point(1), Point(1, 0), replace(Point(1, 5), y=0)} == {Point(1)}
-    assert Point(1) != Point(2)
-    with pytest.raises(AttributeError):
-        Point(1).z = 3
-
-
-@value
-class Spoken:
-    text: str
-    at: float = field(default=0.0, compare=False)
-    key: bytes = field(default=b"", repr=False)
-
-
-def test_value_has_the_methods_of_a_dataclass():
-    hello = Spoken("hello", 1.0)
-    assert hello == Spoken("hello", 2.0)
-    assert hello != Spoken("hello", 1.0, b"k")
-    assert hello != ("hello", b"")
-    assert len({hello, Spoken("hello", 2.0)}) == 1
-    assert repr(hello) == "Spoken(text='hello', at=1.0)"
-    assert pickle.loads(pickle.dumps(hello)) == hello
-
-
-def test_value_keeps_methods_of_its_own():
-    @value
-    class Other:
-        text: str
-
-        def __repr__(self):
-            return self.text
-
-        def __eq__(self, other):
-            return True
-
-    assert repr(Other(text="x")) == "x"
-    assert Other(text="x") == Other(text="y")
-
-
-def test_addresses_have_no_prefix_of_a_dual_socket():
-    found = [plain_address(address) for address in ("::ffff:192.0.2.1:40001", "[::ffff:192.0.2.1]:40001", "2001:db8::1:40001")]
-    assert found == ["192.0.2.1:40001", "192.0.2.1:40001", "2001:db8::1:40001"]
+@pytest.mark.parametrize(
+    ("address", "expected"),
+    [
+        ("::ffff:192.0.2.1:40001", "192.0.2.1:40001"),
+        ("[::ffff:192.0.2.1]:40001", "192.0.2.1:40001"),
+        ("2001:db8::1:40001", "2001:db8::1:40001"),
+    ],
+)
+def test_unmap_ipv4_strips_dual_stack_prefix(address, expected):
+    assert unmap_ipv4(address) == expected

@@ -1,4 +1,8 @@
-"""The operations of the API that change something. They need a token to act, or a page of a user who has logged in."""
+"""The API operations that change state.
+
+They require a token with write access, or a dashboard session. The `about` texts are published in
+the OpenAPI document and the manual.
+"""
 
 from __future__ import annotations
 
@@ -9,13 +13,18 @@ from typing import Any
 from thirdvote.api import shapes
 from thirdvote.api.operations import NAME, NO_ARBITRATOR, NO_CLUSTER, Operation, Parameter, Place, T
 
+# Error responses that these operations share, by HTTP status.
 MAY_NOT = {403: "this token may only look, or the request came from a page of another site"}
-NOT_DONE = {**MAY_NOT, **NO_ARBITRATOR, 409: "it was not done; `detail` says why, `hint` what to do"}
+NOT_DONE = {
+    **MAY_NOT,
+    **NO_ARBITRATOR,
+    409: "it was not done; `detail` says why, `hint` what to do",
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Act(Operation[T]):
-    """An operation that changes something."""
+    """An operation that changes state. It uses POST by default."""
 
     method: str = "POST"
     problems: Mapping[int, str] = field(default_factory=lambda: NOT_DONE)
@@ -41,7 +50,8 @@ CLOSE_WINDOWS = Act(
 MAKE_TOKEN = Act(
     name="make-token",
     path="/enrolment/tokens",
-    about="Creates a token with which `thirdvote join` can connect one cluster, once, as `thirdvote enroll token` does",
+    about="Creates a token with which `thirdvote join` can connect one cluster, once, as "
+    "`thirdvote enroll token` does",
     body=shapes.MakeToken,
     answer=shapes.JoinToken,
 )
@@ -49,7 +59,8 @@ MAKE_TOKEN = Act(
 RELEASE = Act(
     name="release",
     path="/clusters/{cluster}/release",
-    about="Confirms that lost nodes are off, so that the vote moves sooner, as `thirdvote release` does",
+    about="Confirms that lost nodes are off, so that the vote moves sooner, as `thirdvote "
+    "release` does. With Proxmox VE, prefer `thirdvote-take-over` on the waiting node",
     parameters=(NAME,),
     body=shapes.Release,
     answer=shapes.Released,
@@ -70,7 +81,8 @@ FORGET: Act[dict[str, Any]] = Act(
     name="forget",
     method="DELETE",
     path="/clusters/{cluster}",
-    about="Removes a cluster without connected nodes from the list. It is listed again when a node connects",
+    about="Removes a cluster without connected nodes from the list. It is listed again when a "
+    "node connects",
     parameters=(NAME,),
     problems={**NOT_DONE, **NO_CLUSTER},
 )
@@ -79,14 +91,16 @@ FORGET_ARBITRATOR: Act[dict[str, Any]] = Act(
     name="forget-arbitrator",
     method="DELETE",
     path="/arbitrators/{arbitrator}",
-    about="Removes an arbitrator that is no longer used from the list of the group. It is listed again when it is started",
+    about="Removes an arbitrator that is no longer used from the list of the group. It is listed "
+    "again when it is started",
     parameters=(Parameter(name="arbitrator", place=Place.PATH, about="Its `id` in the status"),),
 )
 
 REVOKE = Act(
     name="revoke",
     path="/certificates/revoke",
-    about="Revokes a certificate, or all certificates of a cluster, as `thirdvote ca revoke` does, and disconnects their nodes at once",
+    about="Revokes a certificate, or all certificates of a cluster, as `thirdvote ca revoke` "
+    "does, and disconnects their nodes at once",
     body=shapes.Revoke,
     answer=shapes.Revoked,
 )
@@ -94,6 +108,7 @@ REVOKE = Act(
 TEST_NOTIFICATIONS = Act(
     name="test-notifications",
     path="/notifications/test",
-    about="Sends a test message to every notification service, as `thirdvote notify test` does. `problem` says which ones failed",
+    about="Sends a test message to every notification service, as `thirdvote notify test` does. "
+    "`problem` says which ones failed",
     answer=tuple[shapes.Notified, ...],
 )

@@ -1,4 +1,4 @@
-"""Reads the values of `shapes` from JSON, and writes them, by their types."""
+"""Convert between JSON values and the models in `shapes`, guided by their type hints."""
 
 from __future__ import annotations
 
@@ -14,60 +14,74 @@ from thirdvote.errors import UserError
 
 T = TypeVar("T")
 
+# The hint for JSON that does not match its model.
 TOO_DIFFERENT = "install the same version of thirdvote on both sides"
 
 
 def to_json(value: Any) -> Any:
-    """Turns a shape, or a mapping or sequence of shapes, into the dictionaries and lists of its JSON."""
+    """Convert a model, or a collection of models, to plain dictionaries and lists."""
     return json.loads(json.dumps(value, default=members))
 
 
 def members(shape: Any) -> dict[str, Any]:
-    """For `json.dumps(value, default=members)`, which writes shapes."""
-    kind: Any = type(shape)
-    return {field.name: getattr(shape, field.name) for field, _ in fields_of(kind)}
+    """Return a model's fields by name. Pass this to `json.dumps` as `default`."""
+    model: Any = type(shape)
+    return {field.name: getattr(shape, field.name) for field, _ in fields_of(model)}
 
 
 def from_json(shape: type[T], value: Any) -> T:
-    """Reads a value of this shape. Unknown members are ignored. Raises UserError if one is missing or has the wrong type."""
-    found: T = _read(shape, value, getattr(shape, "__name__", "the value"))
-    return found
+    """Convert parsed JSON to the type `shape`. Unknown keys are ignored.
+
+    Raises:
+        UserError: If a required key is missing, or a value has the wrong type.
+    """
+    decoded: T = _decode(shape, value, path=getattr(shape, "__name__", "the value"))
+    return decoded
 
 
-def _read(kind: Any, value: Any, where: str) -> Any:
-    if is_dataclass(kind):
-        return _read_shape(kind, value, where)
-    origin, arguments = get_origin(kind), get_args(kind)
+def _decode(annotation: Any, value: Any, path: str) -> Any:
+    """Convert one value. `path` locates it in error messages, as in "Status.ledger.state"."""
+    if is_dataclass(annotation):
+        return _decode_model(annotation, value, path)
+
+    origin = get_origin(annotation)
+    arguments = get_args(annotation)
     if origin is types.UnionType or origin is Union:
+        # The only supported union is `X | None`.
         if value is None and type(None) in arguments:
             return None
-        (other,) = (argument for argument in arguments if argument is not type(None))
-        return _read(other, value, where)
+        (inner_type,) = (argument for argument in arguments if argument is not type(None))
+        return _decode(inner_type, value, path)
     if origin is tuple and isinstance(value, list):
-        return tuple(_read(arguments[0], item, f"{where}[{index}]") for index, item in enumerate(value))
-    if isinstance(kind, type) and issubclass(kind, Enum) and value in [member.value for member in kind]:
-        return kind(value)
-    if kind is float and isinstance(value, int) and not isinstance(value, bool):
+        return tuple(
+            _decode(arguments[0], item, f"{path}[{index}]") for index, item in enumerate(value)
+        )
+
+    is_enum = isinstance(annotation, type) and issubclass(annotation, Enum)
+    if is_enum and value in [member.value for member in annotation]:
+        return annotation(value)
+    # JSON does not distinguish 1 from 1.0.
+    if annotation is float and isinstance(value, int) and not isinstance(value, bool):
         return float(value)
-    if kind in (str, int, float, bool) and type(value) is kind:
+    if annotation in (str, int, float, bool) and type(value) is annotation:
         return value
-    raise UserError(f"{where} is {value!r:.80}, which has the wrong type", TOO_DIFFERENT)
+    raise UserError(f"{path} is {value!r:.80}, which has the wrong type", TOO_DIFFERENT)
 
 
-def _read_shape(kind: Any, value: Any, where: str) -> Any:
+def _decode_model(model: Any, value: Any, path: str) -> Any:
     if not isinstance(value, Mapping):
-        raise UserError(f"{where} is {value!r:.80}, not an object", TOO_DIFFERENT)
-    found = {}
-    for field, hint in fields_of(kind):
+        raise UserError(f"{path} is {value!r:.80}, not an object", TOO_DIFFERENT)
+    arguments = {}
+    for field, annotation in fields_of(model):
         if field.name in value:
-            found[field.name] = _read(hint, value[field.name], f"{where}.{field.name}")
+            arguments[field.name] = _decode(annotation, value[field.name], f"{path}.{field.name}")
         elif field.default is MISSING:
-            raise UserError(f"{where} has no {field.name}", TOO_DIFFERENT)
-    return kind(**found)
+            raise UserError(f"{path} has no {field.name}", TOO_DIFFERENT)
+    return model(**arguments)
 
 
 @cache
 def fields_of(kind: Any) -> tuple[tuple[Field[Any], Any], ...]:
-    """The fields of a shape, with their types."""
+    """Return each field of the model class `kind`, paired with its resolved type hint."""
     hints = get_type_hints(kind)
     return tuple((field, hints[field.name]) for field in fields(kind))

@@ -1,4 +1,4 @@
-"""Makes the OpenAPI document from the operations, and from the types and docstrings of the shapes."""
+"""Generate the OpenAPI document from the operations and the models' types and docstrings."""
 
 from __future__ import annotations
 
@@ -16,43 +16,51 @@ from thirdvote.api.operations import PREFIX, TEXT_LENGTH_MAX, AnyOperation, Form
 PROBLEM_TYPE = "application/problem+json"
 STREAM_TYPE = "text/event-stream"
 
+# The JSON Schema type of each scalar.
 SIMPLE: dict[Any, str] = {str: "string", int: "integer", float: "number", bool: "boolean"}
 
+# The errors that any operation can return.
 ALWAYS = {
     400: "a parameter is unknown, or has an invalid value",
     401: "the token is missing or wrong",
 }
-"""Possible errors of every operation."""
 
 BEARER = "bearer"
 
 ABOUT = (
-    "What the arbitrator knows, for programs. Times are ISO 8601; names that end in `_s` are seconds, in `_ms` milliseconds. "
-    "Later versions may have more members than are described here: ignore those that you do not know."
+    "What the arbitrator knows, for programs. Times are ISO 8601; "
+    "names that end in `_s` are seconds, in `_ms` milliseconds. "
+    "Later versions may have more members than are described here: "
+    "ignore those that you do not know."
 )
 
 
 def document(operations: Iterable[AnyOperation]) -> dict[str, Any]:
-    """OpenAPI 3.1."""
-    table = tuple(operations)
+    """Return the OpenAPI 3.1 document that describes these operations."""
+    all_operations = tuple(operations)
     paths: dict[str, dict[str, Any]] = {}
-    for operation in table:
-        paths.setdefault(operation.path, {})[operation.method.lower()] = _operation(operation)
+    for operation in all_operations:
+        methods = paths.setdefault(operation.path, {})
+        methods[operation.method.lower()] = _operation_object(operation)
     return {
         "openapi": "3.1.0",
         "info": {"title": "thirdvote", "version": __version__, "description": ABOUT},
         "servers": [{"url": PREFIX}],
         "paths": paths,
-        "components": {"schemas": dict(sorted(_components(table))), "securitySchemes": {BEARER: {"type": "http", "scheme": BEARER}}},
+        "components": {
+            "schemas": dict(sorted(_component_schemas(all_operations))),
+            "securitySchemes": {BEARER: {"type": "http", "scheme": BEARER}},
+        },
         "security": [{BEARER: []}],
     }
 
 
 def schema_of(kind: Any) -> dict[str, Any]:
-    """The JSON Schema of a type, with references to shapes and enums."""
+    """Return the JSON Schema of a type. Models and enums become references to components."""
     if is_dataclass(kind) or (isinstance(kind, type) and issubclass(kind, Enum)):
         return {"$ref": f"#/components/schemas/{getattr(kind, '__name__', '')}"}
-    origin, arguments = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    arguments = get_args(kind)
     if origin is types.UnionType or origin is Union:
         return {"anyOf": [schema_of(argument) for argument in arguments]}
     if origin is tuple:
@@ -62,35 +70,46 @@ def schema_of(kind: Any) -> dict[str, Any]:
     return {"type": SIMPLE[kind]}
 
 
-def _operation(operation: AnyOperation) -> dict[str, Any]:
-    found: dict[str, Any] = {"operationId": operation.name, "description": operation.about}
+def _operation_object(operation: AnyOperation) -> dict[str, Any]:
+    result: dict[str, Any] = {"operationId": operation.name, "description": operation.about}
     if operation.parameters:
-        found["parameters"] = [_parameter(parameter) for parameter in operation.parameters]
+        result["parameters"] = [_parameter_object(parameter) for parameter in operation.parameters]
     if operation.body is not None:
-        found["requestBody"] = {"required": True, "content": {"application/json": {"schema": schema_of(operation.body)}}}
-    problem = {PROBLEM_TYPE: {"schema": schema_of(shapes.Problem)}}
-    found["responses"] = {
-        "200": {"description": "the answer", "content": _answer(operation)},
-        **{str(status): {"description": why, "content": problem} for status, why in sorted({**ALWAYS, **operation.problems}.items())},
-    }
-    return found
+        result["requestBody"] = {
+            "required": True,
+            "content": {"application/json": {"schema": schema_of(operation.body)}},
+        }
+
+    responses = {"200": {"description": "the answer", "content": _success_content(operation)}}
+    error_content = {PROBLEM_TYPE: {"schema": schema_of(shapes.Problem)}}
+    errors = {**ALWAYS, **operation.problems}
+    for status, description in sorted(errors.items()):
+        responses[str(status)] = {"description": description, "content": error_content}
+    result["responses"] = responses
+    return result
 
 
-def _answer(operation: AnyOperation) -> dict[str, Any]:
+def _success_content(operation: AnyOperation) -> dict[str, Any]:
     if operation.events:
-        return {STREAM_TYPE: {"schema": {"oneOf": [_event(kind, data) for kind, data in operation.events.items()]}}}
-    return {"application/json": {"schema": {"type": "object"} if operation.answer is None else schema_of(operation.answer)}}
+        events = [_event_schema(name, data_type) for name, data_type in operation.events.items()]
+        return {STREAM_TYPE: {"schema": {"oneOf": events}}}
+    schema = {"type": "object"} if operation.answer is None else schema_of(operation.answer)
+    return {"application/json": {"schema": schema}}
 
 
-def _event(kind: str, data: Any) -> dict[str, Any]:
-    """A server-sent event, by its fields. The data is JSON."""
-    told = {"type": "string", "contentMediaType": "application/json", "contentSchema": schema_of(data)}
-    members = {"event": {"const": kind}, "data": told, "id": {"type": "string"}}
-    return {"type": "object", "properties": members, "required": ["event", "data"]}
+def _event_schema(name: str, data_type: Any) -> dict[str, Any]:
+    """Describe a server-sent event as an object whose `data` field contains JSON."""
+    data_schema = {
+        "type": "string",
+        "contentMediaType": "application/json",
+        "contentSchema": schema_of(data_type),
+    }
+    properties = {"event": {"const": name}, "data": data_schema, "id": {"type": "string"}}
+    return {"type": "object", "properties": properties, "required": ["event", "data"]}
 
 
-def _parameter(parameter: Parameter) -> dict[str, Any]:
-    schema = _value(parameter)
+def _parameter_object(parameter: Parameter) -> dict[str, Any]:
+    schema = _value_schema(parameter)
     if parameter.many:
         schema = {"type": "array", "items": schema}
     if parameter.default is not None:
@@ -104,7 +123,7 @@ def _parameter(parameter: Parameter) -> dict[str, Any]:
     }
 
 
-def _value(parameter: Parameter) -> dict[str, Any]:
+def _value_schema(parameter: Parameter) -> dict[str, Any]:
     if parameter.place is Place.HEADER:
         return {"type": "string"}
     if parameter.kind is int:
@@ -115,46 +134,57 @@ def _value(parameter: Parameter) -> dict[str, Any]:
         case Format.TIME:
             return {"type": "string", "format": parameter.format.value}
         case Format.WORD:
-            return {"type": "string", "pattern": f"^{parameter.format.value}$", "maxLength": TEXT_LENGTH_MAX}
+            return {
+                "type": "string",
+                "pattern": f"^{parameter.format.value}$",
+                "maxLength": TEXT_LENGTH_MAX,
+            }
         case Format.ANY:
             return {"type": "string", "minLength": 1, "maxLength": TEXT_LENGTH_MAX}
 
 
-# ---- the shapes
-
-
-def _components(operations: Sequence[AnyOperation]) -> Iterator[tuple[str, dict[str, Any]]]:
-    """The schemas of all shapes that the operations use, directly or within others."""
-    waiting: list[Any] = [shapes.Problem]
-    sent = {operation.body for operation in operations}
+def _component_schemas(operations: Sequence[AnyOperation]) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield the name and schema of each model and enum that is reachable from the operations."""
+    request_models = {operation.body for operation in operations}
+    pending: list[Any] = [shapes.Problem]
     for operation in operations:
-        waiting += [operation.answer, operation.body, *operation.events.values(), *(parameter.kind for parameter in operation.parameters)]
-    seen = set()
-    while waiting:
-        kind = waiting.pop()
-        waiting += get_args(kind)
-        if kind in seen or not isinstance(kind, type):
+        pending += [operation.answer, operation.body, *operation.events.values()]
+        pending += [parameter.kind for parameter in operation.parameters]
+
+    visited = set()
+    while pending:
+        annotation = pending.pop()
+        # Descend into unions and tuples.
+        pending += get_args(annotation)
+        if annotation in visited or not isinstance(annotation, type):
             continue
-        seen.add(kind)
-        if is_dataclass(kind):
-            waiting += [hint for _, hint in fields_of(kind)]
-            yield kind.__name__, _shape(kind, is_sent=kind in sent)
-        elif issubclass(kind, Enum):
-            yield kind.__name__, _described(kind, {"type": "string", "enum": [member.value for member in kind]})
+        visited.add(annotation)
+        if is_dataclass(annotation):
+            pending += [field_type for _, field_type in fields_of(annotation)]
+            schema = _model_schema(annotation, is_request=annotation in request_models)
+        elif issubclass(annotation, Enum):
+            schema = {"type": "string", "enum": [member.value for member in annotation]}
+        else:
+            continue
+        yield annotation.__name__, _with_description(annotation, schema)
 
 
-def _shape(kind: Any, is_sent: bool) -> dict[str, Any]:
-    """An answer has all members. In a request, members with a default may be left out."""
-    members = {field.name: schema_of(hint) for field, hint in fields_of(kind)}
-    if is_sent:
-        members |= {
-            field.name: {**members[field.name], "default": field.default} for field, _ in fields_of(kind) if field.default is not MISSING
-        }
-    required = [name for name, member in members.items() if "default" not in member]
-    return _described(kind, {"type": "object", "properties": members, "required": required})
+def _model_schema(model: Any, *, is_request: bool) -> dict[str, Any]:
+    properties = {}
+    required = []
+    for field, field_type in fields_of(model):
+        properties[field.name] = schema_of(field_type)
+        # A request may omit a field that has a default. A response always has all fields.
+        if is_request and field.default is not MISSING:
+            properties[field.name]["default"] = field.default
+        else:
+            required.append(field.name)
+    return {"type": "object", "properties": properties, "required": required}
 
 
-def _described(kind: Any, schema: dict[str, Any]) -> dict[str, Any]:
-    about = kind.__doc__ or ""
-    written_by_python = about.startswith(f"{kind.__name__}(")
-    return schema if written_by_python else {"description": " ".join(about.split()), **schema}
+def _with_description(model: Any, schema: dict[str, Any]) -> dict[str, Any]:
+    docstring = model.__doc__ or ""
+    # A dataclass without a docstring gets its signature as one.
+    if docstring.startswith(f"{model.__name__}("):
+        return schema
+    return {"description": " ".join(docstring.split()), **schema}

@@ -1,4 +1,6 @@
-"""Enrolment: a child process of the arbitrator that signs certificates for nodes, over SSH and over HTTPS.
+"""Enrolment: issuing certificates to clusters, over SSH and HTTPS.
 
-It and the commands use the authority's key, the arbitrator never does. The arbitrator imports only `settings`, which loads little.
+This package runs in a child process of the arbitrator. That process and the CLI use the key of the
+certificate authority (CA), and the voting process never does. To start the child, the arbitrator
+imports only the lightweight modules in `common.children`.
 """

@@ -1,58 +1,82 @@
-"""What to tell the administrator of a cluster that has just joined or told its times, or cannot join."""
+"""Query the arbitrator for feedback to a cluster that is joining or reporting its timeouts.
+
+All functions block. `control` is the path of the arbitrator's control socket.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
 
-from thirdvote.api.cluster import Cluster
 from thirdvote.api.codec import from_json
+from thirdvote.common.explain.proxies import advise_on_proxy
 from thirdvote.control_client import ControlClient
+from thirdvote.core.model.cluster import Cluster
+from thirdvote.core.portable.bootstrap_command import format_outdated_settings
 from thirdvote.errors import UserError
-from thirdvote.pasted_command import remove_settings
-from thirdvote.wording.proxies import advice_on_proxy
 
 
-def advice_for(control: Path, cluster: str) -> str:
-    """Empty if there is nothing to say, or if the arbitrator does not answer on its socket `control`."""
-    found = _cluster(control, cluster)
-    return "" if found is None else ". Also, ".join(filter(None, (remove_settings(_contradicting(found)), advice_on_proxy(found))))
+def get_join_advice(control: Path, cluster: str) -> str:
+    """Return advice on the settings for a cluster that has just joined.
+
+    The result is empty if there is none, or if the arbitrator does not respond.
+    """
+    snapshot = _fetch_cluster(control, cluster)
+    if snapshot is None:
+        return ""
+    hints = (format_outdated_settings(_get_contradictions(snapshot)), advise_on_proxy(snapshot))
+    return ". Also, ".join(hint for hint in hints if hint)
 
 
-def contradicting_settings(control: Path, cluster: str) -> Sequence[str]:
-    """The arbitrator's settings for a cluster that differ from the times that it has told."""
-    found = _cluster(control, cluster)
-    return () if found is None else _contradicting(found)
+def get_contradicting_settings(control: Path, cluster: str) -> Sequence[str]:
+    """Return the arbitrator's settings that contradict the cluster's reported timeouts."""
+    snapshot = _fetch_cluster(control, cluster)
+    return () if snapshot is None else _get_contradictions(snapshot)
 
 
-def _contradicting(cluster: Cluster) -> Sequence[str]:
+def _get_contradictions(cluster: Cluster) -> Sequence[str]:
     return () if cluster.times is None else cluster.times.contradicting_settings
 
 
-def _cluster(control: Path, name: str) -> Cluster | None:
-    """None if it is not connected, or if the arbitrator does not answer."""
+def _fetch_cluster(control: Path, name: str) -> Cluster | None:
+    """Return a cluster's snapshot, or None if it is offline or the arbitrator does not respond."""
     try:
         with ControlClient(control) as client:
-            clusters = client.request({"command": "snapshot", "cluster": name})["snapshot"]["clusters"]
+            response = client.request({"command": "snapshot", "cluster": name})
     except UserError:
         return None
+    clusters = response["snapshot"]["clusters"]
     return from_json(Cluster, clusters[0]) if clusters else None
 
 
-def nodes_by_certificate(control: Path, cluster: str, serial_number: str) -> tuple[list[int], list[int]]:
-    """The connected nodes of the cluster: first those with this certificate, or with none if none is needed, then those with another one.
-    UserError.
+def group_nodes_by_certificate(
+    control: Path, cluster: str, serial_number: str
+) -> tuple[list[int], list[int]]:
+    """Return the IDs of the connected nodes that use this certificate, and those that use another.
+
+    A node that needs no certificate is in the first list.
+
+    Raises:
+        UserError: If the arbitrator does not respond.
     """
     with ControlClient(control) as client:
-        clusters = client.request({"command": "snapshot", "cluster": cluster})["snapshot"]["clusters"]
-        shown = client.request({"command": "certificates", "cluster": cluster})["certificates"]
-    others = sorted({each["node"] for each in shown if each["serial_number"] != serial_number})
-    return [node["node"] for each in clusters for node in each["nodes"] if node["node"] not in others], others
+        snapshot = client.request({"command": "snapshot", "cluster": cluster})["snapshot"]
+        in_use = client.request({"command": "certificates", "cluster": cluster})["certificates"]
+    others = {entry["node"] for entry in in_use if entry["serial_number"] != serial_number}
+    connected = [node["node"] for entry in snapshot["clusters"] for node in entry["nodes"]]
+    return [node for node in connected if node not in others], sorted(others)
 
 
-def why_refused(control: Path, cluster: str) -> tuple[str, str]:
-    """Why the arbitrator refuses the nodes of the cluster, and what to do. Empty if it refuses none. UserError."""
+def explain_rejection(control: Path, cluster: str) -> tuple[str, str]:
+    """Return the message and hint of the cluster's latest rejection, or two empty strings.
+
+    Raises:
+        UserError: If the arbitrator does not respond.
+    """
     with ControlClient(control) as client:
-        refused = client.request({"command": "status"})["status"].get("refused", [])
-    latest = max((each for each in refused if each["cluster"] == cluster), key=lambda each: each["last"] or "", default=None)
-    return (latest["text"], latest["remedy"]) if latest is not None else ("", "")
+        status = client.request({"command": "status"})["status"]
+    rejections = [entry for entry in status.get("refused", []) if entry["cluster"] == cluster]
+    if not rejections:
+        return "", ""
+    latest = max(rejections, key=lambda entry: entry["last"] or "")
+    return latest["text"], latest["remedy"]

@@ -1,4 +1,4 @@
-"""Runs many worlds on several cores, sums up the results, and makes a failing schedule small."""
+"""Run many schedules in parallel, summarise the results, and shrink failing schedules."""
 
 from __future__ import annotations
 
@@ -13,23 +13,28 @@ from dataclasses import dataclass, field, fields, replace
 from itertools import islice
 
 from thirdvote.errors import UserError
-from thirdvote.sim.draw import FixedValues, draw
 from thirdvote.sim.faults import Outcome, run
-from thirdvote.sim.invariants import OVERLAP_S_MAX, Invariant, Measures, Violation
+from thirdvote.sim.generate import Overrides, draw
+from thirdvote.sim.invariants import MAX_OVERLAP_S, Invariant, Measurements, Violation
 from thirdvote.sim.schedule import Schedule, Setup
 
-BATCH = 50
-"""A process reports after so many runs: about half a second."""
+# The number of runs that a worker does before it reports, which takes about half a second.
+BATCH_SIZE = 50
 
-AHEAD = 4
-"""Batches that are queued for each process, so that none has to wait for work."""
+# The number of batches that are queued per worker, so that none runs out of work.
+PREFETCH_BATCHES = 4
 
 Batch = tuple[Schedule, ...]
 
 
 @dataclass(slots=True)
-class Summary(Measures):
-    """The longest times of several runs. `failures` has schedules and what failed."""
+class Summary(Measurements):
+    """The combined results of several runs.
+
+    Attributes:
+        faults: The number of scheduled faults, by type.
+        overlaps: The number of runs with an unexcused overlap longer than `MAX_OVERLAP_S`.
+    """
 
     runs: int = 0
     steps: int = 0
@@ -41,11 +46,13 @@ class Summary(Measures):
         self.runs += 1
         self.steps += outcome.steps
         self.faults.update(type(fault).__name__ for fault in outcome.schedule.faults)
-        self.overlaps += outcome.measures.overlap_s > OVERLAP_S_MAX
-        self.failures += [] if outcome.failure is None else [(outcome.schedule, outcome.failure)]
+        if outcome.measures.overlap_s > MAX_OVERLAP_S:
+            self.overlaps += 1
+        if outcome.failure is not None:
+            self.failures.append((outcome.schedule, outcome.failure))
         self.include(outcome.measures)
 
-    def take(self, other: Summary) -> None:
+    def merge(self, other: Summary) -> None:
         self.runs += other.runs
         self.steps += other.steps
         self.faults.update(other.faults)
@@ -54,111 +61,136 @@ class Summary(Measures):
         self.include(other)
 
 
-def campaign(first: int, runs: int, jobs: int, wanted: FixedValues) -> Iterator[Summary]:
-    """Runs random schedules: `run_all` of the seeds from `first` on."""
-    return run_all((draw(seed, wanted) for seed in range(first, first + runs)), jobs)
+def campaign(first_seed: int, runs: int, jobs: int, overrides: Overrides) -> Iterator[Summary]:
+    """Run the random schedules of consecutive seeds, and yield summaries as `run_all` does."""
+    return run_all((draw(seed, overrides) for seed in range(first_seed, first_seed + runs)), jobs)
 
 
 def run_all(schedules: Iterable[Schedule], jobs: int) -> Iterator[Summary]:
-    """Yields the sum so far after each batch. The caller may stop at any time."""
-    rest = iter(schedules)
-    batches = iter(lambda: tuple(islice(rest, BATCH)), ())
+    """Run the schedules in `jobs` processes, and yield the running total after each batch.
+
+    The same `Summary` object is yielded each time. The caller may stop at any point.
+    """
+    batches = _iter_batches(schedules)
+    summaries = map(_run_batch, batches) if jobs == 1 else _run_in_pool(batches, jobs)
     total = Summary()
-    for part in map(_run_batch, batches) if jobs == 1 else _together(batches, jobs):
-        total.take(part)
+    for summary in summaries:
+        total.merge(summary)
         yield total
 
 
-def _together(batches: Iterable[Batch], jobs: int) -> Iterator[Summary]:
-    """The results in order. Only some batches are queued ahead, so that memory does not grow."""
-    pool = ProcessPoolExecutor(jobs, multiprocessing.get_context("fork"), _begin)
-    given: deque[Future[Summary]] = deque()
+def _iter_batches(schedules: Iterable[Schedule]) -> Iterator[Batch]:
+    remaining = iter(schedules)
+    while batch := tuple(islice(remaining, BATCH_SIZE)):
+        yield batch
+
+
+def _run_in_pool(batches: Iterable[Batch], jobs: int) -> Iterator[Summary]:
+    """Yield each batch's summary in order. Few batches are queued ahead, to bound memory use."""
+    pool = ProcessPoolExecutor(jobs, multiprocessing.get_context("fork"), _init_worker)
+    pending: deque[Future[Summary]] = deque()
     try:
         for batch in batches:
-            given.append(pool.submit(_run_batch, batch))
-            if len(given) > AHEAD * jobs:
-                yield given.popleft().result()
-        while given:
-            yield given.popleft().result()
+            pending.append(pool.submit(_run_batch, batch))
+            if len(pending) > PREFETCH_BATCHES * jobs:
+                yield pending.popleft().result()
+        while pending:
+            yield pending.popleft().result()
     except BrokenProcessPool:
-        raise UserError("a process of the simulator was killed", "if the memory was full, use fewer processes: --jobs 1") from None
+        raise UserError(
+            "a process of the simulator was killed",
+            "if the memory was full, use fewer processes: --jobs 1",
+        ) from None
     finally:
         pool.shutdown(cancel_futures=True)
 
 
 def _run_batch(batch: Batch) -> Summary:
-    """The objects of a world refer to each other, so garbage is collected only at the end."""
+    """Run a batch with garbage collection off. Worlds have cycles, so collect at the end."""
     summary = Summary()
-    collects = gc.isenabled()
+    gc_was_enabled = gc.isenabled()
     gc.disable()
     try:
         for schedule in batch:
-            summary.add(_run(schedule))
+            summary.add(_run_guarded(schedule))
     finally:
-        if collects:
+        if gc_was_enabled:
             gc.enable()
         gc.collect()
     return summary
 
 
-def _run(schedule: Schedule) -> Outcome:
-    """A world that cannot be built counts as a failure, and the others go on."""
+def _run_guarded(schedule: Schedule) -> Outcome:
+    """Run a schedule. An error outside the simulation counts as a failure of just this run."""
     try:
         return run(schedule)
     except Exception as error:
-        return Outcome(schedule, Violation(Invariant.PROGRAM, 0.0, 0, f"{type(error).__name__}: {error}"), Measures(), (), 0)
+        text = f"{type(error).__name__}: {error}"
+        failure = Violation(Invariant.PROGRAM, at=0.0, step=0, text=text)
+        return Outcome(schedule, failure, Measurements(), changes=(), steps=0)
 
 
-def _begin() -> None:
-    """Prepares a child process: Ctrl-C is for its parent, and the collector can ignore the objects that exist now."""
+def _init_worker() -> None:
+    """Leave Ctrl-C to the parent, and exempt the inherited objects from garbage collection."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     gc.freeze()
 
 
-# ---- a failing schedule, made small
+MAX_SHRINK_RUNS = 400
+DEFAULT_SETUP = Setup()
 
-RUNS_MAX = 400
-PLAIN = Setup()
+# Shrinking never resets these, because they define what kind of cluster has failed.
+_FIXED_SETUP_FIELDS = ("handover", "nodes", "algorithm", "arbitrators")
 
 Run = Callable[[Schedule], Outcome]
 
 
-def smallest_of(schedule: Schedule) -> Outcome | None:
-    """The shortest run that still fails. None if the schedule does not fail."""
-    outcome = _run(schedule)
-    return None if outcome.failure is None else shrink(outcome, _run)
+def run_and_shrink(schedule: Schedule) -> Outcome | None:
+    """Run a schedule and shrink it. Return None if it does not fail."""
+    outcome = _run_guarded(schedule)
+    return None if outcome.failure is None else shrink(outcome, _run_guarded)
 
 
 def shrink(outcome: Outcome, run: Run = run) -> Outcome:
-    """Returns the outcome of the smallest schedule that still breaks the same invariant. `outcome` must have a failure."""
+    """Simplify a failed run's schedule for as long as it still breaks the same invariant.
+
+    Return the outcome of the simplest schedule found within `MAX_SHRINK_RUNS` runs.
+    """
     assert outcome.failure is not None
-    invariant, runs = outcome.failure.invariant, 0
+    invariant = outcome.failure.invariant
+    runs = 0
     progress = True
-    while progress and runs < RUNS_MAX:
+    while progress and runs < MAX_SHRINK_RUNS:
         progress = False
-        for smaller in _smaller(outcome.schedule, outcome.failure.at if outcome.failure else 0.0):
+        failed_at = outcome.failure.at if outcome.failure else 0.0
+        for candidate in _simplify(outcome.schedule, failed_at):
             runs += 1
-            tried = run(smaller)
-            if tried.failure is not None and tried.failure.invariant is invariant:
-                outcome, progress = tried, True
+            result = run(candidate)
+            if result.failure is not None and result.failure.invariant is invariant:
+                outcome = result
+                progress = True
                 break
-            if runs >= RUNS_MAX:
+            if runs >= MAX_SHRINK_RUNS:
                 break
     return outcome
 
 
-def _smaller(schedule: Schedule, failed_at: float) -> Iterator[Schedule]:
-    """Schedules with one fault less, a plainer cluster, or rounder times."""
-    late = tuple(fault for fault in schedule.faults if fault.at <= failed_at)
-    if len(late) < len(schedule.faults):
-        yield replace(schedule, faults=late)
-    for number in range(len(schedule.faults)):
-        yield replace(schedule, faults=schedule.faults[:number] + schedule.faults[number + 1 :])
-    for item in fields(Setup):
-        plain = getattr(PLAIN, item.name)
-        if item.name not in ("handover", "nodes", "algorithm", "arbitrators") and getattr(schedule.setup, item.name) != plain:
-            yield replace(schedule, setup=replace(schedule.setup, **{item.name: plain}))
-    for number, fault in enumerate(schedule.faults):
+def _simplify(schedule: Schedule, failed_at: float) -> Iterator[Schedule]:
+    """Yield variants with fewer faults, a setup closer to the default, or rounder times."""
+    faults = schedule.faults
+    before_failure = tuple(fault for fault in faults if fault.at <= failed_at)
+    if len(before_failure) < len(faults):
+        yield replace(schedule, faults=before_failure)
+
+    for index in range(len(faults)):
+        yield replace(schedule, faults=faults[:index] + faults[index + 1 :])
+
+    for name in (setup_field.name for setup_field in fields(Setup)):
+        default = getattr(DEFAULT_SETUP, name)
+        if name not in _FIXED_SETUP_FIELDS and getattr(schedule.setup, name) != default:
+            yield replace(schedule, setup=replace(schedule.setup, **{name: default}))
+
+    for index, fault in enumerate(faults):
         if round(fault.at, 1) != fault.at:
-            rounder = replace(fault, at=round(fault.at, 1))
-            yield replace(schedule, faults=(*schedule.faults[:number], rounder, *schedule.faults[number + 1 :]))
+            rounded = replace(fault, at=round(fault.at, 1))
+            yield replace(schedule, faults=(*faults[:index], rounded, *faults[index + 1 :]))

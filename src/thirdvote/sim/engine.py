@@ -1,4 +1,8 @@
-"""The clock of a simulated world. Time passes only by running what is due next."""
+"""The event loop and clocks of the discrete-event simulation.
+
+Simulated time jumps from one scheduled callback to the next. The engine keeps the *true time*. Each
+host has a `Clock`, whose *local time* has its own offset and drift.
+"""
 
 from __future__ import annotations
 
@@ -7,23 +11,22 @@ from collections.abc import Callable
 
 Callback = Callable[[], object]
 
-MOMENT_S = 0.001
-STEPS_IN_A_MOMENT_MAX = 1_000
-"""A world that takes more steps than this within MOMENT_S stands still: its programs answer each other for ever. Worlds that are right take
-up to 140.
-"""
+# More than LIVELOCK_STEPS steps within LIVELOCK_WINDOW_S are a livelock: the programs keep replying
+# to each other while time stands still. Correct runs take up to 140 steps.
+LIVELOCK_WINDOW_S = 0.001
+LIVELOCK_STEPS = 1_000
 
 
-ROUNDED_S = 1e-9
-"""Without it, a clock could show a time just before the deadline, by rounding."""
+# Added to deadlines. Otherwise, rounding could make a clock read just before its deadline.
+EPSILON_S = 1e-9
 
 
-class StandsStill(Exception):
-    """The time of a simulated world does not go on."""
+class LivelockError(Exception):
+    """Simulated time has stopped advancing."""
 
 
 class Timer:
-    """A callback that will run, unless it is cancelled. Without a callback, nothing will."""
+    """A handle for a scheduled callback. `Timer()` is a placeholder that is not set."""
 
     __slots__ = ("callback",)
 
@@ -39,41 +42,51 @@ class Timer:
 
 
 class Engine:
-    """`now` is the true time in seconds. `steps` counts the callbacks that have run, and the inputs of the arbitrators."""
+    """Runs callbacks in the order of their simulated time.
+
+    Attributes:
+        now: The true time in seconds.
+        steps: The number of callbacks run, plus the inputs that the arbitrators have handled.
+    """
 
     def __init__(self) -> None:
         self.now = 0.0
         self.steps = 0
         self.stopped = False
-        self._moment_at = 0.0
-        self._moment_began_with = 0
+        self._window_started_at = 0.0
+        self._window_first_step = 0
         self._sequence = 0
         self._heap: list[tuple[float, int, Timer]] = []
 
     def at(self, when: float, callback: Callback) -> Timer:
-        """Callbacks for the same time run in the order in which they were set. A time in the past means now."""
+        """Schedule a callback for a true time, or for now if that time has passed.
+
+        Callbacks for the same time run in the order in which they were scheduled.
+        """
         timer = Timer(callback)
         self._sequence += 1
-        heapq.heappush(self._heap, (when if when > self.now else self.now, self._sequence, timer))
+        due = when if when > self.now else self.now
+        heapq.heappush(self._heap, (due, self._sequence, timer))
         return timer
 
     def after(self, seconds: float, callback: Callback) -> Timer:
         return self.at(self.now + seconds, callback)
 
     def stop(self) -> None:
-        """Makes `run` return after the current callback."""
+        """Make `run` return after the current callback."""
         self.stopped = True
 
     def count_step(self) -> None:
-        """Raises StandsStill if there were too many steps since the time went on."""
+        """Count a step, and raise `LivelockError` if time has stood still for too many."""
         self.steps += 1
-        if self.now > self._moment_at + MOMENT_S:
-            self._moment_at, self._moment_began_with = self.now, self.steps
-        elif self.steps > self._moment_began_with + STEPS_IN_A_MOMENT_MAX:
-            raise StandsStill(f"{STEPS_IN_A_MOMENT_MAX:,} steps within {MOMENT_S} s")
+        if self.now > self._window_started_at + LIVELOCK_WINDOW_S:
+            self._window_started_at = self.now
+            self._window_first_step = self.steps
+        elif self.steps > self._window_first_step + LIVELOCK_STEPS:
+            raise LivelockError(f"{LIVELOCK_STEPS:,} steps within {LIVELOCK_WINDOW_S} s")
 
     def run(self, until: float) -> None:
-        """Runs everything up to and including `until`, unless `stop` is called."""
+        """Run all callbacks due up to and including `until`, or until `stop` is called."""
         heap = self._heap
         self.stopped = False
         while heap and heap[0][0] <= until and not self.stopped:
@@ -89,7 +102,7 @@ class Engine:
 
 
 class Clock:
-    """A host's monotonic clock. It starts at any value, and is a little fast or slow."""
+    """A host's monotonic clock, which has an arbitrary offset and runs slightly fast or slow."""
 
     def __init__(self, engine: Engine, rate: float, offset: float) -> None:
         self._engine = engine
@@ -99,23 +112,21 @@ class Clock:
     def now(self) -> float:
         return self._engine.now * self._rate + self._offset
 
-    def true(self, local: float) -> float:
-        """The true time at which this clock shows `local`."""
+    def to_true_time(self, local: float) -> float:
+        """Convert a reading of this clock to true time."""
         return (local - self._offset) / self._rate
 
     def after(self, seconds: float, callback: Callback) -> Timer:
-        """Runs `callback` when this clock has advanced by `seconds`."""
+        """Run `callback` when this clock has advanced by `seconds`."""
         return self._engine.after(seconds / self._rate, callback)
 
     def at(self, local: float, callback: Callback) -> Timer:
-        """Runs `callback` when this clock shows `local`."""
-        return self._engine.at(self.true(local) + ROUNDED_S, callback)
+        """Run `callback` when this clock reads `local`."""
+        return self._engine.at(self.to_true_time(local) + EPSILON_S, callback)
 
 
 class Alarm:
-    """Calls a program at its next deadline, by its host's clock. An earlier alarm stays: the program is then called too early, and sets the
-    next one.
-    """
+    """A reusable timer that wakes a state machine at its next deadline, in local time."""
 
     def __init__(self, clock: Clock, callback: Callback) -> None:
         self._clock = clock
@@ -124,6 +135,10 @@ class Alarm:
         self._deadline = 0.0
 
     def set(self, deadline: float | None) -> None:
+        """Arm the alarm, unless `deadline` is None or the alarm is already due no later.
+
+        The callback can therefore run too early. It is then expected to set the alarm again.
+        """
         if deadline is None or (self._timer.is_set and self._deadline <= deadline):
             return
         self._timer.cancel()

@@ -1,8 +1,11 @@
-"""Links between hosts, and TCP connections over them.
+"""A model of the links between hosts, and of TCP connections over them.
 
-A link is one direction between two hosts. Data arrives in order within a connection, and in any order between two connections. Data that a
-broken link holds up is sent again after 0.2 s, 0.4 s, 0.8 s and so on, as by Linux, so it arrives some time after the link is repaired. It
-is lost only when one of the hosts loses its power. Data for a connection that does not exist is answered with a reset, which is sent once.
+A *link* is one direction between two hosts. Data is ordered within a connection, but not between
+connections.
+
+As on Linux, data that meets a broken link is retransmitted after 0.2 s, 0.4 s, 0.8 s and so on, so
+it arrives some time after the link is repaired. It is lost only if one of the hosts loses power.
+Data for a closed connection triggers a reset, which is not retransmitted.
 """
 
 from __future__ import annotations
@@ -15,171 +18,232 @@ from typing import Protocol
 from thirdvote.sim.engine import Engine
 from thirdvote.sim.schedule import ARBITRATOR
 
+# Linux's minimum retransmission timeout. It doubles with each attempt.
 RETRANSMIT_S = 0.2
-"""Linux's shortest retransmission timeout. It doubles with each try."""
 
-CONNECT_TRIES_S = (0.0, 1.0, 3.0, 7.0)
-"""When Linux sends its requests for a connection while there is no answer."""
+# When Linux sends an unanswered SYN, relative to the first one.
+SYN_RETRY_TIMES_S = (0.0, 1.0, 3.0, 7.0)
 
 
-SHARED = b"the cluster's"
-"""The fingerprint of the certificate that all nodes have at first."""
+# The fingerprint of the certificate that all nodes share at the start.
+INITIAL_FINGERPRINT = b"the cluster's"
 
 
 class Payload(Enum):
-    """The things that a connection carries. SERVER_HELLO and CLIENT_FINISHED stand for the TLS handshake: one round trip after STARTTLS."""
+    """The kinds of message on a connection.
+
+    SERVER_HELLO and CLIENT_FINISHED model the TLS handshake as one round trip after STARTTLS.
+    """
 
     DATA = auto()
     SERVER_HELLO = auto()
     CLIENT_FINISHED = auto()
+    # A TLS close_notify, followed by the end of the stream.
     GOODBYE = auto()
-    """TLS's close_notify, then the end."""
+    # The end of the stream, without a close_notify.
     END = auto()
 
 
 class Endpoint(Protocol):
     """One end of a connection: a process, and the kernel of its host."""
 
-    def arrived(self, connection: Connection, kind: Payload, data: bytes) -> None: ...
-    def reset(self, connection: Connection) -> None: ...
+    def on_message(self, connection: Connection, kind: Payload, data: bytes) -> None: ...
+    def on_reset(self, connection: Connection) -> None: ...
 
 
 class Listener(Protocol):
-    def listening(self) -> bool: ...
+    """An arbitrator's listening socket."""
+
+    def is_listening(self) -> bool: ...
     def accept(self, connection: Connection) -> Endpoint: ...
 
 
 class Network:
+    """The state of all hosts and links, and the open connections.
+
+    `latency_s` is the maximum one-way latency. All hosts are initially off.
+    """
+
     def __init__(self, engine: Engine, random: Random, latency_s: float) -> None:
-        """`latency_s` is the longest time for one direction. All hosts are off at first."""
         self.engine = engine
         self.powered: set[int] = set()
-        self.changed: Callable[[], None] = lambda: None
+        # Called when a link or a host goes up or down.
+        self.on_change: Callable[[], None] = lambda: None
+        # The arbitrators, by host.
         self.listeners: dict[int, Listener] = {}
-        """The arbitrators, by their hosts."""
         self._random = random
         self._latency_s = latency_s
-        self._split: frozenset[tuple[int, int]] = frozenset()
-        self._lossy: set[tuple[int, int]] = set()
+        self._split_links: frozenset[tuple[int, int]] = frozenset()
+        self._lossy_links: set[tuple[int, int]] = set()
         self._delays: dict[tuple[int, int], float] = {}
+        # Fingerprints of hosts that no longer use the shared certificate.
         self.certificates: dict[int, bytes] = {}
-        """Fingerprints of hosts that no longer use the shared certificate."""
-        self._connections = 0
-        self._open: dict[int, Connection] = {}
+        self._connection_count = 0
+        self._open_connections: dict[int, Connection] = {}
 
-    # ---- links
-
-    def up(self, source: int, target: int) -> bool:
+    def is_link_up(self, source: int, target: int) -> bool:
+        """Return whether packets from `source` reach `target`."""
         link = (source, target)
         powered = self.powered
-        return source in powered and target in powered and link not in self._split and link not in self._lossy
+        return (
+            source in powered
+            and target in powered
+            and link not in self._split_links
+            and link not in self._lossy_links
+        )
 
-    def both_ways(self, host: int, other: int) -> bool:
-        return self.up(host, other) and self.up(other, host)
+    def can_communicate(self, host: int, other: int) -> bool:
+        return self.is_link_up(host, other) and self.is_link_up(other, host)
 
     def latency(self, source: int, target: int) -> float:
+        """Draw a random one-way latency, and add any injected delay."""
         base = self._latency_s * (0.2 + 0.8 * self._random.random())
-        return base + self._delays.get((source, target), 0.0) if self._delays else base
+        if not self._delays:
+            return base
+        return base + self._delays.get((source, target), 0.0)
 
     def split(self, sides: Iterable[Iterable[int]]) -> None:
-        side_of = {host: number for number, side in enumerate(sides) for host in side}
-        self._split = frozenset((source, target) for source in side_of for target in side_of if side_of[source] != side_of[target])
-        self.changed()
+        """Break all links between hosts on different sides. This replaces any earlier split."""
+        side_by_host = {host: index for index, side in enumerate(sides) for host in side}
+        self._split_links = frozenset(
+            (source, target)
+            for source in side_by_host
+            for target in side_by_host
+            if side_by_host[source] != side_by_host[target]
+        )
+        self.on_change()
 
-    def lose(self, source: int, target: int) -> None:
-        self._lossy.add((source, target))
-        self.changed()
+    def drop_packets(self, source: int, target: int) -> None:
+        """Drop all packets from `source` to `target` until `heal` is called."""
+        self._lossy_links.add((source, target))
+        self.on_change()
 
     def delay(self, host: int, other: int, seconds: float) -> None:
         self._delays[host, other] = self._delays[other, host] = seconds
 
     def heal(self) -> None:
-        self._lossy.clear()
+        self._lossy_links.clear()
         self._delays.clear()
         self.split(())
 
     def switch_on(self, host: int) -> None:
         self.powered.add(host)
-        self.changed()
+        self.on_change()
 
     def switch_off(self, host: int) -> None:
-        """Drops the host's connections without telling the other ends."""
+        """Power off a host. Its peers are not notified that their connections are gone."""
         self.powered.discard(host)
-        for connection in list(self._open.values()):
+        for connection in list(self._open_connections.values()):
             connection.lose_host(host)
-        self.changed()
+        self.on_change()
 
-    # ---- connections
+    def dial(
+        self,
+        host: int,
+        on_result: Callable[[Connection | None], None],
+        arbitrator: int | None = None,
+    ) -> ConnectAttempt:
+        """Start connecting to the given arbitrator, or to any if it is None.
 
-    def dial(self, host: int, outcome: Callable[[Connection | None], None], arbitrator: int | None = None) -> Dialling:
-        """Connects to the arbitrator. `outcome` gets None if it refuses, and is not called if it cannot be reached.
+        `on_result` receives the connection, or None if every address refused it. It is not called
+        if an address is unreachable.
 
-        Several arbitrators have one name with several addresses, which are tried in turn. Each attempt gets them in another order.
+        A group of arbitrators has one DNS name with several addresses. Each attempt tries them in a
+        new random order.
         """
         arbitrators = list(self.listeners) if arbitrator is None else [arbitrator]
         if len(arbitrators) > 1:
             self._random.shuffle(arbitrators)
-        return Dialling(self, host, arbitrators, outcome)
+        return ConnectAttempt(self, host, arbitrators, on_result)
 
     def open(self, host: int, arbitrator: int = ARBITRATOR) -> Connection:
-        self._connections += 1
-        connection = Connection(self, self._connections, host, arbitrator)
-        self._open[connection.number] = connection
+        """Establish a connection at once. The caller must set its `client`."""
+        self._connection_count += 1
+        connection = Connection(self, self._connection_count, host, arbitrator)
+        self._open_connections[connection.number] = connection
         connection.server = self.listeners[arbitrator].accept(connection)
         return connection
 
     def forget(self, connection: Connection) -> None:
-        self._open.pop(connection.number, None)
+        self._open_connections.pop(connection.number, None)
 
 
-class Dialling:
-    """An attempt to connect, which lasts until `cancel`. The next address is tried when one refuses, not when one is silent."""
+class ConnectAttempt:
+    """A pending `connect` call.
 
-    def __init__(self, network: Network, host: int, arbitrators: list[int], outcome: Callable[[Connection | None], None]) -> None:
+    It moves on to the next address when one refuses the connection, but not when one is silent. It
+    has no timeout, so the caller must `cancel` it.
+    """
+
+    def __init__(
+        self,
+        network: Network,
+        host: int,
+        arbitrators: list[int],
+        on_result: Callable[[Connection | None], None],
+    ) -> None:
         self._network = network
         self._host = host
         self._arbitrators = arbitrators
-        self._outcome = outcome
-        self._cancelled = False
-        self._attempt = 0
-        self._begin()
+        self._on_result = on_result
+        # Whether the attempt was cancelled, or has delivered its result.
+        self._is_finished = False
+        # The index in `arbitrators` of the address that is being tried.
+        self._address_index = 0
+        self._try_address()
 
     def cancel(self) -> None:
-        self._cancelled = True
+        self._is_finished = True
 
-    def _begin(self) -> None:
-        attempt = self._attempt
-        for seconds in CONNECT_TRIES_S:
+    def _try_address(self) -> None:
+        address_index = self._address_index
+        for seconds in SYN_RETRY_TIMES_S:
             if seconds:
-                self._network.engine.after(seconds, lambda: self._ask(attempt))
-        self._ask(attempt)
+                self._network.engine.after(seconds, lambda: self._send_syn(address_index))
+        self._send_syn(address_index)
 
-    def _ask(self, attempt: int) -> None:
-        network, host = self._network, self._host
-        if self._cancelled or attempt != self._attempt:
+    def _send_syn(self, address_index: int) -> None:
+        if not self._is_current(address_index):
             return
-        arbitrator = self._arbitrators[attempt]
-        if network.both_ways(host, arbitrator):
+        network = self._network
+        host = self._host
+        arbitrator = self._arbitrators[address_index]
+        if network.can_communicate(host, arbitrator):
             round_trip = network.latency(host, arbitrator) + network.latency(arbitrator, host)
-            network.engine.after(round_trip, lambda: self._answered(attempt))
+            network.engine.after(round_trip, lambda: self._on_syn_reply(address_index))
 
-    def _answered(self, attempt: int) -> None:
-        network, arbitrator = self._network, self._arbitrators[attempt]
-        if self._cancelled or attempt != self._attempt or not network.both_ways(self._host, arbitrator):
+    def _is_current(self, address_index: int) -> bool:
+        return not self._is_finished and address_index == self._address_index
+
+    def _on_syn_reply(self, address_index: int) -> None:
+        network = self._network
+        arbitrator = self._arbitrators[address_index]
+        if not self._is_current(address_index) or not network.can_communicate(
+            self._host, arbitrator
+        ):
             return
-        if network.listeners[arbitrator].listening():
-            self._cancelled = True
-            self._outcome(network.open(self._host, arbitrator))
-        elif attempt + 1 < len(self._arbitrators):
-            self._attempt += 1
-            self._begin()
+        if network.listeners[arbitrator].is_listening():
+            self._is_finished = True
+            self._on_result(network.open(self._host, arbitrator))
+        elif address_index + 1 < len(self._arbitrators):
+            self._address_index += 1
+            self._try_address()
         else:
-            self._cancelled = True
-            self._outcome(None)
+            self._is_finished = True
+            self._on_result(None)
 
 
 class Stream:
-    """One direction of a connection. `sent` and `received` count messages."""
+    """One direction of a connection.
+
+    Attributes:
+        last_arrival: When the latest message is due at the target, if the link is up.
+        sent: The number of messages sent.
+        received: The number of messages delivered.
+        acknowledged_at: When the TCP ACK for the last delivered message reaches the sender, or
+            infinity if the return link was down.
+        blocked: The messages that are waiting for a retransmission.
+    """
 
     def __init__(self, connection: Connection, source: int, target: int) -> None:
         self.connection = connection
@@ -196,15 +260,16 @@ class Stream:
         network = self.connection.network
         self.sent += 1
         arrival = network.engine.now + network.latency(self.source, self.target)
+        # A message must not overtake an earlier one that drew a longer latency.
         self.last_arrival = max(arrival, self.last_arrival)
-        network.engine.at(self.last_arrival, lambda: self._arrive(kind, data))
+        network.engine.at(self.last_arrival, lambda: self._on_arrival(kind, data))
 
-    def _arrive(self, kind: Payload, data: bytes) -> None:
+    def _on_arrival(self, kind: Payload, data: bytes) -> None:
         if self.connection.dead:
             return
         if self.blocked:
             self.blocked.append((kind, data))
-        elif self.connection.network.up(self.source, self.target):
+        elif self.connection.network.is_link_up(self.source, self.target):
             self._deliver(kind, data)
         else:
             self.blocked.append((kind, data))
@@ -215,18 +280,20 @@ class Stream:
         network = self.connection.network
         if self.connection.dead:
             return
-        if not network.up(self.source, self.target):
+        if not network.is_link_up(self.source, self.target):
             self.retry_s *= 2
             network.engine.after(self.retry_s, self._retry)
             return
-        waiting, self.blocked = self.blocked, []
+        waiting = self.blocked
+        self.blocked = []
         for kind, data in waiting:
             self._deliver(kind, data)
 
     def _deliver(self, kind: Payload, data: bytes) -> None:
         self.received += 1
-        connection, network = self.connection, self.connection.network
-        if network.up(self.target, self.source):
+        connection = self.connection
+        network = connection.network
+        if network.is_link_up(self.target, self.source):
             self.acknowledged_at = network.engine.now + network.latency(self.target, self.source)
         else:
             self.acknowledged_at = float("inf")
@@ -234,54 +301,71 @@ class Stream:
 
 
 class Connection:
-    """A connection from a node to an arbitrator. An end that is None is closed, though its kernel may still be sending.
+    """A TCP connection from a node to an arbitrator.
 
-    `end_arrived`: the arbitrator's host knows that the node's end is closed. `secured`: it has TLS.
+    The two ends close independently, and a peer learns of it in one of three ways:
+
+        `close_client`, `close_server`   A last message arrives after all earlier data.
+        `abort_client`                   A reset arrives, unless the link is down.
+        `lose_host`                      Nothing is sent. The peer gets a reset only if its data
+                                         reaches the host after that is on again.
+
+    Attributes:
+        client: The node's end, or None if it is closed. Its kernel may still be sending.
+        server: The arbitrator's end, likewise.
+        up: The stream from the node to the arbitrator. `down` is the reverse.
+        dead: Whether both ends are gone, so that data in flight is dropped.
+        end_arrived: Whether the arbitrator's host knows that the node's end is closed.
+        secured: Whether the node has completed the TLS handshake.
     """
 
-    def __init__(self, network: Network, number: int, host: int, arbitrator: int = ARBITRATOR) -> None:
+    def __init__(
+        self, network: Network, number: int, host: int, arbitrator: int = ARBITRATOR
+    ) -> None:
         self.network = network
         self.number = number
         self.host = host
         self.arbitrator = arbitrator
-        self.certificate = network.certificates.get(host, SHARED)
+        self.certificate = network.certificates.get(host, INITIAL_FINGERPRINT)
         self.client: Endpoint | None = None
         self.server: Endpoint | None = None
         self.up = Stream(self, host, arbitrator)
         self.down = Stream(self, arbitrator, host)
         self.dead = False
-        self.end_arrived = self.secured = False
+        self.end_arrived = False
+        self.secured = False
 
     def deliver(self, target: int, kind: Payload, data: bytes) -> None:
         endpoint = self.server if target == self.arbitrator else self.client
         if endpoint is not None:
-            endpoint.arrived(self, kind, data)
+            endpoint.on_message(self, kind, data)
         else:
-            self._reset(target)
+            self._send_reset(target)
 
     @property
-    def works(self) -> bool:
-        """The arbitrator's end is open, and no data of either side is held up."""
+    def is_usable(self) -> bool:
+        """Whether the arbitrator's end is open and neither direction is blocked."""
         return self.server is not None and not self.up.blocked and not self.down.blocked
 
     def all_acknowledged(self) -> bool:
-        """Whether the arbitrator's kernel knows that the node's kernel has received everything."""
-        down = self.down
-        return down.received == down.sent and (
-            down.acknowledged_at <= self.network.engine.now or self.network.up(self.host, self.arbitrator)
-        )
+        """Return whether the arbitrator's kernel has a TCP ACK for everything it has sent."""
+        if self.down.received != self.down.sent:
+            return False
+        # As a simplification, the ACK counts as received at once while the return link is up.
+        ack_has_arrived = self.down.acknowledged_at <= self.network.engine.now
+        return ack_has_arrived or self.network.is_link_up(self.host, self.arbitrator)
 
     def close_client(self, kind: Payload) -> None:
-        """`kind` is GOODBYE or END. Without TLS there is no goodbye."""
+        """Close the node's end with GOODBYE or END. Without TLS, END is sent in either case."""
         if self.client is not None:
             self.client = None
             self.up.send(kind if self.secured else Payload.END)
 
     def abort_client(self) -> None:
-        """Resets the connection, as the kernel does for a killed process that had not read everything."""
+        """Reset the connection, as the kernel does for a killed process with unread data."""
         if self.client is not None:
             self.client = None
-            self._reset(self.host)
+            self._send_reset(self.host)
 
     def close_server(self) -> None:
         if self.server is not None:
@@ -289,28 +373,30 @@ class Connection:
             self.down.send(Payload.END)
 
     def lose_host(self, host: int) -> None:
-        """Ends both directions. Data from the lost host that has not arrived is not sent again."""
+        """Drop a host's end after a power cut, along with the data it had to retransmit."""
         if host not in (self.host, self.arbitrator):
             return
         stream = self.down if host == self.arbitrator else self.up
         stream.blocked.clear()
-        self._lose_end(host)
+        self._drop_end(host)
 
-    def _reset(self, source: int) -> None:
-        """The host `source` does not know the connection, and tells the other one once. The reset overtakes no data."""
+    def _send_reset(self, source: int) -> None:
+        """Send one RST from `source`. It does not overtake data that was sent earlier."""
         target = self.arbitrator if source == self.host else self.host
         sent_before = self.up if source == self.host else self.down
-        if self.network.up(source, target):
+        if self.network.is_link_up(source, target):
             arrival = self.network.engine.now + self.network.latency(source, target)
-            self.network.engine.at(max(arrival, sent_before.last_arrival), lambda: self._take_reset(target))
+            self.network.engine.at(
+                max(arrival, sent_before.last_arrival), lambda: self._on_reset(target)
+            )
 
-    def _take_reset(self, target: int) -> None:
+    def _on_reset(self, target: int) -> None:
         endpoint = self.server if target == self.arbitrator else self.client
         if endpoint is not None:
-            self._lose_end(target)
-            endpoint.reset(self)
+            self._drop_end(target)
+            endpoint.on_reset(self)
 
-    def _lose_end(self, host: int) -> None:
+    def _drop_end(self, host: int) -> None:
         if host == self.arbitrator:
             self.server = None
         else:

@@ -1,7 +1,23 @@
-"""A model of corosync-qdevice around the program's own session of a node: its votes, its polls, and what it does without an arbitrator.
+"""A model of `corosync-qdevice`, built on thirdvote's real `ClientSession`.
 
-Before it connects again, the whole process sleeps. While the heuristics for a new ring run, it does not poll, but it receives votes and
-remembers them.
+It covers how the daemon votes, polls Corosync, and behaves without an arbitrator. Two quirks of the
+real daemon matter:
+
+- Before it reconnects, the whole process sleeps.
+- While the heuristics for a new ring run, it does not poll, but it still receives and stores votes.
+
+The daemon passes its vote to Corosync by *polling*, at once and then periodically. What it does
+depends on its current `vote`:
+
+    ACK              It polls with the vote.
+    NACK             It polls without the vote.
+    WAIT_FOR_REPLY   It has reported a ring or its initial state, and does not poll until the
+                     arbitrator has decided.
+    ASK_LATER        It does not poll either. This is the vote at startup.
+
+When the ring changes, the daemon pauses polling while it runs the heuristics. If it is connected,
+it then reports the ring, and switches to WAIT_FOR_REPLY. Corosync keeps the old quorum until the
+next poll or its sync timeout. A disconnected daemon changes an ACK to NACK at once.
 """
 
 from __future__ import annotations
@@ -9,124 +25,125 @@ from __future__ import annotations
 from functools import partial
 from typing import assert_never
 
-from thirdvote.protocol import node_session
-from thirdvote.protocol.node_session_rules import Cause, Follows, SessionState
+from thirdvote.core.protocol import client_session
+from thirdvote.core.protocol.client_rules import DisconnectAction, DisconnectCause, SessionState
 from thirdvote.sim.daemon import Daemon
 from thirdvote.sim.engine import Callback, Timer
 from thirdvote.sim.network import Connection, Payload
 from thirdvote.types import Algorithm, Heuristics, NodeInfo, RingId, Vote
 
-SLEEP_MOST = 0.9
-"""The longest sleep before the daemon connects again, in poll intervals."""
+# The longest sleep before a reconnect, as a fraction of the poll interval.
+MAX_RECONNECT_DELAY_RATIO = 0.9
 
-FIRST_NUMBER = 1
+INITIAL_SEQUENCE_NUMBER = 1
 
 
 class StockDaemon(Daemon):
-    session: node_session.NodeSession | None = None
+    """A simulated `corosync-qdevice`."""
 
-    def __post_init__(self) -> None:
-        super().__post_init__()
+    session: client_session.ClientSession | None = None
+
+    def _init_state(self) -> None:
         self.vote = Vote.ASK_LATER
         self._poll_timer: Timer | None = None
-        self._paused = False
+        self._polling_paused = False
         self._heuristics_run = 0
-        self._heuristics_for: list[Callback] = []
-        self._number = FIRST_NUMBER
+        # The callbacks that wait for the current run of the heuristics.
+        self._heuristics_callbacks: list[Callback] = []
+        self._sequence_number = INITIAL_SEQUENCE_NUMBER
         self._ring_id = self.corosync.ring.ring_id
         self._members: tuple[NodeInfo, ...] = ()
         self._heuristics = Heuristics.PASS if self.setup.heuristics_s else Heuristics.UNDEFINED
         self._quorate = False
         self._quorum: tuple[NodeInfo, ...] = ()
-        self._echo_waits = False
+        self._awaiting_echo_reply = False
 
-    # ---- the process
-
-    def _begin(self) -> None:
+    def _on_start(self) -> None:
         self.vote = Vote.ASK_LATER
-        self._paused = False
-        self._number = FIRST_NUMBER
+        self._polling_paused = False
+        self._sequence_number = INITIAL_SEQUENCE_NUMBER
         ring = self.corosync.ring
-        self._ring_id, self._members = ring.ring_id, ring.node_infos
+        self._ring_id = ring.ring_id
+        self._members = ring.node_infos
         self._read_quorum()
         self._connect()
 
-    def _clear(self) -> None:
-        self._heuristics_for.clear()
+    def _on_exit(self) -> None:
+        self._heuristics_callbacks.clear()
         self.session = None
         if self._poll_timer is not None:
             self._poll_timer.cancel()
             self._poll_timer = None
 
-    def _end(self) -> None:
-        """Votes NACK once, unregisters, and closes the connection with a goodbye."""
-        self._say("ends in order")
-        self.ended_at = self.engine.now
-        if self._gives_up():
-            self._update(Vote.NACK)
+    def _shut_down(self) -> None:
+        """Give up the vote if the algorithm does so, unregister, and close the connection."""
+        self._log("ends in order")
+        self.exited_at = self.engine.now
+        if self._should_give_up_vote():
+            self._set_vote(Vote.NACK)
         self.corosync.unregister()
         if self._connection is not None:
             self._connection.close_client(Payload.GOODBYE)
-        self._be_off()
+        self._tear_down()
 
-    # ---- corosync calls back
-
-    def ring_changed(self) -> None:
+    def on_ring_changed(self) -> None:
         ring = self.corosync.ring
-        self._soon(partial(self._nodelist, ring.ring_id, ring.node_infos))
+        self._run_soon(partial(self._on_ring_changed, ring.ring_id, ring.node_infos))
 
-    def quorum_changed(self) -> None:
-        self._soon(self._quorum_callback)
+    def on_quorum_changed(self) -> None:
+        self._run_soon(self._on_quorum_changed)
 
-    def _nodelist(self, ring_id: RingId, members: tuple[NodeInfo, ...]) -> None:
-        self._ring_id, self._members = ring_id, members
+    def _on_ring_changed(self, ring_id: RingId, members: tuple[NodeInfo, ...]) -> None:
+        self._ring_id = ring_id
+        self._members = members
         if not self.connected and self.vote is Vote.ACK:
-            self._update(Vote.NACK)
-        self._paused = True
-        self._run_heuristics(self._membership_ready)
+            self._set_vote(Vote.NACK)
+        self._polling_paused = True
+        self._run_heuristics(self._report_membership)
 
-    def _membership_ready(self) -> None:
-        self._paused = False
+    def _report_membership(self) -> None:
+        self._polling_paused = False
         if self.session is not None:
             connected = self.connected
-            self._act(self.session.membership_changed(self._ring_id, self._members, self._heuristics))
+            self._handle_outputs(
+                self.session.on_membership_changed(self._ring_id, self._members, self._heuristics)
+            )
             if connected:
-                self._update(Vote.WAIT_FOR_REPLY)
+                self._set_vote(Vote.WAIT_FOR_REPLY)
                 return
         if self.vote is Vote.ACK:
-            self._update(Vote.NACK)
+            self._set_vote(Vote.NACK)
 
-    def _quorum_callback(self) -> None:
+    def _on_quorum_changed(self) -> None:
         self._read_quorum()
         if self.session is not None:
-            self._act(self.session.quorum_changed(self._quorum, self._quorate))
+            self._handle_outputs(self.session.on_quorum_changed(self._quorum, self._quorate))
         if not self.connected and self.vote is Vote.ACK:
-            self._update(Vote.NACK)
+            self._set_vote(Vote.NACK)
 
     def _read_quorum(self) -> None:
         self._quorate = self.corosync.report.quorate
         self._quorum = self.corosync.quorum_list()
 
-    def _run_heuristics(self, done: Callback) -> None:
-        """A new run replaces the current one. Its result is for everything that waits."""
+    def _run_heuristics(self, callback: Callback) -> None:
+        """Restart the heuristics. All waiting callbacks run when the newest run finishes."""
         if not self.setup.heuristics_s:
-            done()
+            callback()
             return
-        if done not in self._heuristics_for:
-            self._heuristics_for.append(done)
+        if callback not in self._heuristics_callbacks:
+            self._heuristics_callbacks.append(callback)
         self._heuristics_run += 1
-        self._after_heuristics(partial(self._heuristics_ready, self._heuristics_run))
+        self._after_heuristics(partial(self._on_heuristics_done, self._heuristics_run))
 
-    def _heuristics_ready(self, run: int) -> None:
+    def _on_heuristics_done(self, run: int) -> None:
         if run == self._heuristics_run:
-            waiting, self._heuristics_for = self._heuristics_for, []
-            for done in waiting:
-                done()
+            waiting = self._heuristics_callbacks
+            self._heuristics_callbacks = []
+            for callback in waiting:
+                callback()
 
-    # ---- the vote
-
-    def _gives_up(self) -> bool:
-        """Whether it votes NACK without an arbitrator."""
+    def _should_give_up_vote(self) -> bool:
+        """Return whether the daemon switches to NACK when it has no arbitrator."""
         match self.setup.algorithm:
             case Algorithm.FFSPLIT:
                 return True
@@ -135,11 +152,12 @@ class StockDaemon(Daemon):
             case _:
                 return False
 
-    def _update(self, vote: Vote) -> None:
+    def _set_vote(self, vote: Vote) -> None:
+        """Adopt a vote. The daemon polls Corosync only while its vote is ACK or NACK."""
         if vote is Vote.NO_CHANGE:
             return
         if vote is not self.vote:
-            self._say(f"takes {vote.name}")
+            self._log(f"takes {vote.name}")
         self.vote = vote
         if vote in (Vote.ACK, Vote.NACK):
             if self._poll_timer is None:
@@ -150,110 +168,130 @@ class StockDaemon(Daemon):
             self._poll_timer = None
 
     def _arm_poll(self) -> None:
-        self._poll_timer = self.clock.after(self.setup.poll_s, partial(self._now, self._tick, is_timer=True))
+        self._poll_timer = self.clock.after(
+            self.setup.poll_s, partial(self._run_or_queue, self._on_poll_timer, is_timer=True)
+        )
 
-    def _tick(self) -> None:
+    def _on_poll_timer(self) -> None:
         if self._poll_timer is not None:
             self._arm_poll()
             self._poll()
 
     def _poll(self) -> None:
-        if not self._paused and not self.corosync.poll(self._ring_id, self.vote is Vote.ACK) and self.corosync.running:
-            self._say(f"polls for ring {self._ring_id}, which is over")
-
-    # ---- the connection
+        if self._polling_paused:
+            return
+        accepted = self.corosync.poll(self._ring_id, cast=self.vote is Vote.ACK)
+        if not accepted and self.corosync.running:
+            self._log(f"polls for ring {self._ring_id}, which is over")
 
     def _connect(self) -> None:
-        standing = node_session.CorosyncState(
-            self._ring_id, self._configured, self._members, self._quorum, self._quorate, 1, self._heuristics
+        corosync_state = client_session.CorosyncState(
+            ring_id=self._ring_id,
+            config=self._configured_nodes,
+            members=self._members,
+            quorum=self._quorum,
+            quorate=self._quorate,
+            config_version=1,
+            heuristics=self._heuristics,
         )
-        self.session = node_session.NodeSession(self._identity, standing, self.clock.now(), self._number)
-        self._echo_waits = False
+        self.session = client_session.ClientSession(
+            self._identity, corosync_state, self.clock.now(), self._sequence_number
+        )
+        self._awaiting_echo_reply = False
         self._arm_session()
-        self._dialling = self.network.dial(self.node, lambda connection: self._now(partial(self._dialled, connection)))
+        self._connect_attempt = self.network.dial(
+            self.node,
+            lambda connection: self._run_or_queue(partial(self._on_connect_result, connection)),
+        )
 
-    def _dialled(self, connection: Connection | None) -> None:
-        """If the connection was refused, it does nothing until the connect timer ends."""
+    def _on_connect_result(self, connection: Connection | None) -> None:
+        """Start the session. After a refusal, the daemon idles until its connect timeout."""
         if connection is None or self.session is None:
             return
         connection.client = self
         self._connection = connection
-        self._act(self.session.start())
+        self._handle_outputs(self.session.start())
 
-    def _take(self, connection: Connection, kind: Payload, data: bytes) -> None:
+    def _on_message(self, connection: Connection, kind: Payload, data: bytes) -> None:
         session = self.session
         if connection is not self._connection or session is None:
             return
         match kind:
             case Payload.DATA:
-                self._act(session.receive(data, self.clock.now()))
+                self._handle_outputs(session.receive(data, self.clock.now()))
             case Payload.SERVER_HELLO:
                 connection.secured = True
                 connection.up.send(Payload.CLIENT_FINISHED)
-                self._act(session.secured())
+                self._handle_outputs(session.on_handshake_completed())
             case Payload.END | Payload.GOODBYE:
-                self._act(session.lost(Cause.END_OF_STREAM, "the arbitrator's end is gone"))
+                self._handle_outputs(
+                    session.on_connection_lost(
+                        DisconnectCause.END_OF_STREAM, "the arbitrator's end is gone"
+                    )
+                )
             case _:
                 raise AssertionError(kind)
 
-    def _act(self, outputs: list[node_session.Output]) -> None:
+    def _handle_outputs(self, outputs: list[client_session.Output]) -> None:
         for output in outputs:
             match output:
-                case node_session.Send(data):
+                case client_session.Send(data):
                     if self._connection is not None:
                         self._connection.up.send(Payload.DATA, data)
-                case node_session.VoteReceived(vote, ring_id, counts):
+                case client_session.VoteReceived(vote, ring_id, counts):
                     if counts:
-                        self._update(vote)
+                        self._set_vote(vote)
                     else:
-                        self._say(f"does not count {vote.name} for ring {ring_id}")
-                case node_session.EchoAnswered():
-                    self._echo_waits = False
-                case node_session.Connected():
-                    self._run_heuristics(self._introduce)
-                case node_session.BeginTls() | node_session.ArbitratorsTold():
-                    pass  # the simulated network sends the server's hello, and a stock node asks for no arbitrators
-                case node_session.Close(_, follows, reason):
-                    self._disconnected(follows, reason)
+                        self._log(f"does not count {vote.name} for ring {ring_id}")
+                case client_session.EchoAnswered():
+                    self._awaiting_echo_reply = False
+                case client_session.Connected():
+                    self._run_heuristics(self._send_initial_state)
+                case client_session.StartHandshake() | client_session.ArbitratorsReceived():
+                    # The simulated arbitrator starts the handshake, and a stock daemon does not
+                    # request the list of arbitrators.
+                    pass
+                case client_session.Close(_, action, reason):
+                    self._on_disconnected(action, reason)
                 case _:
                     assert_never(output)
         self._arm_session()
 
-    def _introduce(self) -> None:
+    def _send_initial_state(self) -> None:
         if self.session is not None and self.session.state is SessionState.JOINED:
-            self._say("is connected")
+            self._log("is connected")
             self.is_dead = False
-            outputs = self.session.introduce()
-            self._update(Vote.WAIT_FOR_REPLY)
-            self._act(outputs)
+            outputs = self.session.send_initial_state()
+            self._set_vote(Vote.WAIT_FOR_REPLY)
+            self._handle_outputs(outputs)
 
-    def _disconnected(self, follows: Follows, reason: str) -> None:
-        self._say(f"has lost its arbitrator: {reason}")
+    def _on_disconnected(self, action: DisconnectAction, reason: str) -> None:
+        self._log(f"has lost its arbitrator: {reason}")
         assert self.session is not None
-        self._number = self.session.last_number
+        self._sequence_number = self.session.last_sequence_number
         had_connection = self._connection is not None
         if self._connection is not None:
             self._connection.close_client(Payload.GOODBYE)
-        self._connection = self.session = None
-        if self._dialling is not None:
-            self._dialling.cancel()
-        self._paused = False
-        if self._gives_up():
-            self._update(Vote.NACK)
-        if follows is Follows.EXIT:
-            self._exit()
+        self._connection = None
+        self.session = None
+        if self._connect_attempt is not None:
+            self._connect_attempt.cancel()
+        self._polling_paused = False
+        if self._should_give_up_vote():
+            self._set_vote(Vote.NACK)
+        if action is DisconnectAction.EXIT:
+            self._exit_with_error()
         elif had_connection:
-            self._waiting.append(self._connect)
-            self._sleep(self.random.random() * SLEEP_MOST * self.setup.poll_s)
+            # The whole process sleeps, and reconnects when it wakes up.
+            self._queued_input.append(self._connect)
+            self._sleep(self.random.random() * MAX_RECONNECT_DELAY_RATIO * self.setup.poll_s)
         else:
             self._connect()
-
-    # ---- the session's timer
 
     def _arm_session(self) -> None:
         self._alarm.set(self.session.deadline() if self.session is not None else None)
 
-    def _elapsed(self) -> None:
+    def _on_alarm(self) -> None:
         session = self.session
         deadline = session.deadline() if session is not None else None
         if session is None or deadline is None:
@@ -262,15 +300,19 @@ class StockDaemon(Daemon):
         if now < deadline:
             self._arm_session()
         elif session.state in (SessionState.JOINED, SessionState.RUNNING):
-            self._echo(session, now)
+            self._on_echo_timer(session, now)
         else:
-            self._act(session.elapsed(now))
+            self._handle_outputs(session.on_timer(now))
 
-    def _echo(self, session: node_session.NodeSession, now: float) -> None:
-        """A node with quorum ignores, with lms and wait_for_all, a missing answer to its echo, except for a log message."""
-        if self._echo_waits and self.setup.algorithm is Algorithm.LMS and not self._gives_up():
+    def _on_echo_timer(self, session: client_session.ClientSession, now: float) -> None:
+        # With lms and wait_for_all, a quorate node only logs a missing echo reply.
+        if (
+            self._awaiting_echo_reply
+            and self.setup.algorithm is Algorithm.LMS
+            and not self._should_give_up_vote()
+        ):
             self._alarm.set(now + self.setup.heartbeat_s)
             return
-        outputs = session.elapsed(now)
-        self._echo_waits = bool(outputs) and isinstance(outputs[0], node_session.Send)
-        self._act(outputs)
+        outputs = session.on_timer(now)
+        self._awaiting_echo_reply = bool(outputs) and isinstance(outputs[0], client_session.Send)
+        self._handle_outputs(outputs)

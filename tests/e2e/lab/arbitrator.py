@@ -1,4 +1,4 @@
-"""The machine with the server under test: under the names of the stock programs, whoever's they are, or as `thirdvote serve`."""
+"""The lab machine that runs the server under test, as `corosync-qnetd` or `thirdvote serve`."""
 
 from __future__ import annotations
 
@@ -11,85 +11,95 @@ from abc import ABC, abstractmethod
 from pathlib import Path
 
 from tests.e2e.lab.machine import Machine
-from tests.e2e.lab.namespaces import POLL_SECONDS, CommandFailed, Program, run
-from tests.e2e.lab.settings import TlsOfServer
+from tests.e2e.lab.namespaces import POLL_INTERVAL_S, LabCommandError, Program, run
+from tests.e2e.lab.settings import ServerTlsMode
 
-STOCK_NAMES = ("corosync-qnetd", "corosync-qnetd-tool", "corosync-qnetd-certutil")
+STOCK_PROGRAMS = ("corosync-qnetd", "corosync-qnetd-tool", "corosync-qnetd-certutil")
 STOCK_DATABASE = "qnetd/nssdb"
-DATA = "/var/lib/thirdvote"
-"""Where it is for root."""
-
-CONTROL_SOCKET = f"{DATA}/control.sock"
-STATUS = b'{"command": "status"}\n'
 STOCK_SOCKET = "/run/corosync-qnetd/corosync-qnetd.sock"
 
-LAST_NUMBER = 100
-START_SECONDS_MAX = 60
+# The default data directory for root.
+DATA_DIR = "/var/lib/thirdvote"
+CONTROL_SOCKET = f"{DATA_DIR}/control.sock"
+STATUS_REQUEST = b'{"command": "status"}\n'
 
-SERVER = os.environ.get("THIRDVOTE_TEST_SERVER", "thirdvote")
-"""Whose programs are tested under the stock names: "thirdvote" for ours, "stock" for Debian's."""
+# A settings file for `--config`. Without it, the handover waits for HA guests when a node fails
+# after a split.
+WITHOUT_HA_GUESTS = str(Path(__file__).with_name("without_ha_guests.toml"))
+
+# The last byte of the arbitrator's address.
+ARBITRATOR_NUMBER = 100
+START_TIMEOUT_S = 60
+
+# The implementation behind the stock command names: "thirdvote", or "stock" for Debian's.
+SERVER_UNDER_TEST = os.environ.get("THIRDVOTE_TEST_SERVER", "thirdvote")
 
 
 class Arbitrator(Machine, ABC):
-    def __init__(self, switch, folder, name="arbitrator", number=LAST_NUMBER):
+    """A machine with a server and a certificate authority (CA)."""
+
+    def __init__(self, switch, folder, name="arbitrator", number=ARBITRATOR_NUMBER):
         super().__init__(switch, name, number, folder)
         self.server: Program | None = None
 
     @property
     @abstractmethod
     def authority(self):
-        """The folder with all that `make_authority` makes."""
+        """The directory with the CA's files."""
 
     @abstractmethod
-    def make_authority(self):
-        """The certificate that the nodes have to trust."""
+    def create_authority(self):
+        """Create the CA, and return the path of the certificate that nodes must trust."""
 
     @abstractmethod
     def sign(self, request, cluster_name):
-        """The cluster's certificate."""
+        """Sign a certificate request, and return the path of the cluster's certificate."""
 
     @abstractmethod
     def start_server(self):
-        """Returns when it answers."""
+        """Start the server, and wait until it responds."""
 
     def stop_server(self):
-        server, self.server = self.server, None
+        """Stop the server, and return its exit status (0 if none was started)."""
+        server = self.server
+        self.server = None
         return server.stop() if server else 0
 
     def power_off(self):
         super().power_off()
         self.server = None
 
-    def _start_and_wait(self, log, command, path, question):
-        """Returns when the server answers `question` at its socket `path`."""
-        self.server = self.start(log, *command)
-        deadline = time.monotonic() + START_SECONDS_MAX
+    def _start_and_wait(self, log_name, command, path, request):
+        """Start the server, and wait until it responds to `request` on the Unix socket `path`."""
+        self.server = self.start(log_name, *command)
+        deadline = time.monotonic() + START_TIMEOUT_S
         while self.server.running and time.monotonic() < deadline:
-            if answers(f"/proc/{self.pid}/root{path}", question):
+            if is_responding(f"/proc/{self.pid}/root{path}", request):
                 return
-            time.sleep(POLL_SECONDS)
-        raise CommandFailed(f"the server did not start:\n{self.server.log.read_text(encoding='utf-8', errors='replace')[-4000:]}")
+            time.sleep(POLL_INTERVAL_S)
+        log = self.server.log.read_text(encoding="utf-8", errors="replace")
+        raise LabCommandError(f"the server did not start:\n{log[-4000:]}")
 
 
-class StockNames(Arbitrator):
-    """What `pvecm` and the nodes' tools expect."""
+class QnetdArbitrator(Arbitrator):
+    """An arbitrator that is operated through the corosync-qnetd commands, as `pvecm` expects."""
 
-    def __init__(self, switch, folder, server=SERVER, **place):
-        super().__init__(switch, folder, **place)
-        self.tls: TlsOfServer = "on"
-        links = folder / "bin"
-        links.mkdir()
-        self.programs.append(str(links))
+    def __init__(self, switch, folder, server=SERVER_UNDER_TEST, **kwargs):
+        super().__init__(switch, folder, **kwargs)
+        self.tls: ServerTlsMode = "on"
+        bin_dir = folder / "bin"
+        bin_dir.mkdir()
+        self.extra_path.append(str(bin_dir))
         if server == "stock":
-            _link_stock_programs(links)
+            _link_stock_programs(bin_dir)
         else:
-            run([sys.executable, "-m", "thirdvote", "compat", str(links)])
+            run([sys.executable, "-m", "thirdvote", "compat", str(bin_dir)])
 
     @property
     def authority(self):
         return self.etc / STOCK_DATABASE
 
-    def make_authority(self):
+    def create_authority(self):
         self.run("corosync-qnetd-certutil", "-i")
         return self.authority / "qnetd-cacert.crt"
 
@@ -98,30 +108,29 @@ class StockNames(Arbitrator):
         return self.authority / f"cluster-{cluster_name}.crt"
 
     def start_server(self):
-        self._start_and_wait("qnetd", ("corosync-qnetd", "-f", "-d", "-s", self.tls), STOCK_SOCKET, b"status\n")
+        command = ("corosync-qnetd", "-f", "-d", "-s", self.tls)
+        self._start_and_wait("qnetd", command, STOCK_SOCKET, b"status\n")
 
     def qnetd_tool(self, *options):
         return self.run("corosync-qnetd-tool", *options)
 
 
-WITHOUT_HA_GUESTS = str(Path(__file__).with_name("without_ha_guests.toml"))
-"""A settings file for `--config`. Otherwise, the vote waits for HA guests when a node fails after a split."""
-
-
-class OwnNames(Arbitrator):
-    """The program under its own name, with the data where it is for root. `options` are those of `thirdvote serve`."""
+class ThirdvoteArbitrator(Arbitrator):
+    """An arbitrator that runs `thirdvote serve` with `options`, and root's data directory."""
 
     program: tuple[str, ...] = (sys.executable, "-m", "thirdvote")
 
-    def __init__(self, switch, folder, options=(), **place):
-        super().__init__(switch, folder, **place)
-        self.options = ("--enroll-ssh", "off", "--enroll-https", "off", "--dashboard", "off", *options)
+    def __init__(self, switch, folder, options=(), **kwargs):
+        super().__init__(switch, folder, **kwargs)
+        defaults = ("--enroll-ssh", "off", "--enroll-https", "off", "--dashboard", "off")
+        self.options = (*defaults, *options)
 
     @property
     def authority(self):
         return self.folder / "lib" / "thirdvote" / "pki"
 
-    def make_authority(self):
+    def create_authority(self):
+        # The server creates its CA when it first starts.
         self.start_server()
         return self.authority / "ca.crt"
 
@@ -131,26 +140,31 @@ class OwnNames(Arbitrator):
         return certificate
 
     def start_server(self):
-        self._start_and_wait("thirdvote", (*self.program, "serve", *self.options), CONTROL_SOCKET, STATUS)
+        command = (*self.program, "serve", *self.options)
+        self._start_and_wait("thirdvote", command, CONTROL_SOCKET, STATUS_REQUEST)
 
     def thirdvote(self, *arguments):
+        """Run a `thirdvote` command on this machine, and return its standard output."""
         return self.run(*self.program, *arguments)
 
 
-def answers(path, question):
-    """Whether a server answers at this socket. To start a program for each question would take the processor from the server."""
+def is_responding(path, request):
+    """Return whether a server responds to `request` on the Unix socket `path`.
+
+    Polling with the command line tool instead would take CPU time from the starting server.
+    """
     with socket.socket(socket.AF_UNIX) as client:
-        client.settimeout(START_SECONDS_MAX)
+        client.settimeout(START_TIMEOUT_S)
         try:
             client.connect(path)
-            client.sendall(question)
+            client.sendall(request)
             return bool(client.recv(1))
         except OSError:
             return False
 
 
-def _link_stock_programs(folder):
-    for name in STOCK_NAMES:
+def _link_stock_programs(directory):
+    for name in STOCK_PROGRAMS:
         program = shutil.which(name)
         assert program is not None, name
-        (folder / name).symlink_to(program)
+        (directory / name).symlink_to(program)

@@ -1,32 +1,36 @@
-"""Certificates that clusters of the same name have in common: to make them takes a processor four times as long as all else of a start."""
+"""A cache of certificates, shared by the clusters that have the same name.
+
+Creating certificates takes four times as much CPU time as all the rest of a cluster's startup.
+They can be reused because the arbitrator has the same address in every lab.
+"""
 
 import fcntl
 import shutil
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    pass
 
 
-class Certificates:
-    """Kept in `folder`, also for other processes. The arbitrators of all laboratories have the same address."""
+class CertificateCache:
+    """A cache in `folder`, which several processes can share."""
 
     def __init__(self, folder):
         self._folder = folder
         folder.mkdir(parents=True, exist_ok=True)
 
-    def give(self, cluster):
-        """The first cluster at this kind of arbitrator is enrolled, and those after it get copies."""
-        kept = self._folder / f"{type(cluster.arbitrator).__name__}-{cluster.settings.cluster_name}"
-        with kept.with_suffix(".lock").open("w") as lock:
+    def install(self, cluster):
+        """Install certificates on the cluster's nodes and arbitrator.
+
+        The first cluster for each name and arbitrator class is enrolled. Later ones get copies.
+        """
+        key = f"{type(cluster.arbitrator).__name__}-{cluster.settings.cluster_name}"
+        entry = self._folder / key
+        with entry.with_suffix(".lock").open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            if not kept.exists():
-                cluster.enrol()
-                unfinished = kept.with_suffix(".new")
-                shutil.copytree(cluster.arbitrator.authority, unfinished / "authority")
-                shutil.copytree(cluster.nodes[0].database, unfinished / "node")
-                unfinished.rename(kept)
+            if not entry.exists():
+                cluster.enroll()
+                staging = entry.with_suffix(".new")
+                shutil.copytree(cluster.arbitrator.authority, staging / "authority")
+                shutil.copytree(cluster.nodes[0].database, staging / "node")
+                staging.rename(entry)
                 return
-        shutil.copytree(kept / "authority", cluster.arbitrator.authority, dirs_exist_ok=True)
+        shutil.copytree(entry / "authority", cluster.arbitrator.authority, dirs_exist_ok=True)
         for node in cluster.nodes:
-            shutil.copytree(kept / "node", node.database, dirs_exist_ok=True)
+            shutil.copytree(entry / "node", node.database, dirs_exist_ok=True)

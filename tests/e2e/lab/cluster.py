@@ -1,4 +1,8 @@
-"""A cluster of real Corosync nodes, its arbitrator and the network between them."""
+"""A cluster of real Corosync nodes, with its arbitrator and the network between them.
+
+Start with `running_cluster`. It builds a lab: a `Switch`, and a `Machine` for each node and for the
+arbitrator. The cluster's `Watch` records what each node's Corosync reports about quorum.
+"""
 
 import os
 import re
@@ -9,21 +13,23 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Generic, TypeVar
 
-from tests.e2e.lab.arbitrator import Arbitrator, StockNames
+from tests.e2e.lab.arbitrator import Arbitrator
 from tests.e2e.lab.network import Switch
 from tests.e2e.lab.node import Node, corosync_conf
 from tests.e2e.lab.watch import Watch
 
-ALL_VOTES_SECONDS_MAX = 90
-"""Corosync forms a ring within 7 s, and then waits up to 30 s for the device, which tries to reach its arbitrator every 8 s."""
+# Corosync forms a ring within 7 s. It then waits up to 30 s for the daemon, which tries to reach
+# its arbitrator every 8 s.
+ALL_VOTES_TIMEOUT_S = 90
 
-LOG_TAIL_LINES, LOG_TAIL_BYTES = 120, 30_000
+LOG_TAIL_LINES = 120
+LOG_TAIL_BYTES = 30_000
 
 ArbitratorT = TypeVar("ArbitratorT", bound=Arbitrator)
 
 
 class Cluster(Generic[ArbitratorT]):
-    """Two or more nodes at one arbitrator."""
+    """Two or more nodes that use one arbitrator. The argument `nodes` is their number."""
 
     def __init__(self, switch, settings, nodes, arbitrator, folder):
         self.settings = settings
@@ -31,32 +37,44 @@ class Cluster(Generic[ArbitratorT]):
         self.watch = Watch()
         self.arbitrator = arbitrator
         self.nodes = [
-            Node(switch, number, folder / f"n{number}", number in settings.own_daemons, settings.suite) for number in range(1, nodes + 1)
+            Node(
+                switch,
+                node_id,
+                folder / f"n{node_id}",
+                has_own_daemon=node_id in settings.own_daemons,
+                suite=settings.suite,
+            )
+            for node_id in range(1, nodes + 1)
         ]
         self._authkey = os.urandom(256)
-        self._version = 0
+        self._config_version = 0
 
     def node(self, number):
+        """Return the node with this node ID."""
         return self.nodes[number - 1]
 
     @property
     def votes(self):
+        """The total number of votes, including those of the device."""
         return len(self.nodes) + self.settings.device_votes(len(self.nodes))
 
     def start(self, certificates=None):
-        """Everything up to all votes."""
+        """Set up and start all machines, and wait for all votes.
+
+        The cluster is enrolled, unless the cache `certificates` can provide its certificates.
+        """
         self.arbitrator.power_on()
         for node in self.nodes:
             self._power_on(node)
         if certificates is None:
-            self.enrol()
+            self.enroll()
         else:
-            certificates.give(self)
+            certificates.install(self)
         self.configure()
         self.restore()
 
     def restore(self):
-        """Repairs what a test has broken, and returns when the cluster has all votes."""
+        """Repair whatever a test has broken, and wait for all votes."""
         self.switch.heal()
         for node in self.nodes:
             node.set_heuristics(self.settings.heuristics)
@@ -71,48 +89,66 @@ class Cluster(Generic[ArbitratorT]):
         self.wait_all_votes()
 
     def start_nodes(self):
-        """Starts devices only in a ring of all nodes, where Corosync is new on a node.
+        """Start whatever is not running on any node.
 
-        A device that registers while the ring forms can end Corosync 3.1.7 on the other node: "Assertion `sender_node != NULL' failed".
+        Where Corosync had to be started, the daemon starts only once all nodes are in one ring. A
+        daemon that registers while the ring is forming can crash Corosync 3.1.7 on the other node:
+        "Assertion `sender_node != NULL' failed".
         """
-        started = [node for node in self.nodes if self._start_corosync(node)]
+        newly_started = [node for node in self.nodes if self._ensure_corosync(node)]
         for node in self.nodes:
-            if node not in started:
-                self._start_device(node)
-        everybody = frozenset(node.number for node in self.nodes)
-        if started:
+            if node not in newly_started:
+                self._ensure_daemon(node)
+        node_ids = frozenset(node.number for node in self.nodes)
+        if newly_started:
             self.watch.wait(
-                lambda now: all(now[node].ring == everybody for node in everybody), ALL_VOTES_SECONDS_MAX, "a ring of all nodes"
+                lambda states: all(states[node_id].ring == node_ids for node_id in node_ids),
+                ALL_VOTES_TIMEOUT_S,
+                "a ring of all nodes",
             )
-        for node in started:
-            self._start_device(node)
+        for node in newly_started:
+            self._ensure_daemon(node)
 
     def start_node(self, node):
-        """Starts what does not run: the power, corosync, its device."""
-        self._start_corosync(node)
-        self._start_device(node)
+        """Start the node's machine, Corosync and daemon, unless they are running."""
+        self._ensure_corosync(node)
+        self._ensure_daemon(node)
 
-    def _start_corosync(self, node):
-        """Whether it had to be started."""
+    def _ensure_corosync(self, node):
+        """Start Corosync unless it is running, and return whether it had to be started."""
         if not node.on:
             self._power_on(node)
-        if node.corosync is not None and node.corosync.running:
+        if node.is_corosync_running:
             return False
         if node.qdevice is not None and not node.has_own_daemon:
-            node.qdevice.kill()  # it ends with its corosync, but some seconds later
+            # The stock daemon exits when its Corosync has, but only some seconds later.
+            node.qdevice.kill()
         node.start_corosync()
-        self.watch.wait(lambda now: now[node.number].ring != frozenset(), ALL_VOTES_SECONDS_MAX, f"corosync starts on {node.name}")
+        self.watch.wait(
+            lambda states: states[node.number].ring != frozenset(),
+            ALL_VOTES_TIMEOUT_S,
+            f"corosync starts on {node.name}",
+        )
         return True
 
-    def _start_device(self, node):
+    def _ensure_daemon(self, node):
         if node.qdevice is None or not node.qdevice.running:
             node.start_qdevice()
 
     def add_node(self):
-        """As `pvecm add` does: the others read the new list, then it starts. Its daemon and its certificates are the first node's."""
+        """Add and return a node with the same certificates and kind of daemon as the first.
+
+        As with `pvecm add`, the other nodes load the new node list before the new node starts.
+        """
         first = self.nodes[0]
-        number = len(self.nodes) + 1
-        node = Node(self.switch, number, first.folder.parent / f"n{number}", first.has_own_daemon, first.suite)
+        node_id = len(self.nodes) + 1
+        node = Node(
+            self.switch,
+            node_id,
+            first.folder.parent / f"n{node_id}",
+            has_own_daemon=first.has_own_daemon,
+            suite=first.suite,
+        )
         shutil.copytree(first.database, node.database, dirs_exist_ok=True)
         self._power_on(node)
         self.nodes.append(node)
@@ -121,7 +157,7 @@ class Cluster(Generic[ArbitratorT]):
         return node
 
     def remove_last_node(self):
-        """Shut down, then taken out as `pvecm delnode` does."""
+        """Shut down the last node, and then remove it as `pvecm delnode` does."""
         node = self.nodes.pop()
         node.stop_qdevice()
         assert node.corosync is not None
@@ -135,45 +171,60 @@ class Cluster(Generic[ArbitratorT]):
         self.watch.remove(node.number)
 
     def wait_all_votes(self):
-        """Asks Corosync in the end: on a busy machine, what was seen last may be from before a daemon was stopped."""
-        deadline = time.monotonic() + ALL_VOTES_SECONDS_MAX
+        """Wait until every node has all votes, and return the time as `Watch.wait` does.
+
+        From then on, the CPU time of each Corosync is limited.
+        """
+        deadline = time.monotonic() + ALL_VOTES_TIMEOUT_S
         while True:
-            since = self.watch.wait(self.all_votes, deadline - time.monotonic(), f"all {self.votes} votes on every node")
-            if all(re.search(rf"Total votes:\s+{self.votes}\n", node.quorumtool()) for node in self.nodes):
+            since = self.watch.wait(
+                self.all_votes, deadline - time.monotonic(), f"all {self.votes} votes on every node"
+            )
+            # Confirm with Corosync. On a busy host, the watch's latest state may date from before
+            # a daemon was stopped.
+            pattern = rf"Total votes:\s+{self.votes}\n"
+            if all(re.search(pattern, node.quorumtool()) for node in self.nodes):
                 break
             time.sleep(0.05)
         for node in self.nodes:
             if node.corosync is not None:
-                node.corosync.bound()
+                node.corosync.limit_cpu()
         return since
 
-    def all_votes(self, now):
-        everybody = frozenset(node.number for node in self.nodes)
+    def all_votes(self, states):
+        """Return whether every node is quorate, sees all nodes and counts all votes."""
+        node_ids = frozenset(node.number for node in self.nodes)
         return all(
-            state.quorate and state.members == everybody and state.total_votes == self.votes for state in (now[node] for node in everybody)
+            state.quorate and state.members == node_ids and state.total_votes == self.votes
+            for state in (states[node_id] for node_id in node_ids)
         )
 
     def configure(self, tls=None):
-        """Writes corosync.conf everywhere, and has it read where corosync runs. The device reads it when it starts."""
+        """Write corosync.conf on all nodes, and reload it wherever Corosync is running.
+
+        A daemon reads its settings when it starts.
+        """
         if tls is not None:
             self.settings = replace(self.settings, tls=tls)
-        self._version += 1
-        text = corosync_conf(self.settings, self.nodes, self.arbitrator.address, self._version)
+        self._config_version += 1
+        text = corosync_conf(
+            self.settings, self.nodes, self.arbitrator.address, self._config_version
+        )
         for node in self.nodes:
             node.configure(text, self._authkey)
-        if running := [node for node in self.nodes if node.corosync is not None and node.corosync.running]:
-            running[0].reload()
+        if running_nodes := [node for node in self.nodes if node.is_corosync_running]:
+            running_nodes[0].reload()
 
-    def enrol(self):
-        enrol(self.nodes, self.arbitrator, self.settings.cluster_name)
+    def enroll(self):
+        enroll_nodes(self.nodes, self.arbitrator, self.settings.cluster_name)
 
     def evidence(self):
-        """What to look at after a failure: what the nodes reported, and the ends of all logs."""
-        parts = ["\n".join(map(str, self.watch.changes()))]
+        """Return diagnostics for a failed test: the nodes' state changes and the log tails."""
+        sections = ["\n".join(map(str, self.watch.changes()))]
         for machine in self._machines():
             for log in sorted(machine.logs.rglob("*.log")):
-                parts.append(f"--- {machine.name}: {log.name}\n{_end_of(log)}")
-        return "\n".join(parts)
+                sections.append(f"--- {machine.name}: {log.name}\n{_read_tail(log)}")
+        return "\n".join(sections)
 
     def end(self):
         for machine in self._machines():
@@ -189,16 +240,12 @@ class Cluster(Generic[ArbitratorT]):
         self.watch.add(node.number, node)
 
 
-StockCluster = Cluster[StockNames]
-"""With the server under the stock names."""
-
-
-def enrol(nodes, arbitrator, name):
-    """The certificates, in the steps of `pvecm qdevice setup`; copies stand for scp."""
+def enroll_nodes(nodes, arbitrator, name):
+    """Issue certificates in the same steps as `pvecm qdevice setup`, with copies instead of scp."""
     first, *others = nodes
-    authority = arbitrator.make_authority()
+    ca_certificate = arbitrator.create_authority()
     for node in nodes:
-        node.certutil("-i", "-c", _copy(authority, node.folder))
+        node.certutil("-i", "-c", _copy(ca_certificate, node.folder))
     first.certutil("-r", "-n", name)
     request = _copy(first.database / "qdevice-net-node.crq", arbitrator.folder)
     first.certutil("-M", "-c", _copy(arbitrator.sign(request, name), first.folder))
@@ -208,12 +255,12 @@ def enrol(nodes, arbitrator, name):
 
 @contextmanager
 def running_cluster(settings, nodes, kind, folder, certificates=None):
-    """With all votes."""
+    """Yield a cluster that has all its votes. `kind(switch, folder)` creates its arbitrator."""
     switch = Switch()
     try:
         cluster = Cluster(switch, settings, nodes, kind(switch, folder / "arbitrator"), folder)
         try:
-            _start(cluster, certificates)
+            _start_with_diagnostics(cluster, certificates)
             yield cluster
         finally:
             cluster.end()
@@ -221,7 +268,7 @@ def running_cluster(settings, nodes, kind, folder, certificates=None):
         switch.end()
 
 
-def _start(cluster, certificates):
+def _start_with_diagnostics(cluster, certificates):
     try:
         cluster.start(certificates)
     except Exception as error:
@@ -229,13 +276,13 @@ def _start(cluster, certificates):
         raise
 
 
-def _end_of(log):
-    """Without reading what hours have written."""
+def _read_tail(log):
+    """Return the last lines of a log without reading all of it, as it may cover hours."""
     with log.open("rb") as file:
         file.seek(max(0, log.stat().st_size - LOG_TAIL_BYTES))
         lines = file.read().decode(errors="replace").splitlines()
     return "\n".join(lines[-LOG_TAIL_LINES:])
 
 
-def _copy(source, folder):
-    return Path(shutil.copy(source, folder))
+def _copy(source, directory):
+    return Path(shutil.copy(source, directory))

@@ -1,4 +1,4 @@
-"""The arbitrator in a container: its image is built from this checkout, and run by podman in the network of a machine of the lab."""
+"""Runs the arbitrator with podman, in a lab machine's network, from an image of this checkout."""
 
 import fcntl
 import os
@@ -9,76 +9,104 @@ import time
 from pathlib import Path
 from unittest.mock import patch
 
-from scripts import image
-from tests.e2e.lab.arbitrator import STATUS, OwnNames, answers
+from scripts.release import image
+from tests.e2e.lab.arbitrator import STATUS_REQUEST, ThirdvoteArbitrator, is_responding
 
 ROOT = Path(__file__).parents[3]
-PROGRAMS = ("podman", "buildah", "mmdebstrap", "tar")
+REQUIRED_PROGRAMS = ("podman", "buildah", "mmdebstrap", "tar")
+CA_BUNDLE = Path("/etc/ssl/certs/ca-certificates.crt")
 
-BASE_SECONDS_MAX = 900
-BUILD_SECONDS_MAX = 600
-COMMAND_SECONDS_MAX = 120
-START_SECONDS_MAX = 60
+BOOTSTRAP_TIMEOUT_S = 900
+BUILD_TIMEOUT_S = 600
+COMMAND_TIMEOUT_S = 120
+START_TIMEOUT_S = 60
 
-USER = 5403
-DATA = "/var/lib/thirdvote"
-STRICT = ("--read-only", "--cap-drop", "ALL", "--security-opt", "no-new-privileges")
-HERE = ("--ulimit", "nofile=1024:4096", "--ulimit", "nproc=4096:4096", "--no-healthcheck")
-"""podman wants more open files than a machine may give, and lets systemd look at the health."""
+# The image's user ID and data directory.
+CONTAINER_UID = 5403
+DATA_DIR = "/var/lib/thirdvote"
 
-WITHOUT_UNIFIED_GROUPS = 'umount /sys/fs/cgroup/unified 2>/dev/null || true; exec "$@"'
-"""In mounts of its own: a system with both versions of control groups confuses podman."""
+HARDENING_OPTIONS = ("--read-only", "--cap-drop", "ALL", "--security-opt", "no-new-privileges")
+# Options that the test host needs. By default, podman requests more open files than a host may
+# allow, and relies on systemd to run health checks.
+TEST_HOST_OPTIONS = (
+    "--ulimit",
+    "nofile=1024:4096",
+    "--ulimit",
+    "nproc=4096:4096",
+    "--no-healthcheck",
+)
 
-CERTIFICATES = Path("/etc/ssl/certs/ca-certificates.crt")
+# A host with both versions of cgroups confuses podman, so hide v2 in a private mount namespace.
+HIDE_CGROUP_V2_SCRIPT = 'umount /sys/fs/cgroup/unified 2>/dev/null || true; exec "$@"'
 
 
-def missing():
-    return [program for program in PROGRAMS if shutil.which(program) is None]
+def find_missing_programs():
+    """Return the required programs that are not installed."""
+    return [program for program in REQUIRED_PROGRAMS if shutil.which(program) is None]
 
 
-def podman(*arguments, check=True, seconds=COMMAND_SECONDS_MAX):
-    command = ["unshare", "-m", "sh", "-c", WITHOUT_UNIFIED_GROUPS, "sh", "podman", *map(str, arguments)]
+def podman(*arguments, check=True, seconds=COMMAND_TIMEOUT_S):
+    """Run podman, and return the `CompletedProcess`."""
+    wrapper = ("unshare", "-m", "sh", "-c", HIDE_CGROUP_V2_SCRIPT, "sh")
+    command = [*wrapper, "podman", *map(str, arguments)]
     try:
-        done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=seconds, stdin=subprocess.DEVNULL)
+        result = subprocess.run(
+            command,
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=seconds,
+            stdin=subprocess.DEVNULL,
+        )
     finally:
-        os.chown(os.devnull, 0, 0)  # a container's standard input is given to its user, even if it is this host's /dev/null
-    assert not check or done.returncode == 0, f"{' '.join(command)}: {done.stderr}"
-    return done
+        # A container's user becomes the owner of its standard input, even of the host's /dev/null.
+        os.chown(os.devnull, 0, 0)
+    assert not check or result.returncode == 0, f"{' '.join(command)}: {result.stderr}"
+    return result
 
 
-class Base:
-    """What images are built on here. `options` are those of buildah. `remove` deletes it."""
+class BaseImage:
+    """A local base image. `options` makes buildah build on it."""
 
     def __init__(self, folder):
         self.name = f"localhost/thirdvote-test-base:{os.getpid()}"
-        podman("import", "--quiet", base_archive(), self.name, seconds=BUILD_SECONDS_MAX)
-        self.options = shlex.join(self._options(folder / "pip.conf"))
-
-    def _options(self, configuration):
-        """pip reaches its index as it does on this machine, whose certificates it may need."""
-        configuration.write_text("[global]\ncert = /run/certificates.crt\n" if CERTIFICATES.exists() else "", encoding="ascii")
-        volumes = [f"{configuration}:/etc/pip.conf:ro"] + ([f"{CERTIFICATES}:/run/certificates.crt:ro"] if CERTIFICATES.exists() else [])
-        return ["--isolation=chroot", f"--build-arg=BASE={self.name}", *(f"--volume={volume}" for volume in volumes)]
+        podman("import", "--quiet", ensure_base_archive(), self.name, seconds=BUILD_TIMEOUT_S)
+        volumes = _prepare_pip_volumes(folder / "pip.conf")
+        options = ["--isolation=chroot", f"--build-arg=BASE={self.name}"]
+        options += [f"--volume={volume}" for volume in volumes]
+        self.options = shlex.join(options)
 
     def remove(self):
         podman("rmi", "--force", self.name, check=False)
 
 
+def _prepare_pip_volumes(pip_conf):
+    """Write `pip_conf`, and return the volumes that make pip trust the same CAs as the host."""
+    volumes = [f"{pip_conf}:/etc/pip.conf:ro"]
+    text = ""
+    if CA_BUNDLE.exists():
+        text = "[global]\ncert = /run/certificates.crt\n"
+        volumes.append(f"{CA_BUNDLE}:/run/certificates.crt:ro")
+    pip_conf.write_text(text, encoding="ascii")
+    return volumes
+
+
 class Image:
-    """Built from this checkout as `make release` does, and loaded from that file. `remove` deletes it."""
+    """An image of this checkout in podman, built as by `make release` but on a `BaseImage`."""
 
     def __init__(self, folder):
-        self.base = Base(folder)
+        self.base = BaseImage(folder)
         self.tag = f"localhost/thirdvote-test:{os.getpid()}"
-        with patch.dict(os.environ, {"SOURCE_DATE_EPOCH": "1700000000", "BUILD_OPTIONS": self.base.options}):
+        environment = {"SOURCE_DATE_EPOCH": "1700000000", "BUILD_OPTIONS": self.base.options}
+        with patch.dict(os.environ, environment):
             self.file, _ = image.build("1.0.0", "abc")
-        loaded = podman("load", "--quiet", "--input", self.file, seconds=BUILD_SECONDS_MAX).stdout.split()[-1]
-        podman("tag", loaded, self.tag)
-        podman("rmi", loaded)
+        result = podman("load", "--quiet", "--input", self.file, seconds=BUILD_TIMEOUT_S)
+        loaded_name = result.stdout.split()[-1]
+        podman("tag", loaded_name, self.tag)
+        podman("rmi", loaded_name)
 
     def bytes_above_base(self):
-        sizes = [int(podman("image", "inspect", "-f", "{{.Size}}", image).stdout) for image in (self.tag, self.base.name)]
-        return sizes[0] - sizes[1]
+        return _get_image_size(self.tag) - _get_image_size(self.base.name)
 
     def remove(self):
         self.file.unlink()
@@ -86,8 +114,12 @@ class Image:
         self.base.remove()
 
 
-class ContainerArbitrator(OwnNames):
-    """`volume` is what is mounted as its data, `image` what it runs."""
+def _get_image_size(name):
+    return int(podman("image", "inspect", "-f", "{{.Size}}", name).stdout)
+
+
+class ContainerArbitrator(ThirdvoteArbitrator):
+    """An arbitrator that runs `image`, with the directory `volume` mounted for its data."""
 
     def __init__(self, switch, folder, image, volume):
         super().__init__(switch, folder)
@@ -97,16 +129,18 @@ class ContainerArbitrator(OwnNames):
         self.container = f"thirdvote-test-{os.getpid()}-{folder.parent.name}"
 
     def start_server(self):
-        """Removes what ran before."""
+        """Start a new container, replacing any previous one."""
         podman("rm", "--force", "--ignore", self.container)
-        network = ("--network", f"ns:/proc/{self.pid}/ns/net", "--env", f"THIRDVOTE_ENROLL_ADDRESS={self.address}")
-        mounted = ("--volume", f"{self.volume}:{DATA}")
-        podman("run", "--detach", "--name", self.container, *STRICT, *HERE, *network, *mounted, self.image)
-        self.wait_until_it_answers()
+        options = ["--detach", "--name", self.container, *HARDENING_OPTIONS, *TEST_HOST_OPTIONS]
+        options += ["--network", f"ns:/proc/{self.pid}/ns/net"]
+        options += ["--env", f"THIRDVOTE_ENROLL_ADDRESS={self.address}"]
+        options += ["--volume", f"{self.volume}:{DATA_DIR}"]
+        podman("run", *options, self.image)
+        self._wait_until_responding()
 
-    def wait_until_it_answers(self):
-        deadline = time.monotonic() + START_SECONDS_MAX
-        while not answers(f"{self.volume}/control.sock", STATUS):
+    def _wait_until_responding(self):
+        deadline = time.monotonic() + START_TIMEOUT_S
+        while not is_responding(f"{self.volume}/control.sock", STATUS_REQUEST):
             assert time.monotonic() < deadline, self.log
             time.sleep(0.2)
 
@@ -114,22 +148,24 @@ class ContainerArbitrator(OwnNames):
         podman("stop", "--time", "15", self.container)
         return int(podman("inspect", "-f", "{{.State.ExitCode}}", self.container).stdout)
 
-    def kill_and_start_again(self):
-        """Until it is `exited`, its files are mounted where only the podman that ran it sees them."""
+    def kill_and_restart(self):
         podman("kill", "--signal", "KILL", self.container)
+        # Until the state is "exited", the container's files are mounted in a namespace that only
+        # the podman that started it can see.
         podman("wait", "--condition", "exited", self.container)
         podman("start", self.container)
-        self.wait_until_it_answers()
+        self._wait_until_responding()
 
     @property
     def log(self):
-        done = podman("logs", self.container, check=False)
-        return done.stdout + done.stderr
+        result = podman("logs", self.container, check=False)
+        return result.stdout + result.stderr
 
     def thirdvote(self, *arguments):
-        return self.inside("thirdvote", *arguments)
+        return self.run_in_container("thirdvote", *arguments)
 
-    def inside(self, *command, check=True):
+    def run_in_container(self, *command, check=True):
+        """Run a command in the container, and return its standard output."""
         return podman("exec", self.container, *command, check=check).stdout
 
     def end(self):
@@ -137,26 +173,41 @@ class ContainerArbitrator(OwnNames):
         super().end()
 
 
-def base_archive():
-    """Made once, as scripts/debian-root makes its root: the image's own build brings it up to date."""
-    folder = Path(os.environ.get("THIRDVOTE_TEST_ROOTS", "/var/cache/thirdvote-tests"))
-    folder.mkdir(parents=True, exist_ok=True)
-    archive = folder / "bookworm-minbase.tar"
-    with (folder / "bookworm-minbase.lock").open("w") as lock:
+def ensure_base_archive():
+    """Return the path of a minimal Debian root as a tar file, creating it on first use.
+
+    It is cached like the roots of scripts/debian-root. Building the image updates its packages.
+    """
+    cache = Path(os.environ.get("THIRDVOTE_TEST_ROOTS", "/var/cache/thirdvote-tests"))
+    cache.mkdir(parents=True, exist_ok=True)
+    archive = cache / "bookworm-minbase.tar"
+    with (cache / "bookworm-minbase.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not archive.exists():
-            unfinished = archive.with_suffix(".new.tar")
-            _run(["mmdebstrap", "--quiet", "--variant=minbase", "bookworm", str(unfinished)], BASE_SECONDS_MAX)
-            unfinished.rename(archive)
+            staging = archive.with_suffix(".new.tar")
+            _bootstrap_debian(staging)
+            staging.rename(archive)
     return archive
 
 
-def run_alone(image, *options):
-    """Exit status and output of one that ends by itself."""
-    done = podman("run", "--rm", *STRICT, *HERE, "--network", "none", *options, image, check=False)
-    return done.returncode, done.stdout + done.stderr
+def _bootstrap_debian(archive):
+    command = ["mmdebstrap", "--quiet", "--variant=minbase", "bookworm", str(archive)]
+    result = subprocess.run(
+        command,
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=BOOTSTRAP_TIMEOUT_S,
+        cwd=ROOT,
+        stdin=subprocess.DEVNULL,
+    )
+    assert result.returncode == 0, (
+        f"{' '.join(command)}:\n{result.stdout[-4000:]}{result.stderr[-4000:]}"
+    )
 
 
-def _run(command, seconds):
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=seconds, cwd=ROOT, stdin=subprocess.DEVNULL)
-    assert done.returncode == 0, f"{' '.join(command)}:\n{done.stdout[-4000:]}{done.stderr[-4000:]}"
+def run_until_exit(image, *options):
+    """Run a container without a network until it exits, and return its status and output."""
+    options = ("--rm", *HARDENING_OPTIONS, *TEST_HOST_OPTIONS, "--network", "none", *options)
+    result = podman("run", *options, image, check=False)
+    return result.returncode, result.stdout + result.stderr

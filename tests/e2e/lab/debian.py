@@ -1,4 +1,4 @@
-"""Debian in folders that all tests share: a host that boots with systemd, and the system for machines of the lab."""
+"""Debian root file systems that all tests share, and a host that boots one with systemd."""
 
 import os
 import shutil
@@ -10,26 +10,34 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.lab.namespaces import CommandFailed, only_child
+from tests.e2e.lab.namespaces import LabCommandError, wait_for_child_pid
 
 ROOT = Path(__file__).parents[3]
 
-SURE = ("bookworm", "trixie")
-"""The Debians that can always be had. The mirrors will drop an older one some day, and sid cannot be installed on each day."""
+# The releases that must be installable. Tests of others are skipped if theirs is not: the mirrors
+# will drop an older release some day, and sid is broken at times.
+REQUIRED_SUITES = ("bookworm", "trixie")
 
-ROOT_SECONDS_MAX = 900
-"""The first time everything is fetched."""
-BOOT_SECONDS_MAX = 60
-SHUTDOWN_SECONDS_MAX = 180
-COMMAND_SECONDS_MAX = 120
-PATIENCE_SECONDS = 60
+# The first run downloads all packages.
+BOOTSTRAP_TIMEOUT_S = 900
+BOOT_TIMEOUT_S = 60
+SHUTDOWN_TIMEOUT_S = 180
+COMMAND_TIMEOUT_S = 120
+WAIT_TIMEOUT_S = 60
 
-ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "DEBIAN_FRONTEND": "noninteractive", "LC_ALL": "C.UTF-8"}
+ENVIRONMENT = {
+    "PATH": "/usr/sbin:/usr/bin:/sbin:/bin",
+    "DEBIAN_FRONTEND": "noninteractive",
+    "LC_ALL": "C.UTF-8",
+}
 
-BOOT = """
+# Arguments: the root file system, a scratch directory, and any directories to share.
+BOOT_SCRIPT = """
 set -e
 mount --make-rprivate /
-mount -t tmpfs tmpfs "$2"
+# The arbitrator reports data that is stored in memory, so keep the writable layer on the disk,
+# unless that is an overlay itself.
+[ "$(stat -f -c %T "$2")" != overlayfs ] || mount -t tmpfs tmpfs "$2"
 mkdir "$2/up" "$2/work" "$2/root"
 mount -t overlay -o "lowerdir=$1,upperdir=$2/up,workdir=$2/work" overlay "$2/root"
 cd "$2/root"
@@ -37,7 +45,8 @@ mount -t proc proc proc
 mount -t sysfs -o ro sysfs sys
 mount -t cgroup2 cgroup2 sys/fs/cgroup
 mount -t tmpfs -o mode=755 tmpfs dev
-for device in null zero full random urandom tty; do touch dev/$device; mount --bind /dev/$device dev/$device; done
+for device in null zero full random urandom tty; \
+do touch dev/$device; mount --bind /dev/$device dev/$device; done
 mkdir dev/pts dev/shm
 mount -t devpts -o newinstance,ptmxmode=0666,mode=620 devpts dev/pts
 ln -s pts/ptmx dev/ptmx
@@ -51,130 +60,168 @@ mkdir .old
 pivot_root . .old
 umount -l /.old
 rmdir /.old
-exec env -i container=other PATH=/usr/sbin:/usr/bin:/sbin:/bin /sbin/init --log-target=null --show-status=no
+exec env -i container=other PATH=/usr/sbin:/usr/bin:/sbin:/bin \
+/sbin/init --log-target=null --show-status=no
 """
 
 
 def shared_root(suite="bookworm"):
-    """Made once on a machine. Leaves the test out where it cannot be made."""
+    """Return the root file system of a Debian release, which is created once per test host.
+
+    Skip the test if mmdebstrap is missing, or if an optional release cannot be installed.
+    """
     if shutil.which("mmdebstrap") is None:
         pytest.skip("not installed: mmdebstrap")
-    made = subprocess.run([ROOT / "scripts" / "debian-root", suite], capture_output=True, text=True, check=False, timeout=ROOT_SECONDS_MAX)
-    if made.returncode and suite not in SURE:
-        pytest.skip(f"Debian's {suite} cannot be had: {made.stderr.strip()}")
-    assert made.returncode == 0, made.stderr
-    return Path(made.stdout.strip())
+    result = subprocess.run(
+        [ROOT / "scripts" / "debian-root", suite],
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=BOOTSTRAP_TIMEOUT_S,
+    )
+    if result.returncode and suite not in REQUIRED_SUITES:
+        pytest.skip(f"Debian's {suite} cannot be had: {result.stderr.strip()}")
+    assert result.returncode == 0, result.stderr
+    return Path(result.stdout.strip())
 
 
-def lines_to_enter(root, scratch, *shared):
-    """Shell lines that make `root` the system of this mount namespace, with `shared` at their places. What is written there is in memory,
-    below `scratch`."""
-    top = scratch / "root"
+def pivot_root_commands(root, scratch, *shared_dirs):
+    """Return shell lines that make an overlay of `root` the root of the current mount namespace.
+
+    Changes go to a tmpfs on `scratch`. The `shared_dirs` stay visible under their own paths.
+    """
+    new_root = scratch / "root"
+    layers = f"lowerdir={root},upperdir={scratch}/up,workdir={scratch}/work"
     return [
         f"mount -t tmpfs tmpfs {scratch}",
-        f"mkdir {scratch}/up {scratch}/work {top}",
-        f"mount -t overlay -o lowerdir={root},upperdir={scratch}/up,workdir={scratch}/work overlay {top}",
-        f"mount -t proc proc {top}/proc",
-        f"mount --rbind /dev {top}/dev",
-        *(f"mkdir -p {top}{each} && mount --bind {each} {top}{each}" for each in shared),
-        f"cd {top}",
+        f"mkdir {scratch}/up {scratch}/work {new_root}",
+        f"mount -t overlay -o {layers} overlay {new_root}",
+        f"mount -t proc proc {new_root}/proc",
+        f"mount --rbind /dev {new_root}/dev",
+        *(
+            f"mkdir -p {new_root}{path} && mount --bind {path} {new_root}{path}"
+            for path in shared_dirs
+        ),
+        f"cd {new_root}",
         "pivot_root . mnt",
         "umount -l /mnt",
     ]
 
 
 class DebianHost:
-    """Ends with the test's process, however that ends. It has the folders `shared` at their places."""
+    """A Debian system that boots with systemd in its own namespaces.
+
+    It dies with the test process. The `shared_dirs` are visible under their own paths.
+    """
 
     name = "debian"
 
-    def __init__(self, root, folder, *shared):
+    def __init__(self, root, folder, *shared_dirs):
         scratch = folder / "host"
         scratch.mkdir()
-        self._cgroup = _cgroups() / f"thirdvote-test-{os.getpid()}-{folder.name}"
+        self._cgroup = _find_cgroup_v2_root() / f"thirdvote-test-{os.getpid()}-{folder.name}"
         self._cgroup.mkdir()
-        enter = f"echo 0 > '{self._cgroup}/cgroup.procs'; exec \"$@\""
-        namespaces = ("unshare", "--pid", "--mount", "--uts", "--ipc", "--net", "--cgroup", "--fork", "--kill-child")
-        guard = ("setpriv", "--pdeathsig", "KILL")
-        self._entrance = subprocess.Popen(
-            [*guard, "sh", "-c", enter, "sh", *namespaces, "sh", "-c", BOOT, "sh", str(root), str(scratch), *map(str, shared)],
-            stdin=subprocess.DEVNULL, start_new_session=True,
-        )  # fmt: skip
-        pid = only_child(self._entrance)
+
+        # Each of these commands executes the next one.
+        die_with_parent = ("setpriv", "--pdeathsig", "KILL")
+        join_cgroup = ("sh", "-c", f"echo 0 > '{self._cgroup}/cgroup.procs'; exec \"$@\"", "sh")
+        namespaces = ("--pid", "--mount", "--uts", "--ipc", "--net", "--cgroup")
+        unshare = ("unshare", *namespaces, "--fork", "--kill-child")
+        boot = ("sh", "-c", BOOT_SCRIPT, "sh", str(root), str(scratch), *map(str, shared_dirs))
+        self._unshare = subprocess.Popen(
+            [*die_with_parent, *join_cgroup, *unshare, *boot],
+            stdin=subprocess.DEVNULL,
+            start_new_session=True,
+        )
+        pid = wait_for_child_pid(self._unshare)
         assert pid is not None, "it ended before it had booted"
         self.pid = pid
 
     @property
-    def entrance(self):
+    def nsenter_prefix(self):
+        """The nsenter prefix that runs a command on the host."""
         return ("nsenter", "-t", str(self.pid), "-m", "-p", "-n", "-i", "-u", "-C")
 
     def network_command(self, *command):
         return ["nsenter", "-t", str(self.pid), "-n", *command]
 
     def command(self, *command):
-        return [*self.entrance, *command]
+        return [*self.nsenter_prefix, *command]
 
-    def try_(self, *command, text=""):
+    def run_unchecked(self, *command, text=""):
+        """Run a command with `text` as its input. Return the result, whatever its status."""
         return subprocess.run(
             self.command(*command),
             input=text,
             capture_output=True,
             text=True,
             check=False,
-            timeout=COMMAND_SECONDS_MAX,
+            timeout=COMMAND_TIMEOUT_S,
             env=ENVIRONMENT,
         )
 
     def run(self, *command, text=""):
-        """Its standard output; a status other than 0 is an error."""
-        ended = self.try_(*command, text=text)
-        if ended.returncode:
-            raise CommandFailed(f"{' '.join(command)}: status {ended.returncode}\n{ended.stdout}\n{ended.stderr}\n{self.journal()}")
-        return ended.stdout
+        """Run a command and return its standard output, or raise `LabCommandError`."""
+        result = self.run_unchecked(*command, text=text)
+        if result.returncode:
+            raise LabCommandError(
+                f"{' '.join(command)}: status {result.returncode}\n"
+                f"{result.stdout}\n{result.stderr}\n{self.journal()}"
+            )
+        return result.stdout
 
     def shell(self, script):
         return self.run("sh", "-ec", script)
 
     def property(self, name, unit="thirdvote"):
+        """Return a property of a systemd unit."""
         return self.run("systemctl", "show", "--value", "--property", name, unit).strip()
 
-    def wait_for(self, name, *values, seconds=PATIENCE_SECONDS):
-        """Until a property of the unit is one of these."""
-        end = time.monotonic() + seconds
-        while (found := self.property(name)) not in values:
-            assert time.monotonic() < end, f"{name} is {found}\n{self.journal()}"
+    def wait_for(self, name, *values, seconds=WAIT_TIMEOUT_S):
+        """Wait until a property of thirdvote.service has one of `values`, and return that value."""
+        deadline = time.monotonic() + seconds
+        while (value := self.property(name)) not in values:
+            assert time.monotonic() < deadline, f"{name} is {value}\n{self.journal()}"
             time.sleep(0.1)
-        return found
+        return value
 
     def journal(self):
-        return self.try_("journalctl", "--no-pager", "--quiet", "--output", "cat", "--unit", "thirdvote").stdout
+        """Return the log of thirdvote.service."""
+        options = ("--no-pager", "--quiet", "--output", "cat", "--unit", "thirdvote")
+        return self.run_unchecked("journalctl", *options).stdout
 
     def files(self):
-        """All that a package could have left behind; not what every installation of a package changes."""
-        shown = self.run("find", "/", "-xdev", "-not", "-path", "/var/log/*", "-not", "-path", "/var/lib/dpkg/*")
-        return set(shown.splitlines())
+        """Return all paths, except for the logs and dpkg's state, which any package changes."""
+        exclusions = ("-not", "-path", "/var/log/*", "-not", "-path", "/var/lib/dpkg/*")
+        return set(self.run("find", "/", "-xdev", *exclusions).splitlines())
 
     def wait_until_booted(self):
-        end = time.monotonic() + BOOT_SECONDS_MAX
-        while self.try_("systemctl", "is-system-running").stdout.strip() not in ("running", "degraded"):
-            assert self._entrance.poll() is None, "it ended while it booted"
-            assert time.monotonic() < end, self.try_("systemctl", "list-jobs").stdout
+        deadline = time.monotonic() + BOOT_TIMEOUT_S
+        while not self._has_booted():
+            assert self._unshare.poll() is None, "it ended while it booted"
+            assert time.monotonic() < deadline, self.run_unchecked("systemctl", "list-jobs").stdout
             time.sleep(0.1)
 
+    def _has_booted(self):
+        state = self.run_unchecked("systemctl", "is-system-running").stdout.strip()
+        return state in ("running", "degraded")
+
     def shut_down(self):
-        """Returns when it is off."""
-        self.try_("systemctl", "poweroff")
-        self._entrance.wait(SHUTDOWN_SECONDS_MAX)
+        """Shut down cleanly, and wait until the host is off."""
+        self.run_unchecked("systemctl", "poweroff")
+        self._unshare.wait(SHUTDOWN_TIMEOUT_S)
 
     def end(self):
-        if self._entrance.poll() is None:
+        """Kill the host, and remove its cgroup."""
+        if self._unshare.poll() is None:
             os.kill(self.pid, signal.SIGKILL)
-        self._entrance.wait(BOOT_SECONDS_MAX)
-        remove_control_group(self._cgroup)
+        self._unshare.wait(BOOT_TIMEOUT_S)
+        remove_cgroup(self._cgroup)
 
 
 @contextmanager
 def debian_host(root, folder):
+    """Yield a `DebianHost` that has finished booting."""
     host = DebianHost(root, folder)
     try:
         host.wait_until_booted()
@@ -183,17 +230,18 @@ def debian_host(root, folder):
         host.end()
 
 
-def remove_control_group(folder):
-    """With those below it. Nothing runs in them any more."""
-    for group in sorted((path for path in folder.rglob("*") if path.is_dir()), reverse=True):
-        group.rmdir()
-    folder.rmdir()
+def remove_cgroup(cgroup):
+    """Remove a cgroup and its descendants, none of which may contain a process."""
+    descendants = [path for path in cgroup.rglob("*") if path.is_dir()]
+    for descendant in sorted(descendants, reverse=True):
+        descendant.rmdir()
+    cgroup.rmdir()
 
 
-def _cgroups():
-    """Where this machine has its control groups, of version 2."""
+def _find_cgroup_v2_root():
     for line in Path("/proc/self/mountinfo").read_text(encoding="utf-8").splitlines():
-        before, _, behind = line.partition(" - ")
-        if behind.startswith("cgroup2 "):
-            return Path(before.split()[4])
+        mount_fields, _, filesystem_fields = line.partition(" - ")
+        if filesystem_fields.startswith("cgroup2 "):
+            mount_point = mount_fields.split()[4]
+            return Path(mount_point)
     raise AssertionError("no control groups of version 2 here")

@@ -1,4 +1,4 @@
-"""Three hosts with Docker, for a group that is set up by docs/group.md. Each gets an arbitrator and a member of etcd."""
+"""Three Docker hosts on which a group of arbitrators is set up by following docs/group.md."""
 
 import json
 import re
@@ -7,113 +7,139 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.e2e.lab.docker_host import BASE, CLONE, SAME_NETWORK, DockerHost
-from tests.e2e.lab.group import NAME, NAME_SERVER, wait
+from tests.e2e.lab.docker_host import BASE_IMAGE, CLONE_COMMAND, HOST_NETWORK_OVERRIDE, DockerHost
+from tests.e2e.lab.group import GROUP_DNS_NAME, NAME_SERVER_PATH, wait
 from tests.e2e.lab.machine import Machine
-from tests.e2e.lab.namespaces import CommandFailed
+from tests.e2e.lab.namespaces import LabCommandError
 from tests.e2e.lab.terminal import Terminal
-from tests.etcd_here import programs_of
-from tests.page_commands import commands, marked
+from tests.support.doc_commands import read_doc_commands, read_marked_blocks
+from tests.support.servers.etcd import find_etcd_directory
 
-HOSTS = "one", "two", "three"
-FIRST_NUMBER = 21
+HOST_NAMES = ("one", "two", "three")
+
+# The last bytes of the addresses.
+FIRST_HOST_NUMBER = 21
 NAME_SERVER_NUMBER = 9
 
-STEP = re.compile(r"^(\w+)[#$] (.*?)\n(?=\w+[#$] |\Z)", re.MULTILINE | re.DOTALL)
-"""A host, and what is typed there. A text for `cat` has several lines."""
+CTRL_C = "\x03"
+
+# A prompt with a host name, and the command after it. A here-document spans several lines.
+STEP_PATTERN = re.compile(r"^(\w+)[#$] (.*?)\n(?=\w+[#$] |\Z)", re.MULTILINE | re.DOTALL)
 
 
-def steps(name, *hosts):
-    """What the block of docs/group.md with this name has for these hosts."""
-    return [line for host, line in STEP.findall(marked()[name].replace("\\\n", "")) if host in hosts]
+def get_doc_commands(name, *hosts):
+    """Return the commands for these hosts from the code block in the docs that has this name."""
+    block = read_marked_blocks()[name].replace("\\\n", "")
+    return [command for host, command in STEP_PATTERN.findall(block) if host in hosts]
 
 
 class GroupHost(DockerHost):
-    """Knows the addresses of the page as those of the lab."""
+    """A Docker host that runs one arbitrator and one member of etcd."""
 
     def __init__(self, switch, folder, name):
         folder.mkdir()
-        super().__init__(switch, folder, "trixie", FIRST_NUMBER + HOSTS.index(name), name)
+        super().__init__(switch, folder, "trixie", FIRST_HOST_NUMBER + HOST_NAMES.index(name), name)
 
-    def _values(self):
-        return {**super()._values(), "192.0.2.2": "10.91.0.2", "arbitrators.example.com": NAME}
+    def _substitutions(self):
+        # "192.0.2.2" is the common prefix of the three hosts' addresses in the docs.
+        return {
+            **super()._substitutions(),
+            "192.0.2.2": "10.91.0.2",
+            "arbitrators.example.com": GROUP_DNS_NAME,
+        }
 
     def build(self):
-        """Also makes an image with etcd, under the name of the published one."""
-        (image,) = re.findall(r"\S+/etcd:\S+", marked()["start-etcd"])
-        folder = self.home / "etcd"
-        folder.mkdir()
-        for program in programs_of("trixie").iterdir():
-            shutil.copy(program, folder)
-        text = f'FROM {BASE}\nCOPY etcd etcdctl /usr/local/bin/\nCMD ["/usr/local/bin/etcd"]\n'
-        (folder / "Dockerfile").write_text(text, encoding="ascii")
+        """Fill the build cache, and build a stand-in for the published image of etcd."""
+        (image,) = re.findall(r"\S+/etcd:\S+", read_marked_blocks()["start-etcd"])
+        context = self.home / "etcd"
+        context.mkdir()
+        for program in find_etcd_directory("trixie").iterdir():
+            shutil.copy(program, context)
+        dockerfile = (
+            f'FROM {BASE_IMAGE}\nCOPY etcd etcdctl /usr/local/bin/\nCMD ["/usr/local/bin/etcd"]\n'
+        )
+        (context / "Dockerfile").write_text(dockerfile, encoding="ascii")
         super().build(f"cd ~/etcd && docker build -t {image} .")
 
-    def take_images(self, disk):
-        """From that of another host. Both are off."""
+    def copy_images_from(self, disk):
+        """Copy the images and the source from another host's folder. Both hosts must be off."""
         for path in Path("lib/docker"), Path("root/source"):
             subprocess.run(["cp", "-a", disk / path, self.folder / path.parent], check=True)
 
     def power_on(self):
         super().power_on()
-        ask_name_server(self)
+        use_name_server(self)
 
     def check_out(self):
-        """With its `.env`, and the image."""
-        settings, *_ = commands("readme")
-        self.type(CLONE)
-        (self.home / "thirdvote/compose.override.yaml").write_text(SAME_NETWORK)
+        """Clone the repository, build the image, and write `.env` as the README says."""
+        write_env, *_ = read_doc_commands("readme")
+        self.type(CLONE_COMMAND)
+        (self.home / "thirdvote/compose.override.yaml").write_text(HOST_NETWORK_OVERRIDE)
         self.type("docker compose build")
-        self.type(settings)
+        self.type(write_env)
 
-    def start_etcd(self, *lines):
-        """`lines` are typed when its settings are written."""
-        values, settings, start = steps("start-etcd", "one")
-        values = values.replace("one", self.name).replace("192.0.2.21", self.address)
-        for line in ("cd", values, settings, *lines, start, "cd thirdvote"):
+    def start_etcd(self, *extra_commands):
+        """Configure and start etcd as the docs say. `extra_commands` run just before the start."""
+        set_variables, write_settings, start = get_doc_commands("start-etcd", "one")
+        set_variables = set_variables.replace("one", self.name).replace("192.0.2.21", self.address)
+        for line in ("cd", set_variables, write_settings, *extra_commands, start, "cd thirdvote"):
             self.type(line)
 
-    def join(self, leader):
-        """What the page has for `two`."""
-        url = re.search(r"https://\S+", leader.type("docker exec -it thirdvote thirdvote enroll arbitrator"))[0]
-        assert f"//{leader.address}:" in url, "the name that nodes have for all arbitrators leads to any of them"
-        join, *others = steps("group-in-docker", "two")
-        _, _, address, network, *_ = steps("group-in-docker", "one")
-        self.type(address)
-        self.type(network)
+    def join(self, leader_host):
+        """Join the group as the docs say for host `two`. Return the output after the join."""
+        invitation = leader_host.type("docker exec -it thirdvote thirdvote enroll arbitrator")
+        url = re.search(r"https://\S+", invitation)[0]
+        assert f"//{leader_host.address}:" in url, (
+            "the name that nodes have for all arbitrators leads to any of them"
+        )
+        join_command, *later_commands = get_doc_commands("group-in-docker", "two")
+        _, _, set_address, set_network, *_ = get_doc_commands("group-in-docker", "one")
+        self.type(set_address)
+        self.type(set_network)
         with Terminal(self) as terminal:
             terminal.run("cd thirdvote")
-            terminal.type(f"{join}\n")
+            terminal.type(f"{join_command}\n")
             terminal.wait_for("URL: ")
             terminal.type(f"{url}\n")
             terminal.wait_for("joined the arbitrators")
             terminal.wait_for("has led since")
-            terminal.type("\x03")
+            terminal.type(CTRL_C)
             terminal.wait_for_prompt()
-        return "".join(map(self.type, others))
+        return "".join(map(self.type, later_commands))
 
     @property
     def group(self):
-        """What `thirdvote status` knows of it. None if it does not answer."""
+        """The `group` object of `thirdvote status --json`, or None if that command fails."""
         try:
-            return json.loads(self.run("docker", "exec", "thirdvote", "thirdvote", "status", "--json"))["group"]
-        except CommandFailed:
+            status = self.run("docker", "exec", "thirdvote", "thirdvote", "status", "--json")
+        except LabCommandError:
             return None
+        return json.loads(status)["group"]
 
 
-def leader(hosts):
-    return wait(lambda: next((host for host in hosts if host.on and (group := host.group) and group["leads"]), None), "an arbitrator leads")
+def wait_for_leader(hosts):
+    """Wait until one of the hosts is the leader, and return it."""
+
+    def find_leader():
+        for host in hosts:
+            group = host.group if host.on else None
+            if group and group["leads"]:
+                return host
+        return None
+
+    return wait(find_leader, "an arbitrator leads")
 
 
-def name_server(switch, folder):
-    """A machine that knows the name that all arbitrators have for nodes."""
+def start_name_server(switch, folder):
+    """Start and return a machine that resolves the group's name to the three hosts."""
     server = Machine(switch, "names", NAME_SERVER_NUMBER, folder)
     server.power_on()
-    addresses = (f"10.91.0.{FIRST_NUMBER + index}" for index in range(len(HOSTS)))
-    server.start("names", sys.executable, "-I", "-S", NAME_SERVER, *addresses)
+    addresses = (f"10.91.0.{FIRST_HOST_NUMBER + index}" for index in range(len(HOST_NAMES)))
+    server.start("names", sys.executable, "-I", "-S", NAME_SERVER_PATH, *addresses)
     return server
 
 
-def ask_name_server(machine):
+def use_name_server(machine):
+    """Make a machine use the lab's name server."""
     assert machine.suite, "it has this system's /etc"
     machine.run("sh", "-c", f"echo nameserver 10.91.0.{NAME_SERVER_NUMBER} > /etc/resolv.conf")

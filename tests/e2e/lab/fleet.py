@@ -1,4 +1,4 @@
-"""Many clusters side by side, each with a fault of its own: most of a fault is waiting."""
+"""Injects faults into many clusters in parallel, since a fault test spends most time waiting."""
 
 from __future__ import annotations
 
@@ -13,152 +13,194 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from tests.e2e.lab.arbitrator import Arbitrator
-from tests.e2e.lab.certificates import Certificates
+from tests.e2e.lab.certificates import CertificateCache
 from tests.e2e.lab.cluster import running_cluster
 from tests.e2e.lab.network import Switch
 from tests.e2e.lab.scene import Fault, Outcome, detection_s, heartbeat_s, observe
 from tests.e2e.lab.settings import Settings
-from tests.e2e.lab.watch import OVERLAP_RESOLUTION_SECONDS, given_in_breaking_ring
+from tests.e2e.lab.watch import OVERLAP_RESOLUTION_S, was_cast_in_failing_ring
 
-STARTS_AT_ONCE = 2
-"""What takes a processor is the start; it must not disturb the clusters in which something is measured."""
+# Starting a cluster is the CPU-intensive part, and must not disturb any measurement.
+MAX_PARALLEL_STARTS = 2
+# The time for all clusters to start, on a host that has other work too.
+START_TIMEOUT_S = 600
 
-TRIES = 3
+MAX_ATTEMPTS = 3
+
+# Corosync logs this after a stall, with a Unix time and a duration, both in milliseconds.
 NOT_SCHEDULED = re.compile(r"was not scheduled \(@(\d+)\) for ([\d.]+) ms")
 
-QUEUED_SECONDS_MAX = 0.5
-"""For so long a vote may count that waited in Corosync's queue while its ring broke."""
-
-START_SECONDS_MAX = 600
-"""All of them, on a machine that has other work too."""
+# How long a vote may count if it waited in Corosync's queue while the ring was failing.
+MAX_QUEUED_VOTE_S = 0.5
 
 
 @dataclass(frozen=True)
 class Plan:
-    """One cluster, and the faults that happen to it one after the other, each at any moment of `pause_s` after its start or repair;
-    of two heartbeats, if that says nothing."""
+    """One cluster, and the faults to inject into it in sequence."""
 
     name: str
     settings: Settings
     nodes: int
+    # Creates the arbitrator.
     kind: Callable[[Switch, Path], Arbitrator]
     faults: tuple[Fault, ...]
+    # The range of the random delay before each fault. None means up to two heartbeats.
     pause_s: tuple[float, float] | None = None
 
 
 @dataclass(frozen=True)
 class Result:
-    """`problem` stands for the outcome when there is none, or when the cluster was not whole again afterwards."""
+    """The result of injecting one fault."""
 
     plan: Plan
     fault: Fault
     outcome: Outcome | None
-    problem: Exception | None
+    # The error that prevented an outcome, or the cluster's recovery afterwards.
+    error: Exception | None
     logs: str
 
     def expect(self):
-        if self.problem is not None:
-            raise self.problem
+        """Return the outcome, or raise the run's error."""
+        if self.error is not None:
+            raise self.error
         assert self.outcome is not None
         return self.outcome
 
     def expect_safe(self):
-        """The vote was never counted twice, and nobody who goes on lost quorum without need."""
+        """Like `expect`, but also assert that there was no overlap or needless loss of quorum."""
         outcome = self.expect()
-        assert not self.unsafe, f"{self.unsafe}\n{outcome.evidence}\n{self.logs}"
+        assert not self.violation, f"{self.violation}\n{outcome.evidence}\n{self.logs}"
         return outcome
 
     @property
-    def unsafe(self):
-        """What was not as it has to be; empty when all was."""
+    def violation(self):
+        """A description of the safety violation, or "" if there was none."""
         if self.outcome is None:
             return ""
-        if self.outcome.overlap_s > OVERLAP_RESOLUTION_SECONDS:
+        if self.outcome.overlap_s > OVERLAP_RESOLUTION_S:
             return f"two sides had quorum for {self.outcome.overlap_s:.2f} s"
-        return f"quorum was lost: {self.outcome.lost}" if self.fault.keeps and self.outcome.lost else ""
+        return (
+            f"quorum was lost: {self.outcome.lost}"
+            if self.fault.keeps and self.outcome.lost
+            else ""
+        )
 
 
-def run_side_by_side(plans, folder, say=lambda result: None, certificates=None):
-    """Starts all clusters, then lets the faults happen. `say` is called from the threads of the clusters, after each fault."""
+def run_in_parallel(plans, folder, on_result=lambda result: None, certificates=None):
+    """Start all clusters, then inject their faults, and return the results.
+
+    Each cluster has its own thread, which calls `on_result` after each fault.
+    """
     plans = list(plans)
     all_started = threading.Barrier(len(plans))
-    starting = threading.Semaphore(STARTS_AT_ONCE)
-    shared = certificates or Certificates(folder / "certificates")
+    start_slots = threading.Semaphore(MAX_PARALLEL_STARTS)
+    cache = certificates or CertificateCache(folder / "certificates")
 
-    def run(plan):
+    def run_plan(plan):
         with ExitStack() as stack:
             try:
-                with starting:
-                    place = folder / re.sub(r"\W+", "-", plan.name)
-                    cluster = stack.enter_context(running_cluster(plan.settings, plan.nodes, plan.kind, place, shared))
+                with start_slots:
+                    directory = folder / re.sub(r"\W+", "-", plan.name)
+                    cluster = stack.enter_context(
+                        running_cluster(plan.settings, plan.nodes, plan.kind, directory, cache)
+                    )
             except Exception as error:
-                all_started.wait(START_SECONDS_MAX)
+                all_started.wait(START_TIMEOUT_S)
                 return [Result(plan, fault, None, error, "") for fault in plan.faults]
-            all_started.wait(START_SECONDS_MAX)
-            return list(_run_faults(plan, cluster, say))
+            all_started.wait(START_TIMEOUT_S)
+            return list(_run_faults(plan, cluster, on_result))
 
     with ThreadPoolExecutor(len(plans)) as pool:
-        futures: list[Future[list[Result]]] = [pool.submit(run, plan) for plan in plans]
+        futures: list[Future[list[Result]]] = [pool.submit(run_plan, plan) for plan in plans]
         return [result for future in futures for result in future.result()]
 
 
-def _run_faults(plan, cluster, say):
-    """Where one can not be repaired, those after it have its problem."""
-    broken: Exception | None = None
+def _run_faults(plan, cluster, on_result):
+    """Yield a result for each fault. If a repair fails, the remaining faults get its error."""
+    repair_error: Exception | None = None
     for fault in plan.faults:
-        result = run_fault(plan, cluster, fault) if broken is None else Result(plan, fault, None, broken, "")
-        if result.problem is not None and broken is None:
+        result = (
+            run_fault(plan, cluster, fault)
+            if repair_error is None
+            else Result(plan, fault, None, repair_error, "")
+        )
+        if result.error is not None and repair_error is None:
             try:
                 cluster.restore()
             except Exception as error:
-                broken = error
-        say(result)
+                repair_error = error
+        on_result(result)
         yield result
 
 
 def run_fault(plan, cluster, fault, seed=None):
-    """A cluster that is repaired has all its votes again, whatever happened. `seed` is that of an earlier run.
+    """Inject a fault, and then restore all votes. Pass `seed` to repeat an earlier run.
 
-    A fault is tried again when it went wrong while a Corosync got no processor for a token timeout: that is another fault, of the machine
-    on which all of them run. So are random steps when a stock daemon's vote waited in a queue: that is not promised (docs/promise.md).
+    A safety violation leads to another attempt in two cases:
+
+    - Corosync got no CPU time for a token timeout. That is a different fault, of the test host.
+    - During random steps, a stock daemon's vote waited in Corosync's queue. docs/promise.md
+      excludes that case.
     """
-    chosen = random.getrandbits(32) if seed is None else seed
-    for _ in range(TRIES):
+    run_seed = random.getrandbits(32) if seed is None else seed
+    for _ in range(MAX_ATTEMPTS):
         start = time.time()
-        result = _try_fault(plan, cluster, fault, chosen)
-        if result.problem is not None or not result.unsafe or not (stood_still(cluster, start) or _vote_was_queued(cluster, result)):
+        result = _try_fault(plan, cluster, fault, run_seed)
+        if (
+            result.error is not None
+            or not result.violation
+            or not (has_corosync_stalled(cluster, start) or _was_vote_queued(cluster, result))
+        ):
             break
     return result
 
 
-def stood_still(cluster, since):
-    """By what each Corosync says of itself: "was not scheduled (@MS SINCE 1970) for MS"."""
+def has_corosync_stalled(cluster, since):
+    """Return whether a Corosync has logged a stall of a token timeout since a Unix time."""
     for node in cluster.nodes:
-        for when_ms, lasted_ms in NOT_SCHEDULED.findall((node.logs / "corosync" / "corosync.log").read_text(errors="replace")):
-            if int(when_ms) / 1000 >= since and float(lasted_ms) >= cluster.settings.token_ms:
+        for time_ms, duration_ms in NOT_SCHEDULED.findall(
+            (node.logs / "corosync" / "corosync.log").read_text(errors="replace")
+        ):
+            if int(time_ms) / 1000 >= since and float(duration_ms) >= cluster.settings.token_ms:
                 return True
     return False
 
 
-def _vote_was_queued(cluster, result):
-    """A stock daemon was given its vote anew in a ring that was breaking already. Ours casts none in it."""
+def _was_vote_queued(cluster, result):
+    """Return whether a stock daemon that regained its vote in a failing ring explains the overlap.
+
+    `thirdvote node` casts no vote in such a ring.
+    """
     outcome = result.outcome
-    if not result.fault.any_order or outcome is None or not OVERLAP_RESOLUTION_SECONDS < outcome.overlap_s < QUEUED_SECONDS_MAX:
+    if (
+        not result.fault.is_random
+        or outcome is None
+        or not OVERLAP_RESOLUTION_S < outcome.overlap_s < MAX_QUEUED_VOTE_S
+    ):
         return False
     changes = cluster.watch.changes(outcome.start)
     within_s = detection_s(cluster)
-    return any(given_in_breaking_ring(changes, node.number, within_s) for node in cluster.nodes if not node.has_own_daemon)
+    return any(
+        was_cast_in_failing_ring(changes, node.number, within_s)
+        for node in cluster.nodes
+        if not node.has_own_daemon
+    )
 
 
 def _try_fault(plan, cluster, fault, seed):
-    outcome, logs = None, ""
+    outcome = None
+    logs = ""
     try:
-        outcome = observe(cluster, fault, seed, plan.pause_s or (0.0, 2 * heartbeat_s(plan.settings)))
+        outcome = observe(
+            cluster, fault, seed, plan.pause_s or (0.0, 2 * heartbeat_s(plan.settings))
+        )
         logs = cluster.evidence()
         cluster.restore()
         overlap_s = cluster.watch.overlap(outcome.start)
-        if overlap_s > outcome.overlap_s:  # while it was repaired
-            outcome, logs = replace(outcome, overlap_s=overlap_s), cluster.evidence()
+        # An overlap during the repair counts too.
+        if overlap_s > outcome.overlap_s:
+            logs = cluster.evidence()
+            outcome = replace(outcome, overlap_s=overlap_s)
     except Exception as error:
         error.add_note(f"{plan.name}: {fault.name}")
         error.add_note(cluster.evidence())

@@ -1,4 +1,8 @@
-"""Three arbitrators with one vote. Each runs on a machine of its own, beside a member of etcd, and nodes find them by one name."""
+"""A group of three arbitrators that share one vote through etcd.
+
+Each arbitrator has its own machine, which also runs a member of etcd. The nodes find all three
+through one DNS name.
+"""
 
 from __future__ import annotations
 
@@ -10,33 +14,34 @@ from contextlib import contextmanager, suppress
 from itertools import product
 from pathlib import Path
 
-from tests.e2e.lab.arbitrator import CONTROL_SOCKET, LAST_NUMBER, WITHOUT_HA_GUESTS, OwnNames
+from tests.e2e.lab.arbitrator import (
+    ARBITRATOR_NUMBER,
+    CONTROL_SOCKET,
+    WITHOUT_HA_GUESTS,
+    ThirdvoteArbitrator,
+)
 from tests.e2e.lab.cluster import Cluster
-from tests.e2e.lab.namespaces import POLL_SECONDS
+from tests.e2e.lab.namespaces import POLL_INTERVAL_S
 from tests.e2e.lab.network import Switch
 from thirdvote.control_client import ControlClient
 from thirdvote.errors import UserError
 
-NAME = "arbitrators.lab"
-NAME_SERVER = Path(__file__).with_name("name_server.py")
-HOSTS = 3
-CLIENT_PORT, PEER_PORT = 2379, 2380
-NO_ETCD = "; ".join(
-    f"add chain inet etcd {hook} {{ type filter hook {hook} priority 0; }}; "
-    + "; ".join(f"add rule inet etcd {hook} tcp {end} {{ {CLIENT_PORT}, {PEER_PORT} }} drop" for end in ("sport", "dport"))
-    for hook in ("input", "output")
-)
-"""Commands for nft."""
+GROUP_DNS_NAME = "arbitrators.lab"
+NAME_SERVER_PATH = Path(__file__).with_name("name_server.py")
+GROUP_SIZE = 3
+ETCD_CLIENT_PORT = 2379
+ETCD_PEER_PORT = 2380
 
-START_SECONDS_MAX = 120.0
-"""Also on a busy machine. A change of the leader takes 9 s."""
+# A change of leader takes 9 s. The rest is a margin for a busy host.
+START_TIMEOUT_S = 120.0
 
 
-class Host(OwnNames):
-    """The machine of one arbitrator and one member of etcd."""
+class Host(ThirdvoteArbitrator):
+    """A machine that runs one arbitrator and one member of etcd."""
 
     def __init__(self, switch, folder, index):
-        super().__init__(switch, folder, name=f"arbitrator{index + 1}", number=LAST_NUMBER + index)
+        name = f"arbitrator{index + 1}"
+        super().__init__(switch, folder, name=name, number=ARBITRATOR_NUMBER + index)
         self.data = folder / "lib" / "thirdvote"
         self.etcd = None
 
@@ -45,63 +50,79 @@ class Host(OwnNames):
         self.etcd = None
 
     def start_etcd(self, hosts):
-        """Does nothing if it runs."""
-        if self.etcd is None or not self.etcd.running:
-            client, peer = (f"http://{self.address}:{port}" for port in (CLIENT_PORT, PEER_PORT))
-            self.etcd = self.start(
-                "etcd",
-                *("etcd", "--name", self.name, "--data-dir", "/var/lib/etcd", "--log-level", "error", "--pre-vote"),
-                *("--listen-client-urls", client, "--advertise-client-urls", client),
-                *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
-                *("--initial-cluster", ",".join(f"{each.name}=http://{each.address}:{PEER_PORT}" for each in hosts)),
-            )
+        """Start etcd as a member of a cluster of `hosts`, unless it is running."""
+        if self.etcd is not None and self.etcd.running:
+            return
+        client_url = f"http://{self.address}:{ETCD_CLIENT_PORT}"
+        peer_url = f"http://{self.address}:{ETCD_PEER_PORT}"
+        members = ",".join(f"{host.name}=http://{host.address}:{ETCD_PEER_PORT}" for host in hosts)
+        command = ["etcd", "--name", self.name, "--data-dir", "/var/lib/etcd"]
+        command += ["--log-level", "error", "--pre-vote"]
+        command += ["--listen-client-urls", client_url, "--advertise-client-urls", client_url]
+        command += ["--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url]
+        command += ["--initial-cluster", members]
+        self.etcd = self.start("etcd", *command)
 
     def start_server(self):
-        """Does nothing if it runs."""
+        """Start the arbitrator, unless it is running."""
         if self.server is None or not self.server.running:
             super().start_server()
 
     def signal(self, number):
-        """To all programs that run here."""
+        """Send a signal to both the arbitrator and etcd."""
         for program in (self.server, self.etcd):
             if program is not None:
                 program.signal(number)
 
-    def cut_from_etcd(self):
-        """It reaches no member of etcd, not even its own, which reaches no other one."""
-        self.run("nft", f"add table inet etcd; {NO_ETCD}")
+    def block_etcd(self):
+        """Drop all etcd traffic, including that between the arbitrator and the local member."""
+        ports = f"{{ {ETCD_CLIENT_PORT}, {ETCD_PEER_PORT} }}"
+        commands = ["add table inet etcd"]
+        for hook in ("input", "output"):
+            commands += [
+                f"add chain inet etcd {hook} {{ type filter hook {hook} priority 0; }}",
+                f"add rule inet etcd {hook} tcp sport {ports} drop",
+                f"add rule inet etcd {hook} tcp dport {ports} drop",
+            ]
+        self.run("nft", "; ".join(commands))
 
     def heal(self):
+        """Undo `block_etcd`, if it was called."""
         self.run("nft", "add table inet etcd; delete table inet etcd")
 
     @property
-    def leads(self):
-        status = ask(self, "status")
+    def is_leader(self):
+        status = query_arbitrator(self, "status")
         return status is not None and status["group"]["leads"]
 
     @property
     def term(self):
-        """The term of the arbitrator that leads, as this one knows it. It does not answer for a moment when it begins to lead."""
-        deadline = time.monotonic() + START_SECONDS_MAX
-        while (status := ask(self, "status")) is None:
+        """The current leader's term, according to this arbitrator."""
+        # An arbitrator is briefly unresponsive when it becomes the leader.
+        deadline = time.monotonic() + START_TIMEOUT_S
+        while (status := query_arbitrator(self, "status")) is None:
             assert time.monotonic() < deadline, f"{self.name} does not answer"
-            time.sleep(POLL_SECONDS)
+            time.sleep(POLL_INTERVAL_S)
         return status["group"]["term"]
 
 
 class Group:
-    """Stands where a `Cluster` has its arbitrator."""
+    """Three hosts, with the interface that a `Cluster` expects of its arbitrator."""
 
-    address = NAME
+    address = GROUP_DNS_NAME
+    # The class of the hosts.
     kind = Host
+    # With None, `Cluster.restore` always calls `start_server`, which starts whatever is missing.
     server = None
-    """There are several: `start_server` starts those that do not run."""
 
     def __init__(self, switch, folder):
         self.folder = folder
-        self.hosts = [self.kind(switch, folder / f"{index + 1}", index) for index in range(HOSTS)]
+        self.hosts = [
+            self.kind(switch, folder / f"{index + 1}", index) for index in range(GROUP_SIZE)
+        ]
+        ledger_url = f"etcd://{','.join(host.address for host in self.hosts)}"
         for host in self.hosts:
-            host.options += ("--config", WITHOUT_HA_GUESTS, "--ledger", f"etcd://{','.join(each.address for each in self.hosts)}")
+            host.options += ("--config", WITHOUT_HA_GUESTS, "--ledger", ledger_url)
 
     @property
     def on(self):
@@ -116,7 +137,7 @@ class Group:
     def authority(self):
         return self.hosts[0].authority
 
-    def make_authority(self):
+    def create_authority(self):
         self.start_server()
         return self.authority / "ca.crt"
 
@@ -124,7 +145,7 @@ class Group:
         return self.leader().sign(request, cluster_name)
 
     def start_server(self):
-        """Returns when all run and one leads. The others join with a copy of the group's key, as `thirdvote serve --join` gets it."""
+        """Start or resume etcd and the arbitrator on all hosts, and wait for a leader."""
         first, *others = self.hosts
         for host in self.hosts:
             host.heal()
@@ -132,6 +153,7 @@ class Group:
             host.start_etcd(self.hosts)
         first.start_server()
         for host in others:
+            # A new member needs the group's key, which `thirdvote serve --join` would fetch.
             if not host.data.exists():
                 wait((first.data / "group.files").exists, "the first arbitrator shares its files")
                 host.data.mkdir()
@@ -140,12 +162,16 @@ class Group:
         self.leader()
 
     def leader(self, but=None):
-        """Waits for a leader other than `but`."""
-        return wait(lambda: next((host for host in self.hosts if host is not but and host.leads), None), "an arbitrator leads")
+        """Wait until a host other than `but` is the leader, and return that host."""
+
+        def find_leader():
+            return next((host for host in self.hosts if host is not but and host.is_leader), None)
+
+        return wait(find_leader, "an arbitrator leads")
 
 
-class Single(OwnNames):
-    """One arbitrator with a ledger of its own, to compare a group with."""
+class SingleArbitrator(ThirdvoteArbitrator):
+    """A standalone arbitrator with a `Group`'s `hosts` and `leader`, to compare a group with."""
 
     @property
     def hosts(self):
@@ -155,28 +181,32 @@ class Single(OwnNames):
         return self
 
 
-class ClusterOfGroup(Cluster[Group]):
+class GroupCluster(Cluster[Group]):
+    """A cluster whose arbitrator is a `Group`."""
+
     def __init__(self, switch, settings, nodes, group, folder):
         super().__init__(switch, settings, nodes, group, folder)
-        self._cut = []
+        self._cut_links = []
 
-    def cut(self, ones, others):
-        """These machines no longer hear each other."""
-        pairs = [(one.name, other.name) for one, other in product(ones, others)]
-        self._cut += [*pairs, *((other, one) for one, other in pairs)]
-        self.switch.partition(lost=self._cut)
+    def cut(self, machines, peers):
+        """Drop all packets between `machines` and `peers`, in addition to earlier cuts."""
+        links = [(machine.name, peer.name) for machine, peer in product(machines, peers)]
+        self._cut_links += links
+        self._cut_links += [(receiver, sender) for sender, receiver in links]
+        self.switch.partition(lost=self._cut_links)
 
     def restore(self):
-        self._cut = []
+        self._cut_links = []
         super().restore()
 
     def _power_on(self, node):
-        """The node has a name server that knows the arbitrators."""
+        """Power on a node, with a local name server that resolves the group's name."""
         super()._power_on(node)
-        node.start("names", sys.executable, "-I", "-S", NAME_SERVER, *(host.address for host in self.arbitrator.hosts))
-        configuration = node.folder / "resolv.conf"
-        configuration.write_text("nameserver 127.0.0.1\noptions timeout:1\n", encoding="ascii")
-        node.run("mount", "--bind", configuration, "/etc/resolv.conf")
+        addresses = [host.address for host in self.arbitrator.hosts]
+        node.start("names", sys.executable, "-I", "-S", NAME_SERVER_PATH, *addresses)
+        resolv_conf = node.folder / "resolv.conf"
+        resolv_conf.write_text("nameserver 127.0.0.1\noptions timeout:1\n", encoding="ascii")
+        node.run("mount", "--bind", resolv_conf, "/etc/resolv.conf")
 
     def _machines(self):
         yield from self.arbitrator.hosts
@@ -185,10 +215,11 @@ class ClusterOfGroup(Cluster[Group]):
 
 @contextmanager
 def running_group(settings, folder, kind=Group):
-    """Two nodes, with all votes."""
+    """Yield a `GroupCluster` of two nodes that has all its votes."""
     switch = Switch()
     try:
-        cluster = ClusterOfGroup(switch, settings, 2, kind(switch, folder / "arbitrators"), folder)
+        group = kind(switch, folder / "arbitrators")
+        cluster = GroupCluster(switch, settings, nodes=2, group=group, folder=folder)
         try:
             cluster.start()
             yield cluster
@@ -201,19 +232,24 @@ def running_group(settings, folder, kind=Group):
         switch.end()
 
 
-def ask(arbitrator, command):
-    """The answer on its control socket. None if it does not answer, or stands by and does not know."""
-    if arbitrator.server is None or not arbitrator.server.running or arbitrator.server.stopped:
+def query_arbitrator(arbitrator, command):
+    """Send a command to an arbitrator's control socket, and return the result.
+
+    Return None if the arbitrator does not respond, or is a standby that cannot serve the command.
+    """
+    server = arbitrator.server
+    if server is None or not server.running or server.stopped:
         return None
-    with suppress(UserError), ControlClient(f"/proc/{arbitrator.pid}/root{CONTROL_SOCKET}") as client:
+    socket_path = f"/proc/{arbitrator.pid}/root{CONTROL_SOCKET}"
+    with suppress(UserError), ControlClient(socket_path) as client:
         return client.request({"command": command})[command]
     return None
 
 
-def wait(what, text, seconds=START_SECONDS_MAX):
-    """Returns the first answer that is true."""
-    ends_at = time.monotonic() + seconds
-    while not (found := what()):
-        assert time.monotonic() < ends_at, f"not within {seconds} s: {text}"
-        time.sleep(POLL_SECONDS)
-    return found
+def wait(condition, description, seconds=START_TIMEOUT_S):
+    """Poll `condition` until it returns a true value, and return that value."""
+    deadline = time.monotonic() + seconds
+    while not (result := condition()):
+        assert time.monotonic() < deadline, f"not within {seconds} s: {description}"
+        time.sleep(POLL_INTERVAL_S)
+    return result

@@ -1,4 +1,4 @@
-"""What can happen to a group of arbitrators, and what their cluster reports meanwhile."""
+"""Injects faults into a group of arbitrators, and measures the effect on their cluster."""
 
 from __future__ import annotations
 
@@ -8,154 +8,194 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 
-from tests.e2e.lab.fleet import TRIES, stood_still
-from tests.e2e.lab.group import CLIENT_PORT, ClusterOfGroup, Host, ask, wait
-from tests.e2e.lab.scene import held_after, only_side, some_side, wait_until_it_lasts
-from tests.e2e.lab.tellers import Tellers
-from tests.e2e.lab.watch import OVERLAP_RESOLUTION_SECONDS, Change
-from thirdvote.group import steps
+from tests.e2e.lab.fleet import MAX_ATTEMPTS, has_corosync_stalled
+from tests.e2e.lab.group import ETCD_CLIENT_PORT, GroupCluster, Host, query_arbitrator, wait
+from tests.e2e.lab.leader_monitor import LeaderMonitor
+from tests.e2e.lab.scene import (
+    find_quorate_partition,
+    is_only_quorate_partition,
+    time_until_stable,
+    wait_until_stable,
+)
+from tests.e2e.lab.watch import OVERLAP_RESOLUTION_S, Change
+from thirdvote.extras.group import etcd_operations
 
-CHANGE_SECONDS_MAX = 180.0
-"""A change takes 9 s. Then a stock node may need 16 s to notice, and 8 s for each address that does not answer."""
+# A change of leader takes 9 s. A stock daemon may then need 16 s to notice, and 8 s for each
+# address that does not respond.
+FAILOVER_TIMEOUT_S = 180.0
 
-TOGETHER, APART, PARTING, ALONE = "together", "apart before", "apart at that moment", "one without power"
-"""How the nodes are when the fault happens."""
+# The situations that the nodes can be in when the fault occurs.
+TOGETHER = "together"
+APART = "apart before"
+SPLITTING = "apart at that moment"
+ALONE = "one without power"
 
 
 @dataclass(frozen=True)
 class Fault:
-    """`happen` gets the cluster and the arbitrator that leads. It may return the term that has to last.
-
-    `cases`: how the nodes may be. `winner`: the only node that reaches the next leader. It is to have quorum in the end, and no other one.
-    """
+    """A fault of a group of arbitrators."""
 
     name: str
-    happen: Callable[[ClusterOfGroup, Host], int | None]
-    cases: tuple[str, ...] = (TOGETHER, APART, PARTING, ALONE)
+    # Injects the fault, given the cluster and the leader. It may return a term that must still be
+    # the current one after the recovery.
+    inject: Callable[[GroupCluster, Host], int | None]
+    # The situations of the nodes to which the fault applies.
+    cases: tuple[str, ...] = (TOGETHER, APART, SPLITTING, ALONE)
+    # If only one node reaches the next leader: its ID. It must end up as the only quorate node.
     winner: int | None = None
 
 
-def stop(cluster, leader):
+def _stop(cluster, leader):
     leader.server.stop()
 
 
-def kill(cluster, leader):
+def _kill(cluster, leader):
     leader.server.kill()
 
 
-def lose_power(cluster, leader):
+def _cut_power(cluster, leader):
     leader.power_off()
 
 
-def restart(cluster, leader):
-    """The process is killed, and starts again at once."""
+def _restart(cluster, leader):
     leader.server.kill()
     leader.start_server()
 
 
-def hang(cluster, leader):
-    """It goes on when another one leads, and must not change that."""
+def _hang(cluster, leader):
+    """Suspend the leader until it has a successor, whose term must survive its return."""
     leader.signal(signal.SIGSTOP)
     term = cluster.arbitrator.leader(but=leader).term
     leader.signal(signal.SIGCONT)
     return term
 
 
-def cut_from_etcd(cluster, leader):
-    leader.cut_from_etcd()
+def _cut_from_etcd(cluster, leader):
+    leader.block_etcd()
 
 
-def cut_from_nodes(cluster, leader):
+def _cut_from_nodes(cluster, leader):
     cluster.cut([leader], cluster.nodes)
 
 
-def lose_majority(cluster, leader):
-    """Until nobody leads."""
-    others = [host for host in cluster.arbitrator.hosts if host is not leader]
-    for host in others:
+def _break_etcd_majority(cluster, leader):
+    """Kill the other two members of etcd, and restart them once the group has no leader."""
+    hosts = cluster.arbitrator.hosts
+    standbys = [host for host in hosts if host is not leader]
+    for host in standbys:
         host.etcd.kill()
-    wait(lambda: not any(host.leads for host in cluster.arbitrator.hosts), "nobody leads")
-    for host in others:
-        host.start_etcd(cluster.arbitrator.hosts)
+    wait(lambda: not any(host.is_leader for host in hosts), "nobody leads")
+    for host in standbys:
+        host.start_etcd(hosts)
 
 
-def depose(cluster, leader):
-    """Another one is elected, which the leader cannot know: it is cut from etcd."""
-    other = next(host for host in cluster.arbitrator.hosts if host is not leader)
-    key = steps.Group("default").key("leader").decode()
-    etcd = ("--endpoints", f"http://{other.address}:{CLIENT_PORT}", "--command-timeout", "60s")
-    assert other.run("etcdctl", *etcd, "del", key).strip() == "1"
-    leader.cut_from_etcd()
+def _depose(cluster, leader):
+    """Force an election, and cut the leader off from etcd so that it cannot learn the result."""
+    standby = next(host for host in cluster.arbitrator.hosts if host is not leader)
+    key = etcd_operations.Group("default").key("leader").decode()
+    endpoint = f"http://{standby.address}:{ETCD_CLIENT_PORT}"
+    options = ("--endpoints", endpoint, "--command-timeout", "60s")
+    assert standby.run("etcdctl", *options, "del", key).strip() == "1"
+    leader.block_etcd()
 
 
-def divide(cluster, leader):
-    """For some seconds there are two leaders, and each node reaches only one of them."""
-    first, second = cluster.nodes
-    cluster.cut([first], [host for host in cluster.arbitrator.hosts if host is not leader])
-    cluster.cut([second], [leader])
-    depose(cluster, leader)
+def _give_each_node_a_leader(cluster, leader):
+    """Cause two leaders for some seconds. Node 1 reaches only the old one, node 2 only the new."""
+    node1, node2 = cluster.nodes
+    cluster.cut([node1], [host for host in cluster.arbitrator.hosts if host is not leader])
+    cluster.cut([node2], [leader])
+    _depose(cluster, leader)
 
 
-def swap(cluster, leader):
-    """The node that went on alone loses its network together with the leader. The other one has its power again."""
-    first, second = cluster.nodes
-    cluster.cut([first], [second, *cluster.arbitrator.hosts])
+def _swap_nodes(cluster, leader):
+    """Isolate node 1, which was running alone, power off the leader, and boot node 2."""
+    node1, node2 = cluster.nodes
+    cluster.cut([node1], [node2, *cluster.arbitrator.hosts])
     leader.power_off()
-    cluster.start_node(second)
+    cluster.start_node(node2)
 
 
-STOPPED = Fault("the leader is stopped", stop)
-KILLED = Fault("the leader is killed", kill)
-RESTART = Fault("the leader is killed and starts again", restart)
-POWER = Fault("the leader's machine loses power", lose_power)
-HANGS = Fault("the leader hangs until another one leads", hang)
-NO_ETCD = Fault("the leader is cut from etcd", cut_from_etcd)
-NO_NODES = Fault("the leader is cut from the nodes", cut_from_nodes)
-NO_MAJORITY = Fault("etcd has no majority until nobody leads", lose_majority)
-DEPOSED = Fault("two leaders: the key of one is deleted, and it is cut from etcd", depose)
-DIVIDED = Fault("two leaders, and each node reaches another one", divide, (APART, PARTING), winner=2)
-SWAPPED = Fault("the leader and the node with the vote are lost, and the other node comes back", swap, (ALONE,), winner=2)
-FAULTS = (STOPPED, KILLED, RESTART, POWER, HANGS, NO_ETCD, NO_NODES, NO_MAJORITY, DEPOSED, DIVIDED, SWAPPED)
+STOPPED = Fault("the leader is stopped", _stop)
+KILLED = Fault("the leader is killed", _kill)
+RESTART = Fault("the leader is killed and starts again", _restart)
+POWER = Fault("the leader's machine loses power", _cut_power)
+HANGS = Fault("the leader hangs until another one leads", _hang)
+NO_ETCD = Fault("the leader is cut from etcd", _cut_from_etcd)
+NO_NODES = Fault("the leader is cut from the nodes", _cut_from_nodes)
+NO_MAJORITY = Fault("etcd has no majority until nobody leads", _break_etcd_majority)
+DEPOSED = Fault("two leaders: the key of one is deleted, and it is cut from etcd", _depose)
+DIVIDED = Fault(
+    "two leaders, and each node reaches another one",
+    _give_each_node_a_leader,
+    cases=(APART, SPLITTING),
+    winner=2,
+)
+SWAPPED = Fault(
+    "the leader and the node with the vote are lost, and the other node comes back",
+    _swap_nodes,
+    cases=(ALONE,),
+    winner=2,
+)
+FAULTS = (
+    STOPPED,
+    KILLED,
+    RESTART,
+    POWER,
+    HANGS,
+    NO_ETCD,
+    NO_NODES,
+    NO_MAJORITY,
+    DEPOSED,
+    DIVIDED,
+    SWAPPED,
+)
 
 
-def together(cluster):
+def _leave_together(cluster):
     return cluster.all_votes
 
 
-def split(cluster):
-    first, second = cluster.nodes
-    cluster.cut([first], [second])
-    cluster.watch.wait(some_side, CHANGE_SECONDS_MAX, "one side has quorum")
-    return some_side
+def _split_and_wait(cluster):
+    node1, node2 = cluster.nodes
+    cluster.cut([node1], [node2])
+    cluster.watch.wait(find_quorate_partition, FAILOVER_TIMEOUT_S, "one side has quorum")
+    return find_quorate_partition
 
 
-def splitting(cluster):
-    """The fault happens before the nodes know."""
-    first, second = cluster.nodes
-    cluster.cut([first], [second])
-    return some_side
+def _split_without_waiting(cluster):
+    node1, node2 = cluster.nodes
+    cluster.cut([node1], [node2])
+    return find_quorate_partition
 
 
-def alone(cluster):
+def leave_node_1_alone(cluster):
+    """Cut the power of node 2, and wait until node 1 is quorate alone."""
     cluster.cut_power(cluster.node(2))
-    cluster.watch.wait(some_side, CHANGE_SECONDS_MAX, "node 1 goes on alone")
-    return some_side
+    cluster.watch.wait(find_quorate_partition, FAILOVER_TIMEOUT_S, "node 1 goes on alone")
+    return find_quorate_partition
 
 
-NODES = {TOGETHER: together, APART: split, PARTING: splitting, ALONE: alone}
-"""Each function returns what has to hold again after the fault."""
+# Each function sets up a situation, and returns the condition that must hold after the fault.
+SETUP_BY_SITUATION = {
+    TOGETHER: _leave_together,
+    APART: _split_and_wait,
+    SPLITTING: _split_without_waiting,
+    ALONE: leave_node_1_alone,
+}
 
 
 @dataclass(frozen=True)
 class Outcome:
-    """`back_s`: from the fault until all votes, or the quorum of one side, were there for good. 0: they were never lost.
-    `lost`: when a node had no quorum although the nodes were together. `contradicted_s`: for how long two arbitrators named two leaders.
-    """
+    """The measurements for one fault."""
 
-    back_s: float
+    # From the fault until all votes, or one partition's quorum, were back for good. It is 0 if
+    # they were never lost.
+    recovery_s: float
     overlap_s: float
+    # The states in which a node was inquorate although the nodes were together.
     lost: tuple[Change, ...]
     evidence: str
+    # The longest time for which the arbitrators disagreed about the leader.
     contradicted_s: float = 0.0
 
     def expect_safe(self):
@@ -164,49 +204,65 @@ class Outcome:
 
     @property
     def is_safe(self):
-        return self.overlap_s <= OVERLAP_RESOLUTION_SECONDS and not self.lost
+        return self.overlap_s <= OVERLAP_RESOLUTION_S and not self.lost
 
 
 def observe(cluster, fault, nodes):
-    """Begins and ends with a whole cluster that has all votes.
+    """Inject a fault with the nodes in the situation `nodes`, and return the `Outcome`.
 
-    The fault happens again if a Corosync got no processor for so long that the others took it for dead: that is another fault.
+    The cluster has all votes before and afterwards. An unsafe run is repeated if a Corosync got no
+    CPU time for so long that its peer considered it dead, because that is a different fault.
     """
-    for _ in range(TRIES):
+    for _ in range(MAX_ATTEMPTS):
         start = time.time()
-        with Tellers(cluster.arbitrator.hosts) as tellers:
-            outcome = _observe(cluster, fault, nodes)
-        seconds, claims = tellers.longest
+        with LeaderMonitor(cluster.arbitrator.hosts) as monitor:
+            outcome = _observe_once(cluster, fault, nodes)
+        seconds, claims = monitor.longest_disagreement
         outcome = replace(outcome, contradicted_s=seconds, evidence=f"{claims}\n{outcome.evidence}")
-        if outcome.is_safe or not stood_still(cluster, start):
+        if outcome.is_safe or not has_corosync_stalled(cluster, start):
             break
     return outcome
 
 
-def _observe(cluster, fault, nodes):
+def _observe_once(cluster, fault, situation):
+    watch = cluster.watch
     start = time.monotonic()
-    wanted = NODES[nodes](cluster)
-    leader = cluster.arbitrator.leader()  # only now: on a busy machine, etcd stands still at times, and another one leads
+    is_recovered = SETUP_BY_SITUATION[situation](cluster)
+    # Look up the leader only now. On a busy host, etcd stalls at times, and the leader changes.
+    leader = cluster.arbitrator.leader()
     if fault.winner is not None:
-        wanted = partial(only_side, side=frozenset({fault.winner}))
-    at = time.monotonic()
-    term = fault.happen(cluster, leader)
-    connected = {node.number for node in cluster.nodes if node.on and fault.winner in (None, node.number)}
-    wait(lambda: _connected_since(cluster, connected, at), f"nodes {connected} have found an arbitrator again", CHANGE_SECONDS_MAX)
-    wait_until_it_lasts(cluster.watch, wanted, CHANGE_SECONDS_MAX, "votes as they have to be")
-    back_s = held_after(cluster.watch.changes(at), at, wanted) or 0.0
+        is_recovered = partial(is_only_quorate_partition, partition=frozenset({fault.winner}))
+
+    fault_at = time.monotonic()
+    term = fault.inject(cluster, leader)
+
+    node_ids = {
+        node.number for node in cluster.nodes if node.on and fault.winner in (None, node.number)
+    }
+    wait(
+        lambda: _have_reconnected(cluster, node_ids, since=fault_at),
+        f"nodes {node_ids} have found an arbitrator again",
+        FAILOVER_TIMEOUT_S,
+    )
+    wait_until_stable(watch, is_recovered, FAILOVER_TIMEOUT_S, "votes as they have to be")
+    recovery_s = time_until_stable(watch.changes(fault_at), fault_at, is_recovered) or 0.0
     assert term is None or cluster.arbitrator.leader().term == term, "the leader has changed again"
+
     cluster.restore()
-    lost = [change for node in cluster.nodes for change in cluster.watch.lost_quorum(node.number, start)] if nodes == TOGETHER else ()
-    return Outcome(back_s, cluster.watch.overlap(start), tuple(lost), cluster.evidence())
+    quorum_losses = []
+    if situation == TOGETHER:
+        for node in cluster.nodes:
+            quorum_losses += watch.lost_quorum(node.number, start)
+    return Outcome(recovery_s, watch.overlap(start), tuple(quorum_losses), cluster.evidence())
 
 
-def _connected_since(cluster, numbers, at):
-    """Whether one arbitrator has connections to all these nodes, which are younger than this moment."""
+def _have_reconnected(cluster, node_ids, since):
+    """Return whether all these nodes have connected to one arbitrator after the time `since`."""
     for host in cluster.arbitrator.hosts:
-        since_s = time.monotonic() - at
-        found = ask(host, "snapshot")
-        nodes = [node for each in found["clusters"] for node in each["nodes"]] if found else ()
-        if numbers <= {node["node"] for node in nodes if node["connected_for_s"] < since_s}:
+        elapsed_s = time.monotonic() - since
+        snapshot = query_arbitrator(host, "snapshot")
+        clusters = snapshot["clusters"] if snapshot else ()
+        nodes = [node for cluster_status in clusters for node in cluster_status["nodes"]]
+        if node_ids <= {node["node"] for node in nodes if node["connected_for_s"] < elapsed_s}:
             return True
     return False

@@ -1,4 +1,7 @@
-"""A cluster of real nodes without a device, on machines with sshd and what stands for systemd; an arbitrator that lets nodes in."""
+"""A lab for `thirdvote join`: nodes without a quorum device, and an arbitrator that enrolls them.
+
+Corosync, corosync-qdevice and sshd are real. A shell script stands in for `systemctl`.
+"""
 
 from __future__ import annotations
 
@@ -8,46 +11,50 @@ import shutil
 import subprocess
 import time
 from contextlib import contextmanager
-from typing import Any
 
 import pytest
 
-from tests.e2e.lab.arbitrator import OwnNames
-from tests.e2e.lab.machine import SYSTEM_PROGRAMS
-from tests.e2e.lab.namespaces import CommandFailed, run
+from tests.e2e.lab.arbitrator import ThirdvoteArbitrator
+from tests.e2e.lab.machine import SYSTEM_PATH
+from tests.e2e.lab.namespaces import LabCommandError, run
 from tests.e2e.lab.network import Switch
 from tests.e2e.lab.node import Node
-from thirdvote.cluster_setup import running_cluster
+from thirdvote.node_setup import running_cluster
 
-NAME = "office"
-QUORUM_SECONDS_MAX = 120
-COMMAND_SECONDS_MAX = 180
-"""A join takes 4 s on a quiet machine; beside the other tests it was seen to take more than 60."""
-LOOK_AGAIN_SECONDS = 0.3
-"""Each look at a cluster starts a program on each node."""
+CLUSTER_NAME = "office"
+REQUIRED_PROGRAMS = ("sshd", "ssh", "ssh-keygen", "openssl")
 
-PROGRAMS = ("sshd", "ssh", "ssh-keygen", "openssl")
+WAIT_TIMEOUT_S = 120
+# A join takes 4 s on an idle host, but has taken more than 60 s alongside the other tests.
+COMMAND_TIMEOUT_S = 180
+# Polling is costly, because it starts a program on each node.
+POLL_INTERVAL_S = 0.3
 
-SYSTEMCTL = """\
+FAKE_SYSTEMCTL_SCRIPT = """\
 #!/bin/sh
-# Stands for systemd: starts the real daemon. What is in /etc/corosync/systemctl.fails fails.
+# Starts and stops the real daemon. Verbs that are listed in /etc/corosync/systemctl.fails fail.
 echo "$*" >> /var/log/systemctl.log
 case "$*" in is-*thirdvote-node) exit 3 ;; esac
-while [ $# -gt 0 ] && [ "$1" != enable ] && [ "$1" != disable ] && [ "$1" != start ] && [ "$1" != restart ] && [ "$1" != try-restart ] &&
-    [ "$1" != stop ] && [ "$1" != is-active ] && [ "$1" != is-enabled ] && [ "$1" != show ]; do shift; done
+while [ $# -gt 0 ] && [ "$1" != enable ] && [ "$1" != disable ] && [ "$1" != start ] &&
+    [ "$1" != restart ] && [ "$1" != try-restart ] && [ "$1" != stop ] &&
+    [ "$1" != is-active ] && [ "$1" != is-enabled ] && [ "$1" != show ]; do shift; done
 [ $# -gt 0 ] || exit 0
 pid=/run/corosync-qdevice.pid
 now=; case "$*" in *--now*) now=1 ;; esac
-# The first process of a machine collects no children that have ended: they stay, as zombies.
+# The machine's init process reaps no children, so a daemon that has exited remains as a zombie.
 alive() { [ -s $pid ] && grep -qs '^State:.[^Z]' "/proc/$(cat $pid)/status"; }
-stop() { alive && corosync-qdevice-tool -H > /dev/null; while alive; do sleep 0.1; done; rm -f $pid; }
+stop() {
+    alive && corosync-qdevice-tool -H > /dev/null; while alive; do sleep 0.1; done; rm -f $pid;
+}
 if [ "$1" = show ]; then
     for unit; do case $unit in
-        corosync) printf 'Id=corosync.service\\nLoadState=loaded\\nActiveState=active\\nUnitFileState=enabled\\n\\n' ;;
+        corosync) printf 'Id=corosync.service\\nLoadState=loaded\\nActiveState=active\\n\
+UnitFileState=enabled\\n\\n' ;;
         corosync-qdevice)
             active=inactive; alive && active=active
             enabled=disabled; [ -e /etc/corosync/enabled ] && enabled=enabled
-            printf 'Id=%s.service\\nLoadState=loaded\\nActiveState=%s\\nUnitFileState=%s\\n' $unit $active $enabled ;;
+            printf 'Id=%s.service\\nLoadState=loaded\\nActiveState=%s\\nUnitFileState=%s\\n' \\
+                $unit $active $enabled ;;
     esac; done
     exit 0
 fi
@@ -65,105 +72,164 @@ case $1 in
     start | restart | try-restart)
         stop
         unset THIRDVOTE_RUN  # systemd gives a daemon its own environment
-        setsid sh -c 'echo $$ > /run/corosync-qdevice.pid; exec corosync-qdevice -f -d' > /var/log/qdevice.log 2>&1 < /dev/null &
-        for attempt in 1 2 3 4 5 6 7 8 9 10; do corosync-qdevice-tool -s > /dev/null 2>&1 && exit 0; sleep 0.3; done
+        setsid sh -c 'echo $$ > /run/corosync-qdevice.pid; exec corosync-qdevice -f -d' \\
+            > /var/log/qdevice.log 2>&1 < /dev/null &
+        for attempt in 1 2 3 4 5 6 7 8 9 10; do
+            corosync-qdevice-tool -s > /dev/null 2>&1 && exit 0; sleep 0.3;
+        done
         alive ;;
 esac
 """
 
-NODE = "  node {{\n    name: n{number}\n    nodeid: {number}\n    ring0_addr: {address}\n  }}\n"
+_NODE_TEMPLATE = """\
+  node {{
+    name: n{number}
+    nodeid: {number}
+    ring0_addr: {address}
+  }}
+"""
+
+_CONF_TEMPLATE = """\
+# kept as it is
+totem {{
+  version: 2
+  cluster_name: {cluster_name}
+  config_version: 4
+  token: 1000
+  secauth: on
+}}
+
+nodelist {{
+{node_list}}}
+
+quorum {{
+  # votes
+  provider: corosync_votequorum
+{quorum_options}}}
+
+logging {{
+  to_syslog: no
+  to_logfile: yes
+  logfile: /var/log/corosync/corosync.log
+}}
+system {{
+  move_to_root_cgroup: no
+  sched_rr: no
+}}
+"""
 
 
 class JoiningNode(Node):
-    """With a root that its fellows let in by a key, and `systemctl`."""
+    """A node with the fake `systemctl`, and an sshd that accepts root's key from `keys_dir`."""
 
-    def __init__(self, switch, number, folder, keys, suite=""):
+    def __init__(self, switch, number, folder, keys_dir, suite=""):
         super().__init__(switch, number, folder, suite=suite)
-        self._keys = keys
-        links = folder / "bin"
-        links.mkdir()
-        (links / "systemctl").write_text(SYSTEMCTL)
-        (links / "systemctl").chmod(0o755)
-        (self.etc / "qdevice/net").rmdir()  # Debian's package does not make it
+        self._keys_dir = keys_dir
+        bin_dir = folder / "bin"
+        bin_dir.mkdir()
+        (bin_dir / "systemctl").write_text(FAKE_SYSTEMCTL_SCRIPT)
+        (bin_dir / "systemctl").chmod(0o755)
+        # Debian's package does not create these directories.
+        (self.etc / "qdevice/net").rmdir()
         (self.etc / "qdevice").rmdir()
-        self.programs.append(str(links))
+        self.extra_path.append(str(bin_dir))
 
     def power_on(self):
         super().power_on()
         self.run("mkdir", "-p", "/run/systemd/system", "/run/sshd", "/run/lock")
-        if self.suite:  # whose files are this machine's alone
-            self._set_up_root()
+        # Without a suite, /root and /usr are the test host's, and must not be changed.
+        if self.suite:
+            self._install_system_files()
         self.start_sshd()
 
-    def _set_up_root(self):
-        """Root reaches the other nodes by ssh without options, and `systemctl` has its place."""
-        keys = self._keys
-        files = [("600", keys / "root", "/root/.ssh/id_ed25519"), ("644", keys / "known_hosts", "/root/.ssh/known_hosts")]
-        files.append(("755", self.folder / "bin/systemctl", "/usr/bin/systemctl"))
-        for mode, source, place in files:
-            self.run("install", "-D", "-m", mode, source, place)
+    def _install_system_files(self):
+        """Let root reach the other nodes with plain `ssh`, and install the fake in /usr/bin."""
+        files = [
+            ("600", self._keys_dir / "root", "/root/.ssh/id_ed25519"),
+            ("644", self._keys_dir / "known_hosts", "/root/.ssh/known_hosts"),
+            ("755", self.folder / "bin/systemctl", "/usr/bin/systemctl"),
+        ]
+        for mode, source, destination in files:
+            self.run("install", "-D", "-m", mode, source, destination)
 
     def start_sshd(self):
-        path = os.pathsep.join([*self.programs, *SYSTEM_PROGRAMS])
+        path = os.pathsep.join([*self.extra_path, *SYSTEM_PATH])
         lines = (
-            f"HostKey {self._keys / 'host'}",
-            f"AuthorizedKeysFile {self._keys / 'root.pub'}",
+            f"HostKey {self._keys_dir / 'host'}",
+            f"AuthorizedKeysFile {self._keys_dir / 'root.pub'}",
             "PermitRootLogin prohibit-password",
             "StrictModes no",
             "UsePAM no",
             "PidFile none",
-            f"SetEnv PATH={path} SHLVL=1",  # or bash would read what root of this machine has in .bashrc for each command
+            # Without SHLVL, bash would read the test host's /root/.bashrc for each command.
+            f"SetEnv PATH={path} SHLVL=1",
         )
         config = self.folder / "sshd_config"
         config.write_text("".join(f"{line}\n" for line in lines))
         self.sshd = self.start("sshd", "/usr/sbin/sshd", "-D", "-e", "-f", config)
 
-    def configure_without_device(self, fellows, authkey, quorum, name):
-        nodes = "".join(NODE.format(number=node.number, address=node.address) for node in fellows)
-        self.configure(
-            "# kept as it is\ntotem {\n  version: 2\n"
-            f"  cluster_name: {name}\n  config_version: 4\n  token: 1000\n  secauth: on\n}}\n\n"
-            f"nodelist {{\n{nodes}}}\n\nquorum {{\n  # votes\n  provider: corosync_votequorum\n{quorum}}}\n\n"
-            "logging {\n  to_syslog: no\n  to_logfile: yes\n  logfile: /var/log/corosync/corosync.log\n}\n"
-            "system {\n  move_to_root_cgroup: no\n  sched_rr: no\n}\n",
-            authkey,
+    def configure_without_device(self, nodes, authkey, quorum_options, cluster_name):
+        node_list = "".join(
+            _NODE_TEMPLATE.format(number=node.number, address=node.address) for node in nodes
         )
+        text = _CONF_TEMPLATE.format(
+            cluster_name=cluster_name, node_list=node_list, quorum_options=quorum_options
+        )
+        self.configure(text, authkey)
 
     @property
     def conf(self):
+        """The text of the node's corosync.conf."""
         return (self.etc / "corosync.conf").read_text()
 
     @property
     def quorum(self):
-        return running_cluster.read_quorum(self.quorumtool())
+        return running_cluster.parse_quorum(self.quorumtool())
 
     @property
     def is_enabled(self):
+        """Whether the daemon's unit is enabled in the fake `systemctl`."""
         return (self.etc / "enabled").exists()
 
     @property
-    def device_runs(self):
+    def is_daemon_running(self):
         try:
             self.qdevice_tool()
-        except CommandFailed:
+        except LabCommandError:
             return False
         return True
 
 
 class JoiningLab:
-    def __init__(self, switch, nodes, folder, quorum, suite="", name=NAME, ssh="off", arbitrator=None):
-        keys = folder / "keys"
-        keys.mkdir()
+    """The nodes and their arbitrator. See `joining_lab` for the arguments."""
+
+    def __init__(
+        self, switch, nodes, folder, quorum, suite="", name=CLUSTER_NAME, ssh="off", arbitrator=None
+    ):
+        keys_dir = folder / "keys"
+        keys_dir.mkdir()
         for key in ("root", "host"):
-            run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", str(keys / key)])
-        self.arbitrator = arbitrator(switch) if arbitrator else _arbitrator(switch, folder, ssh)
-        self.nodes = [JoiningNode(switch, number, folder / f"n{number}", keys, suite) for number in range(1, nodes + 1)]
+            run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", str(keys_dir / key)])
+
         self.switch = switch
-        host = " ".join((keys / "host.pub").read_text().split()[:2])
-        known = "".join(f"{node.address} {host}\n" for node in self.nodes)
-        (keys / "known_hosts").write_text(known)
-        options = f"-o IdentitiesOnly=yes -o UserKnownHostsFile={keys / 'known_hosts'} -o GlobalKnownHostsFile=none"
-        self.ssh = f"ssh -F none -i {keys / 'root'} {options}"
+        if arbitrator:
+            self.arbitrator = arbitrator(switch)
+        else:
+            self.arbitrator = _create_arbitrator(switch, folder, ssh)
+        self.nodes = [
+            JoiningNode(switch, node_id, folder / f"n{node_id}", keys_dir, suite)
+            for node_id in range(1, nodes + 1)
+        ]
+
+        host_key = " ".join((keys_dir / "host.pub").read_text().split()[:2])
+        known_hosts = keys_dir / "known_hosts"
+        known_hosts.write_text("".join(f"{node.address} {host_key}\n" for node in self.nodes))
+        # The command with which one node reaches another.
+        self.ssh = (
+            f"ssh -F none -i {keys_dir / 'root'} -o IdentitiesOnly=yes "
+            f"-o UserKnownHostsFile={known_hosts} -o GlobalKnownHostsFile=none"
+        )
+
         authkey = os.urandom(256)
         for node in self.nodes:
             node.configure_without_device(self.nodes, authkey, quorum, name)
@@ -174,25 +240,33 @@ class JoiningLab:
         for node in self.nodes:
             node.power_on()
             node.start_corosync()
-        self.wait(lambda: all(len(node.quorum.members) == len(self.nodes) for node in self.nodes), "all nodes see each other")
+        self.wait(
+            lambda: all(len(node.quorum.members) == len(self.nodes) for node in self.nodes),
+            "all nodes see each other",
+        )
         for node in self.nodes:
             assert node.corosync is not None
-            node.corosync.bound()
+            node.corosync.limit_cpu()
 
-    def token(self, cluster=NAME, *options):
-        return str(self.asked_token(cluster, *options)["url"])
+    def token(self, cluster=CLUSTER_NAME, *options):
+        """Create an enrolment token, and return its URL."""
+        return str(self.create_token(cluster, *options)["url"])
 
-    def asked_token(self, cluster=NAME, *options):
-        answer: dict[str, Any] = json.loads(self.arbitrator.thirdvote("enroll", "token", cluster, "--json", *options))
-        return answer
+    def create_token(self, cluster=CLUSTER_NAME, *options):
+        """Create an enrolment token, and return the command's JSON output."""
+        return json.loads(self.arbitrator.thirdvote("enroll", "token", cluster, "--json", *options))
 
     def on(self, node, *arguments):
-        """Status and all output of our program on that node."""
-        command = node.command(node.python, "-m", "thirdvote", *arguments)
-        done = subprocess.run(
-            command, capture_output=True, text=True, env=dict(node.environment()), timeout=COMMAND_SECONDS_MAX, check=False
+        """Run `thirdvote` on a node, and return its exit status and all its output."""
+        result = subprocess.run(
+            node.command(node.python, "-m", "thirdvote", *arguments),
+            capture_output=True,
+            text=True,
+            env=dict(node.environment()),
+            timeout=COMMAND_TIMEOUT_S,
+            check=False,
         )
-        return done.returncode, done.stdout + done.stderr
+        return result.returncode, result.stdout + result.stderr
 
     def join(self, *arguments, node=1):
         return self.on(self.nodes[node - 1], "join", *arguments, "--ssh", self.ssh)
@@ -200,48 +274,63 @@ class JoiningLab:
     def remove(self, *arguments, node=1):
         return self.on(self.nodes[node - 1], "remove", *arguments, "--ssh", self.ssh)
 
-    def wait(self, until, what):
-        deadline = time.monotonic() + QUORUM_SECONDS_MAX
+    def wait(self, condition, description):
+        """Poll until `condition` is true. An exception counts as false, and is shown on timeout."""
+        deadline = time.monotonic() + WAIT_TIMEOUT_S
         while True:
+            last_error = None
             try:
-                if until():
+                if condition():
                     return
             except Exception as error:
-                problem: Exception | None = error
-            else:
-                problem = None
-            assert time.monotonic() < deadline, f"{what}: {problem}\n{self.evidence()}"
-            time.sleep(LOOK_AGAIN_SECONDS)
+                last_error = error
+            assert time.monotonic() < deadline, f"{description}: {last_error}\n{self.evidence()}"
+            time.sleep(POLL_INTERVAL_S)
 
     def evidence(self):
-        parts = []
+        """Return the tails of all logs, as diagnostics for a failed test."""
+        sections = []
         for machine in (self.arbitrator, *self.nodes):
             for log in sorted(machine.logs.rglob("*.log")):
-                parts.append(f"--- {machine.name}: {log.name}\n{log.read_text(errors='replace')[-3_000:]}")
-        return "\n".join(parts)
+                tail = log.read_text(errors="replace")[-3_000:]
+                sections.append(f"--- {machine.name}: {log.name}\n{tail}")
+        return "\n".join(sections)
 
     def end(self):
         for machine in (self.arbitrator, *self.nodes):
             machine.end()
 
 
-def _arbitrator(switch, folder, ssh):
-    made = OwnNames(switch, folder / "arbitrator", options=("--enroll-https", "*:5443", "--enroll-ssh", ssh))
-    made.options += ("--enroll-address", made.address)
-    return made
+def _create_arbitrator(switch, folder, ssh):
+    options = ("--enroll-https", "*:5443", "--enroll-ssh", ssh)
+    arbitrator = ThirdvoteArbitrator(switch, folder / "arbitrator", options=options)
+    arbitrator.options += ("--enroll-address", arbitrator.address)
+    return arbitrator
 
 
-def needs_openssh():
-    """Leaves the test out where the nodes could not reach each other."""
-    if missing := [program for program in PROGRAMS if shutil.which(program, path=os.pathsep.join(SYSTEM_PROGRAMS)) is None]:
-        pytest.skip(f"not installed: {', '.join(missing)} (Debian: openssh-server, openssh-client, openssl)")
+def require_openssh():
+    """Skip the test unless OpenSSH and OpenSSL are installed."""
+    path = os.pathsep.join(SYSTEM_PATH)
+    missing = [program for program in REQUIRED_PROGRAMS if shutil.which(program, path=path) is None]
+    if missing:
+        pytest.skip(
+            f"not installed: {', '.join(missing)} (Debian: openssh-server, openssh-client, openssl)"
+        )
 
 
 @contextmanager
-def joining_lab(folder, nodes=2, quorum="", suite="", name=NAME, ssh="off", arbitrator=None):
-    """Running; all nodes see each other, and none has a device. The arbitrator's enrolment over SSH listens on the port `ssh`, unless
-    `arbitrator` makes another one for the switch that it is given."""
-    needs_openssh()
+def joining_lab(
+    folder, nodes=2, quorum="", suite="", name=CLUSTER_NAME, ssh="off", arbitrator=None
+):
+    """Yield a running `JoiningLab` in which all nodes see each other.
+
+    Args:
+        quorum: Extra lines for the `quorum` section of corosync.conf.
+        name: The cluster's name.
+        ssh: The value of the default arbitrator's `--enroll-ssh`.
+        arbitrator: A function that takes the switch, and creates a different arbitrator.
+    """
+    require_openssh()
     switch = Switch()
     try:
         lab = JoiningLab(switch, nodes, folder, quorum, suite, name, ssh, arbitrator)

@@ -1,111 +1,134 @@
-"""A machine of the lab: its own network, processes and folders, on the programs of this system or of another Debian."""
+"""A simulated machine with its own network, processes and directories."""
 
 from __future__ import annotations
 
 import os
 import sys
 
-from tests.e2e.lab.debian import ROOT, lines_to_enter, shared_root
+from tests.e2e.lab.debian import ROOT, pivot_root_commands, shared_root
 from tests.e2e.lab.namespaces import Namespaces, Program, run
 
-PRIVATE_FOLDERS = {"etc": "/etc/corosync", "lib": "/var/lib", "log": "/var/log"}
-"""Kept over a power cut, as a disk is."""
+# The machine's disk, which survives a power cut: subdirectories of `Machine.folder`, and their
+# mount points.
+PERSISTENT_MOUNTS = {"etc": "/etc/corosync", "lib": "/var/lib", "log": "/var/log"}
+TMPFS_MOUNTS = ("/run", "/dev/shm")
 
-MADE_FOLDERS = ("etc/qnetd", "etc/qdevice/net", "lib/corosync", "log/corosync")
-VOLATILE_FOLDERS = ("/run", "/dev/shm")
-RUN_FOLDERS = "/run/corosync-qnetd /run/corosync-qdevice"
+# The directories that Corosync expects, on the disk and in /run.
+PERSISTENT_DIRS = ("etc/qnetd", "etc/qdevice/net", "lib/corosync", "log/corosync")
+RUNTIME_DIRS = "/run/corosync-qnetd /run/corosync-qdevice"
 
-
-SYSTEM_PROGRAMS = ("/usr/sbin", "/usr/bin", "/sbin", "/bin")
+SYSTEM_PATH = ("/usr/sbin", "/usr/bin", "/sbin", "/bin")
 
 
 class Machine:
-    """`number` is the last part of its address. `suite` names the Debian whose programs it has, "" is this system."""
+    """A set of namespaces that is connected to a switch, and can be powered on and off.
+
+    `number` is the last byte of its address. `suite` is the Debian release whose programs it runs,
+    or "" for those of the test host.
+    """
 
     def __init__(self, switch, name, number, folder, suite=""):
         self.name = name
         self.address = f"10.91.0.{number}"
         self.folder = folder
         self.suite = suite
-        self.programs: list[str] = []  # folders before the system's
+        # Directories that precede `SYSTEM_PATH` in the machine's PATH.
+        self.extra_path: list[str] = []
         self._mac = f"02:00:00:00:00:{number:02x}"
         self._switch = switch
         self._namespaces: Namespaces | None = None
-        self._programs: list[Program] = []
-        for made in MADE_FOLDERS:
-            (folder / made).mkdir(parents=True, exist_ok=True)
+        self._started_programs: list[Program] = []
+        for directory in PERSISTENT_DIRS:
+            (folder / directory).mkdir(parents=True, exist_ok=True)
 
     @property
     def on(self):
+        """Whether the machine is powered on."""
         return self._namespaces is not None
 
     @property
     def pid(self):
-        """Its first process, as seen from outside."""
+        """The PID of the machine's init process, as the test host sees it."""
         assert self._namespaces is not None, f"{self.name} has no power"
         return self._namespaces.pid
 
     @property
     def etc(self):
-        """What the machine sees as /etc/corosync."""
+        """The directory that the machine sees as /etc/corosync."""
         return self.folder / "etc"
 
     @property
     def logs(self):
-        """What the machine sees as /var/log."""
+        """The directory that the machine sees as /var/log."""
         return self.folder / "log"
 
     @property
     def python(self):
-        """The interpreter that has this checkout's `thirdvote`."""
+        """An interpreter that imports `thirdvote` from this checkout."""
         return "/usr/bin/python3" if self.suite else sys.executable
 
     def power_on(self):
         assert not self.on, self.name
-        lines = self._lines_to_enter() if self.suite else []
-        lines += [f"mount --bind {self.folder / private} {seen}" for private, seen in PRIVATE_FOLDERS.items()]
-        lines += [f"mount -t tmpfs tmpfs {seen}" for seen in VOLATILE_FOLDERS]
-        self._namespaces = Namespaces("\n".join([*lines, f"mkdir {RUN_FOLDERS}"]))
+        lines = self._prepare_root() if self.suite else []
+        for directory, mount_point in PERSISTENT_MOUNTS.items():
+            lines.append(f"mount --bind {self.folder / directory} {mount_point}")
+        lines += [f"mount -t tmpfs tmpfs {mount_point}" for mount_point in TMPFS_MOUNTS]
+        lines.append(f"mkdir {RUNTIME_DIRS}")
+        self._namespaces = Namespaces("\n".join(lines))
         self._switch.connect(self.name, self._namespaces, self.address, self._mac)
 
-    def _lines_to_enter(self):
-        """Also puts what that Debian has in /var/lib below the folder that hides it, so that its apt and dpkg work."""
+    def _prepare_root(self):
+        """Prepare the root file system for `suite`, and return the shell lines that enter it."""
         scratch = self.folder / "system"
         scratch.mkdir(exist_ok=True)
-        return [*lines_to_enter(shared_root(self.suite), scratch, ROOT, self.folder.parent), f"cp -an /var/lib/. {self.folder / 'lib'}"]
+        return [
+            *pivot_root_commands(shared_root(self.suite), scratch, ROOT, self.folder.parent),
+            # apt and dpkg need their state in /var/lib, which the machine's own mount will hide.
+            f"cp -an /var/lib/. {self.folder / 'lib'}",
+        ]
 
     def power_off(self):
-        """As by a cut of the power: the network falls silent first, so no connection is closed in order."""
+        """Simulate a power cut. The network goes first, so no connection is closed cleanly."""
         if self._namespaces is None:
             return
         self._switch.disconnect(self.name)
         self.end()
 
     def end(self):
-        """Ends all programs at once, with the network they had."""
-        namespaces, self._namespaces = self._namespaces, None
+        """Kill all programs at once, and remove the machine's namespaces."""
+        namespaces = self._namespaces
+        self._namespaces = None
         if namespaces is not None:
             namespaces.kill()
-        while self._programs:  # who started a program that was stopped has to go on, to see its end
-            self._programs.pop().wait()
+        # The namespaces cannot end until each nsenter has reaped its child. `wait` resumes an
+        # nsenter that is stopped.
+        while self._started_programs:
+            self._started_programs.pop().wait()
         if namespaces is not None:
             namespaces.end()
 
     def start(self, name, *command):
-        """`name` is that of its log file."""
+        """Start a daemon whose output goes to /var/log/`name`.log."""
         program = Program(self.command(*command), self.logs / f"{name}.log", self.environment())
-        self._programs.append(program)
+        self._started_programs.append(program)
         return program
 
     def run(self, *command, check=True):
+        """Run a command on the machine, and return its standard output."""
         return run(self.command(*command), environment=self.environment(), check=check)
 
     def command(self, *arguments):
+        """Return a command line that runs `arguments` on the machine."""
         assert self._namespaces is not None, f"{self.name} has no power"
         return self._namespaces.command(*arguments)
 
     def environment(self):
-        """Without settings of whoever runs the tests."""
-        kept = {name: value for name, value in os.environ.items() if not name.startswith("THIRDVOTE_")}
-        sources = {"PYTHONPATH": str(ROOT / "src")} if self.suite else {}
-        return {**kept, **sources, "LC_ALL": "C.UTF-8", "PATH": os.pathsep.join([*self.programs, *SYSTEM_PROGRAMS])}
+        """Return the environment for programs, without the developer's THIRDVOTE_* variables."""
+        environment = {
+            name: value for name, value in os.environ.items() if not name.startswith("THIRDVOTE_")
+        }
+        if self.suite:
+            environment["PYTHONPATH"] = str(ROOT / "src")
+        environment["LC_ALL"] = "C.UTF-8"
+        environment["PATH"] = os.pathsep.join([*self.extra_path, *SYSTEM_PATH])
+        return environment

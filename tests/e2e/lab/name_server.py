@@ -1,6 +1,8 @@
-"""Answers every question for an address with the addresses in its arguments. Each answer begins with the next one of them.
+"""A DNS server that resolves every name to the same addresses, in round-robin order.
 
-A program of its own, for a machine of the lab. It needs only the standard library.
+Usage: name_server.py ADDRESS...
+
+This standalone program runs on a lab machine, and needs only the standard library.
 """
 
 import socket
@@ -8,20 +10,32 @@ import struct
 import sys
 
 HEADER_BYTES = 12
-ADDRESS, INTERNET = 1, 1
-ANSWERS = b"\x81\x80"
-"""The flags of a response without an error."""
+TYPE_A = 1
+CLASS_IN = 1
+TTL_S = 0
+# The flags of a response without an error.
+RESPONSE_FLAGS = b"\x81\x80"
+# A compressed name that points to the name in the question.
+QUESTION_NAME_POINTER = b"\xc0\x0c"
 
-SAME_NAME = b"\xc0\x0c"
-"""Points to the name in the question."""
+
+def build_response(query, addresses):
+    """Return a response that lists `addresses` for an A query, and nothing for other types."""
+    # The question is a name that ends with a null byte, and two bytes each for type and class.
+    name_end = query.index(b"\0", HEADER_BYTES) + 1
+    question = query[HEADER_BYTES : name_end + 4]
+    (query_type,) = struct.unpack_from(">H", query, name_end)
+    records = [_build_record(address) for address in addresses] if query_type == TYPE_A else []
+
+    query_id = query[:2]
+    # The numbers of questions, answers, authority records and additional records.
+    counts = struct.pack(">HHHH", 1, len(records), 0, 0)
+    return b"".join([query_id, RESPONSE_FLAGS, counts, question, *records])
 
 
-def reply(query, addresses):
-    end = query.index(b"\0", HEADER_BYTES) + 5
-    (kind,) = struct.unpack(">H", query[end - 4 : end - 2])
-    found = addresses if kind == ADDRESS else ()
-    records = (SAME_NAME + struct.pack(">HHIH", ADDRESS, INTERNET, 0, 4) + socket.inet_aton(address) for address in found)
-    return query[:2] + ANSWERS + struct.pack(">HHHH", 1, len(found), 0, 0) + query[HEADER_BYTES:end] + b"".join(records)
+def _build_record(address):
+    data = socket.inet_aton(address)
+    return QUESTION_NAME_POINTER + struct.pack(">HHIH", TYPE_A, CLASS_IN, TTL_S, len(data)) + data
 
 
 def main(addresses):
@@ -29,7 +43,7 @@ def main(addresses):
         server.bind(("", 53))
         while True:
             query, client = server.recvfrom(512)
-            server.sendto(reply(query, addresses), client)
+            server.sendto(build_response(query, addresses), client)
             addresses = [*addresses[1:], addresses[0]]
 
 

@@ -1,4 +1,4 @@
-"""A cluster node: Debian's corosync and corosync-qdevice on a machine of the lab."""
+"""A cluster node: a lab machine that runs real Corosync and a quorum device daemon."""
 
 from __future__ import annotations
 
@@ -6,18 +6,19 @@ from pathlib import Path
 
 from tests.e2e.lab.machine import Machine
 from tests.e2e.lab.namespaces import Program
-from thirdvote.cluster_setup.host import LocalHost
-from thirdvote.cluster_setup.running_cluster import reload
+from thirdvote.node_setup.host import LocalHost
+from thirdvote.node_setup.running_cluster import reload
 
-NODE_DATABASE = "qdevice/net/nssdb"
+NSS_DATABASE = "qdevice/net/nssdb"
 
-HEURISTICS = "/var/lib/heuristics"
-HEURISTICS_FAIL, HEURISTICS_HANG = "exit 1", "sleep 600"
-"""Instead of what the settings say."""
+HEURISTICS_PATH = "/var/lib/heuristics"
+# Scripts for `Node.set_heuristics`.
+HEURISTICS_FAIL = "exit 1"
+HEURISTICS_HANG = "sleep 600"
 
 
-class Shell(LocalHost):
-    """What the product does on a host, done on this machine of the lab."""
+class MachineHost(LocalHost):
+    """An adapter through which the product's node setup code runs commands on a lab machine."""
 
     def __init__(self, machine):
         super().__init__(machine.name)
@@ -28,37 +29,49 @@ class Shell(LocalHost):
 
 
 class Node(Machine):
+    """A node whose node ID is `number`.
+
+    Its daemon is `thirdvote node` if `has_own_daemon` is set, and otherwise corosync-qdevice.
+    """
+
     def __init__(self, switch, number, folder, has_own_daemon=False, suite=""):
         super().__init__(switch, f"n{number}", number, folder, suite)
         self.number = number
         self.has_own_daemon = has_own_daemon
-        """Of `thirdvote node`."""
         self.corosync: Program | None = None
         self.qdevice: Program | None = None
-        self.database = self.etc / NODE_DATABASE
+        self.database = self.etc / NSS_DATABASE
+
+    @property
+    def is_corosync_running(self):
+        return self.corosync is not None and self.corosync.running
 
     def configure(self, text, authkey):
+        """Write corosync.conf and Corosync's shared key."""
         (self.etc / "corosync.conf").write_text(text, encoding="utf-8")
         (self.etc / "authkey").write_bytes(authkey)
 
     def set_heuristics(self, script):
-        """From the next time that they run."""
-        (self.folder / "lib" / Path(HEURISTICS).name).write_text(script, encoding="utf-8")
+        """Replace the shell script that the heuristics execute, from their next run."""
+        (self.folder / "lib" / Path(HEURISTICS_PATH).name).write_text(script, encoding="utf-8")
 
     def start_corosync(self):
         self.corosync = self.start("corosync.out", "corosync", "-f")
 
     def start_qdevice(self):
         if self.has_own_daemon:
-            self.qdevice = self.start("qdevice", self.python, "-m", "thirdvote", "node", "--log-level", "debug")
+            command = (self.python, "-m", "thirdvote", "node", "--log-level", "debug")
         else:
-            self.qdevice = self.start("qdevice", "corosync-qdevice", "-f", "-d")
+            command = ("corosync-qdevice", "-f", "-d")
+        self.qdevice = self.start("qdevice", *command)
 
     def stop_qdevice(self):
-        """The exit status. By the stock tool: a SIGTERM that comes while the stock device handles a message is noted and not acted on."""
-        qdevice, self.qdevice = self.qdevice, None
+        """Stop the daemon, and return its exit status (0 if it was not running)."""
+        qdevice = self.qdevice
+        self.qdevice = None
         if qdevice is None or not qdevice.running:
             return 0
+        # The stock daemon fails to act on a SIGTERM that arrives while it handles a message.
         self.run("corosync-qdevice-tool", "-H")
         return qdevice.wait()
 
@@ -67,12 +80,13 @@ class Node(Machine):
         self.corosync = self.qdevice = None
 
     def reload(self):
-        """Corosync reads its file again, on all nodes."""
-        ended = reload(Shell(self))
-        assert not ended.status, f"{self.name}: {ended.last_words}"
+        """Make Corosync reload its configuration on all nodes."""
+        result = reload(MachineHost(self))
+        assert not result.status, f"{self.name}: {result.last_line}"
 
     def quorumtool(self):
-        return self.run("corosync-quorumtool", "-s", check=False)  # its status tells whether there is quorum
+        # The exit status only indicates whether the node has quorum.
+        return self.run("corosync-quorumtool", "-s", check=False)
 
     def qdevice_tool(self, *options):
         return self.run("corosync-qdevice-tool", "-s", *options)
@@ -81,22 +95,75 @@ class Node(Machine):
         return self.run("corosync-qdevice-net-certutil", *arguments)
 
 
+_NODE_TEMPLATE = """\
+  node {{
+    name: {node.name}
+    nodeid: {node.number}
+    quorum_votes: 1
+    ring0_addr: {node.address}
+  }}
+"""
+
+_HEURISTICS_SECTION = f"""\
+    heuristics {{
+      mode: on
+      exec_wait: /bin/sh {HEURISTICS_PATH}
+    }}
+"""
+
+_CONF_TEMPLATE = """\
+logging {{
+  debug: off
+  to_syslog: no
+  to_logfile: yes
+  logfile: /var/log/corosync/corosync.log
+  timestamp: hires
+}}
+nodelist {{
+{node_list}}}
+quorum {{
+  provider: corosync_votequorum
+  device {{
+    model: net
+{device_options}    net {{
+      algorithm: {settings.algorithm}
+      host: {host}
+      tls: {settings.tls}
+    }}
+  }}
+}}
+totem {{
+  cluster_name: {settings.cluster_name}
+  config_version: {version}
+  interface {{
+    linknumber: 0
+  }}
+  ip_version: ipv4-6
+  link_mode: passive
+  secauth: on
+  token: {settings.token_ms}
+  version: 2
+}}
+system {{
+  move_to_root_cgroup: no
+  sched_rr: no
+}}
+"""
+
+
 def corosync_conf(settings, nodes, host, version):
-    """As `pvecm create`, `pvecm add` and `pvecm qdevice setup` leave it; the token's timeout and the log's place aside."""
-    node_list = "".join(
-        f"  node {{\n    name: {node.name}\n    nodeid: {node.number}\n    quorum_votes: 1\n    ring0_addr: {node.address}\n  }}\n"
-        for node in nodes
-    )
-    device = "".join(f"    {key}: {value}\n" for key, value in settings.device_keys())
+    """Return a corosync.conf for a cluster whose arbitrator is `host`.
+
+    It follows what `pvecm create`, `pvecm add` and `pvecm qdevice setup` write, but sets the token
+    timeout and the log file.
+    """
+    device_options = "".join(f"    {key}: {value}\n" for key, value in settings.device_options())
     if settings.heuristics_s is not None:
-        device += f"    heuristics {{\n      mode: on\n      exec_wait: /bin/sh {HEURISTICS}\n    }}\n"
-    return (
-        "logging {\n  debug: off\n  to_syslog: no\n  to_logfile: yes\n  logfile: /var/log/corosync/corosync.log\n  timestamp: hires\n}\n"
-        f"nodelist {{\n{node_list}}}\n"
-        "quorum {\n  provider: corosync_votequorum\n"
-        f"  device {{\n    model: net\n{device}"
-        f"    net {{\n      algorithm: {settings.algorithm}\n      host: {host}\n      tls: {settings.tls}\n    }}\n  }}\n}}\n"
-        f"totem {{\n  cluster_name: {settings.cluster_name}\n  config_version: {version}\n  interface {{\n    linknumber: 0\n  }}\n"
-        f"  ip_version: ipv4-6\n  link_mode: passive\n  secauth: on\n  token: {settings.token_ms}\n  version: 2\n}}\n"
-        "system {\n  move_to_root_cgroup: no\n  sched_rr: no\n}\n"
+        device_options += _HEURISTICS_SECTION
+    return _CONF_TEMPLATE.format(
+        settings=settings,
+        node_list="".join(_NODE_TEMPLATE.format(node=node) for node in nodes),
+        device_options=device_options,
+        host=host,
+        version=version,
     )

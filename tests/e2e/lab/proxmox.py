@@ -1,23 +1,31 @@
-"""Two nodes that systemd starts and stops like nodes of Proxmox VE: real Corosync and SSH, and stand-ins for Proxmox VE's own programs."""
+"""Two nodes that systemd starts and stops like nodes of Proxmox VE.
+
+systemd, Corosync and SSH are real. Proxmox VE's own services are stand-ins.
+"""
 
 import json
 import os
+import tempfile
 import time
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
 
-from tests.corosync_confs import PROXMOX
-from tests.e2e.lab.arbitrator import OwnNames
+from tests.e2e.lab.arbitrator import ThirdvoteArbitrator
 from tests.e2e.lab.debian import ROOT, DebianHost, shared_root
-from tests.e2e.lab.namespaces import run
+from tests.e2e.lab.namespaces import LabCommandError, run
 from tests.e2e.lab.network import Switch
-from thirdvote.cluster_setup.running_cluster import read_quorum
+from tests.support.samples.corosync_confs import PROXMOX
+from thirdvote.node_setup.running_cluster import parse_quorum
 
-NAME = "office"
-PATIENCE_SECONDS = 120
-SHUTDOWN_S = 5
-"""How long an HA guest takes. Without the device's daemon, the last node loses quorum within a second."""
+CLUSTER_NAME = "office"
+WAIT_TIMEOUT_S = 120
 
-AFTER = {
+# How long an HA guest takes to shut down. Without the device's daemon, the last node loses quorum
+# within a second.
+GUEST_SHUTDOWN_S = 5
+
+# Proxmox VE's units, each with its `After=`. pve-cluster also starts before Corosync.
+PVE_UNITS = {
     "pve-cluster": "network.target time-sync.target",
     "watchdog-mux": "",
     "pvedaemon": "corosync.service pve-cluster.service",
@@ -28,15 +36,14 @@ AFTER = {
     "pve-ha-lrm": "pve-ha-crm.service pveproxy.service",
     "pve-guests": "pve-ha-lrm.service pvestatd.service spiceproxy.service",
 }
-"""Proxmox VE's units, and what they start after. pve-cluster also starts before Corosync."""
 
+# The units that stop guests, for which they need quorum.
+UNITS_NEEDING_QUORUM = ("pve-ha-crm", "pve-ha-lrm", "pve-guests")
+
+# The arbitrator's address in the VPN.
 VPN_ARBITRATOR = "10.92.0.100"
-"""The arbitrator's address in the VPN."""
 
-NEED_QUORUM = ("pve-ha-crm", "pve-ha-lrm", "pve-guests")
-"""The units that stop guests."""
-
-UNIT = """\
+SERVICE_UNIT = """\
 [Unit]
 After={after}
 {more}
@@ -50,20 +57,21 @@ TimeoutStopSec=infinity
 WantedBy=multi-user.target
 """
 
-STOP = """\
+STOP_SCRIPT = """\
 #!/bin/sh
-# Writes down whether the node has quorum, as long as the guests of this unit need to shut down.
+# Usage: stop UNIT SECONDS. Record whether the node has quorum while the unit's guests shut down.
 for second in $(seq 0 "$2"); do
     [ "$second" = 0 ] || sleep 1
     echo "$1 $(corosync-quorumtool -s | awk '/^Quorate:/ {print $2}')" >> "$0.$(hostname)"
 done
 """
 
-VPN = """\
+VPN_SCRIPT = """\
 #!/bin/sh
 # Adds the node's address for the VPN, or deletes it.
 ip address "$1" "$(hostname | sed s/pve/10.92.0./)/24" dev lan
 """
+
 VPN_UNIT = """\
 [Unit]
 After=network-online.target
@@ -74,15 +82,17 @@ ExecStart={vpn} add
 ExecStop={vpn} delete
 """
 
-COPY_CONF = """\
+COPY_CONF_SCRIPT = """\
 #!/bin/sh
-# What Proxmox VE's cluster file system does with a new corosync.conf.
+# Install a new corosync.conf, as Proxmox VE's cluster file system does.
 while sleep 0.2; do
-    cmp -s /etc/pve/corosync.conf /etc/corosync/corosync.conf || cp /etc/pve/corosync.conf /etc/corosync/corosync.conf
+    cmp -s /etc/pve/corosync.conf /etc/corosync/corosync.conf || \
+cp /etc/pve/corosync.conf /etc/corosync/corosync.conf
 done
 """
 
-SET_UP = """
+# Arguments: the shared directory, the host name, and the units to enable.
+SET_UP_SCRIPT = """
 hostname "$2"
 ln -s "$1/pve" /etc/pve
 cp "$1/units/"* /etc/systemd/system
@@ -98,79 +108,145 @@ until cmp -s /etc/pve/corosync.conf /etc/corosync/corosync.conf; do sleep 0.1; d
 systemctl start multi-user.target
 """
 
-THIRDVOTE = f"""\
+THIRDVOTE_SCRIPT = f"""\
 #!/bin/sh
 PYTHONPATH={ROOT}/src exec /usr/bin/python3 -m thirdvote "$@"
 """
 
+# What a node keeps while it is off. All other changes to its file system are lost.
+PERSISTENT_PATHS = (
+    "/etc",
+    "/root",
+    "/usr/bin/thirdvote",
+    "/usr/local",
+    "/var/lib/corosync",
+    "/var/lib/pve-cluster",
+)
+
 
 class ProxmoxNode(DebianHost):
+    """A node that can be rebooted. Creating it starts its first boot."""
+
     def __init__(self, switch, number, root, folder, shared):
         self.name = f"pve{number}"
+        self.number = number
+        self.is_on = False
+        self._switch = switch
+        self._root = root
+        self._folder = folder
         self._shared = shared
-        place = folder / self.name
-        place.mkdir()
-        super().__init__(root, place, shared, ROOT)
-        switch.connect(self.name, self, f"10.91.0.{number}", f"02:00:00:00:00:{number:02x}")
+        # The lower directories of the overlay for the next boot.
+        self._layers = str(root)
+        self.power_on()
+
+    def power_on(self):
+        """Start the boot, without waiting for it."""
+        boot_dir = Path(tempfile.mkdtemp(prefix=f"{self.name}-", dir=self._folder))
+        super().__init__(self._layers, boot_dir, self._shared, ROOT)
+        self.is_on = True
+        address = f"10.91.0.{self.number}"
+        self._switch.connect(self.name, self, address, f"02:00:00:00:00:{self.number:02x}")
+
+    def power_off(self, *, shut_down=False):
+        """Cut the power, or shut down first. The next boot finds the `PERSISTENT_PATHS`."""
+        if not self.is_on:
+            return
+        disk = tempfile.mkdtemp(prefix=f"{self.name}-disk-", dir=self._shared)
+        Path(disk).chmod(0o755)
+        self.run("cp", "--archive", "--parents", *PERSISTENT_PATHS, disk)
+        self._layers = f"{disk}:{self._root}"
+        if shut_down:
+            self.shut_down()
+        # After a shutdown, the kernel may already have deleted the interface.
+        with suppress(LabCommandError):
+            self._switch.disconnect(self.name)
+        self.end()
+
+    def end(self):
+        if self.is_on:
+            self.is_on = False
+            super().end()
 
     def set_up(self):
+        """Install the keys and the stand-in units, and start them along with Corosync."""
         self.wait_until_booted()
-        self.run("sh", "-ec", SET_UP, "sh", str(self._shared), self.name, " ".join(AFTER))
+        units = " ".join(PVE_UNITS)
+        self.run("sh", "-ec", SET_UP_SCRIPT, "sh", str(self._shared), self.name, units)
 
     def use_own_daemon(self):
-        """As the manual says for a node without our package."""
-        self.shell(f"cp {ROOT}/packaging/systemd/thirdvote-node.service /etc/systemd/system; systemctl daemon-reload")
-        self.shell("systemctl disable --now corosync-qdevice; systemctl enable --now thirdvote-node")
+        """Switch to `thirdvote node`, as the docs say for a node without the Debian package."""
+        unit_file = f"{ROOT}/packaging/systemd/thirdvote-node.service"
+        self.shell(f"cp {unit_file} /etc/systemd/system; systemctl daemon-reload")
+        self.shell(
+            "systemctl disable --now corosync-qdevice; systemctl enable --now thirdvote-node"
+        )
 
     def start_vpn(self, drop_in):
-        folder = "/etc/systemd/system/wg-quick@wg0.service.d"
-        self.run("sh", "-c", f"mkdir {folder}; cat > {folder}/override.conf", text=drop_in)  # as `systemctl edit` does
+        """Add a drop-in to the VPN's unit, as `systemctl edit` does, and start the unit."""
+        directory = "/etc/systemd/system/wg-quick@wg0.service.d"
+        self.run("sh", "-c", f"mkdir {directory}; cat > {directory}/override.conf", text=drop_in)
         self.shell("systemctl daemon-reload; systemctl start wg-quick@wg0")
 
     @property
     def quorum(self):
-        return read_quorum(self.try_("corosync-quorumtool", "-s").stdout)
+        return parse_quorum(self.run_unchecked("corosync-quorumtool", "-s").stdout)
 
     @property
     def quorum_at_shutdown(self):
-        """The answers while units stopped, each with the unit's name."""
+        """The set of lines that `STOP_SCRIPT` has recorded, such as "pve-ha-lrm Yes"."""
         return set((self._shared / f"stop.{self.name}").read_text().splitlines())
 
 
 class ProxmoxLab:
+    """The two nodes and their arbitrator."""
+
     def __init__(self, nodes, arbitrator):
         self.nodes = nodes
         self.arbitrator = arbitrator
 
     def paste(self, *options):
-        """Pastes the command that `enroll open` prints into a shell on the first node. Returns what it shows."""
-        opened = json.loads(self.arbitrator.thirdvote("enroll", "open", "--json", "--cluster", NAME, "--replace"))
-        return self.nodes[0].shell(" ".join([opened["join_command"], *options, "--yes"]))
+        """Run the command that `enroll open` prints on the first node, and return its output."""
+        window = json.loads(
+            self.arbitrator.thirdvote(
+                "enroll", "open", "--json", "--cluster", CLUSTER_NAME, "--replace"
+            )
+        )
+        return self.nodes[0].shell(" ".join([window["join_command"], *options, "--yes"]))
 
     def wait_for_votes(self, votes, *nodes):
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        """Wait until these nodes, or by default all nodes, count `votes` votes in total."""
+        deadline = time.monotonic() + WAIT_TIMEOUT_S
         while any(node.quorum.total_votes != votes for node in nodes or self.nodes):
-            assert time.monotonic() < deadline, [node.try_("corosync-quorumtool", "-s").stdout for node in self.nodes]
+            assert time.monotonic() < deadline, [
+                node.run_unchecked("corosync-quorumtool", "-s").stdout for node in self.nodes
+            ]
             time.sleep(0.3)
 
 
 @contextmanager
 def proxmox_lab(suite, folder):
-    """Both nodes are running, and have no third vote yet."""
+    """Yield a `ProxmoxLab` whose nodes are running, but have no third vote yet."""
+    # Both nodes mount this directory. It holds /etc/pve, and the files that they install.
     shared = folder / "shared"
-    _fill(shared)
-    with ExitStack() as ending:
+    _write_units(shared)
+    _write_scripts(shared)
+    _write_keys(shared)
+    _write_corosync_conf(shared)
+    with ExitStack() as cleanup:
         switch = Switch()
-        ending.callback(switch.end)
-        arbitrator = OwnNames(switch, folder / "arbitrator", options=("--enroll-https", "*:5443"))
+        cleanup.callback(switch.end)
+        arbitrator = ThirdvoteArbitrator(
+            switch, folder / "arbitrator", options=("--enroll-https", "*:5443")
+        )
         arbitrator.options += ("--enroll-address", arbitrator.address)
         arbitrator.power_on()
-        ending.callback(arbitrator.end)
+        cleanup.callback(arbitrator.end)
         arbitrator.start_server()
         nodes = []
-        for number in (1, 2):
-            nodes.append(ProxmoxNode(switch, number, shared_root(suite), folder, shared))
-            ending.callback(nodes[-1].end)
+        for node_id in (1, 2):
+            node = ProxmoxNode(switch, node_id, shared_root(suite), folder, shared)
+            cleanup.callback(node.end)
+            nodes.append(node)
         for node in nodes:
             node.set_up()
         lab = ProxmoxLab(nodes, arbitrator)
@@ -178,28 +254,46 @@ def proxmox_lab(suite, folder):
         yield lab
 
 
-def _fill(shared):
-    """The folder that the nodes share, with /etc/pve and what each of them installs."""
+def _write_units(shared):
     units = shared / "units"
     units.mkdir(parents=True)
-    for name, after in AFTER.items():
-        stop = f"{shared}/stop {name} {SHUTDOWN_S if name == 'pve-ha-lrm' else 0}" if name in NEED_QUORUM else "true"
-        more = "Before=corosync.service" if name == "pve-cluster" else ""
-        (units / f"{name}.service").write_text(UNIT.format(after=after, more=more, stop=stop))
+    for name, after in PVE_UNITS.items():
+        shutdown_s = GUEST_SHUTDOWN_S if name == "pve-ha-lrm" else 0
+        stop = f"{shared}/stop {name} {shutdown_s}" if name in UNITS_NEEDING_QUORUM else "true"
+        before = "Before=corosync.service" if name == "pve-cluster" else ""
+        text = SERVICE_UNIT.format(after=after, more=before, stop=stop)
+        (units / f"{name}.service").write_text(text)
     (units / "pve-storage.target").write_text("[Unit]\nAfter=remote-fs.target\n")
     (units / "copy-conf.service").write_text(f"[Service]\nExecStart={shared}/copy-conf\n")
     (units / "wg-quick@.service").write_text(VPN_UNIT.format(vpn=shared / "vpn"))
-    for name, script in (("stop", STOP), ("copy-conf", COPY_CONF), ("vpn", VPN), ("thirdvote", THIRDVOTE)):
+
+
+def _write_scripts(shared):
+    scripts = {
+        "stop": STOP_SCRIPT,
+        "copy-conf": COPY_CONF_SCRIPT,
+        "vpn": VPN_SCRIPT,
+        "thirdvote": THIRDVOTE_SCRIPT,
+    }
+    for name, script in scripts.items():
         (shared / name).write_text(script)
         (shared / name).chmod(0o755)
+
+
+def _write_keys(shared):
     (shared / "authkey").write_bytes(os.urandom(256))
     for key in ("root", "host"):
         run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", str(shared / key)])
     host_key = " ".join((shared / "host.pub").read_text().split()[:2])
     for name in ("pve1", "pve2"):
-        known = shared / "pve/nodes" / name / "ssh_known_hosts"
-        known.parent.mkdir(parents=True)
-        known.write_text(f"{name} {host_key}\n")
-    system = "system {\n  move_to_root_cgroup: no\n  sched_rr: no\n}\n"
-    links = [line for line in PROXMOX.replace("10.0.0.", "10.91.0.").splitlines(keepends=True) if "ring1" not in line]
-    (shared / "pve/corosync.conf").write_text("".join(links) + system)
+        known_hosts = shared / "pve/nodes" / name / "ssh_known_hosts"
+        known_hosts.parent.mkdir(parents=True)
+        known_hosts.write_text(f"{name} {host_key}\n")
+
+
+def _write_corosync_conf(shared):
+    """Adapt the sample from Proxmox VE to the lab's addresses and its single network."""
+    lines = PROXMOX.replace("10.0.0.", "10.91.0.").splitlines(keepends=True)
+    text = "".join(line for line in lines if "ring1" not in line)
+    system_section = "system {\n  move_to_root_cgroup: no\n  sched_rr: no\n}\n"
+    (shared / "pve/corosync.conf").write_text(text + system_section)

@@ -1,6 +1,8 @@
-"""A TCP proxy in user space, as Docker, rootless containers and HAProxy have one. Its kernel acknowledges, whatever becomes of the nodes.
+"""A userspace TCP proxy, like those of Docker, rootless containers and HAProxy.
 
-python proxy.py ADDRESS PORT TO-ADDRESS TO-PORT
+Usage: proxy.py ADDRESS PORT TO_ADDRESS TO_PORT
+
+The proxy's kernel acknowledges the server's packets even when the node behind it is unreachable.
 """
 
 import asyncio
@@ -8,6 +10,7 @@ import sys
 
 
 async def forward(reader, writer):
+    """Copy one direction of a connection, including its end of file."""
     while data := await reader.read(65_536):
         writer.write(data)
         await writer.drain()
@@ -15,17 +18,21 @@ async def forward(reader, writer):
 
 
 async def serve(address, port, to_address, to_port):
-    async def connected(reader, writer):
-        there, back = await asyncio.open_connection(to_address, to_port)
-        try:
-            await asyncio.gather(forward(reader, back), forward(there, writer))
-        except OSError:
-            pass  # one end is gone, so the other one has to go
-        finally:
-            back.transport.abort()
-            writer.transport.abort()
+    """Forward all connections, until the process is killed."""
 
-    server = await asyncio.start_server(connected, address, port)
+    async def handle_client(client_reader, client_writer):
+        server_reader, server_writer = await asyncio.open_connection(to_address, to_port)
+        try:
+            await asyncio.gather(
+                forward(client_reader, server_writer), forward(server_reader, client_writer)
+            )
+        except OSError:
+            pass  # One connection has broken, so abort the other too.
+        finally:
+            server_writer.transport.abort()
+            client_writer.transport.abort()
+
+    server = await asyncio.start_server(handle_client, address, port)
     await server.serve_forever()
 
 

@@ -1,4 +1,8 @@
-"""Lets one fault happen to a cluster, and measures what its nodes report from then on."""
+"""Injects one fault into a cluster, and measures how its nodes react.
+
+The *winners* of a fault are the nodes that have quorum in the end. Points in time are in seconds
+of `time.monotonic()`.
+"""
 
 from __future__ import annotations
 
@@ -11,41 +15,42 @@ from dataclasses import dataclass, field
 from tests.e2e.lab.arbitrator import Arbitrator
 from tests.e2e.lab.cluster import Cluster
 from tests.e2e.lab.watch import Change, State
-from thirdvote.node_daemon.settings import LEASE_MS
-from thirdvote.quorum_device import token_in_force_ms
+from thirdvote.common.qdevice.settings import DEFAULT_LEASE_MS
+from thirdvote.core.portable.quorum_device import effective_token_ms
 
-WAITS_SECONDS_MAX, DETECTIONS_MAX = 80.0, 5.0
-"""A cluster settles within the first, which has room for quorum.device.sync_timeout (30 s), and so many detections by Corosync."""
+# A cluster must settle within a fixed time, which covers quorum.device.sync_timeout (30 s), plus
+# the time that Corosync needs to detect this number of failures.
+SETTLE_BASE_S = 80.0
+SETTLE_DETECTIONS = 5.0
 
-AFTERMATH_SECONDS = 2.0
-"""The outcome must then stay the same for this long."""
+# An outcome counts only if it still holds after this time.
+STABLE_PERIOD_S = 2.0
 
-AFTER_SPLIT_SECONDS = 0.2
-"""The winners of a split have quorum for at least this long before the next step."""
-
+# The arbitrator's port on the switch, and its TCP port.
 ARBITRATOR = "arbitrator"
-
 ARBITRATOR_PORT = 5403
+
+# In the output of `ss -i`: the milliseconds since a socket last sent data.
 LAST_SENT = re.compile(r"\blastsnd:(\d+)")
 
 
 @dataclass(frozen=True)
 class Scene:
-    """A cluster in which a fault happens. Pauses are random, and `random` is seeded so that they can be repeated.
-
-    `moment` places the fault within a heartbeat of the node that it hits, from 0 (just after an echo request) to 1. None: anywhere.
-    `echoes` has the time of one echo request of each node, in seconds of CLOCK_MONOTONIC, where there is a `moment`.
-    """
+    """The context in which a fault runs: the cluster, and helpers for timing and partitions."""
 
     cluster: Cluster[Arbitrator]
-    random: random.Random
+    # Seeded, so that a run can be repeated.
+    rng: random.Random
+    # When the fault occurs within the heartbeat of the affected node, from 0 (just after an echo
+    # request) to 1. None means at random.
     moment: float | None = None
-    echoes: Mapping[int, float] = field(default_factory=dict)
+    # The time of one echo request, by node ID. It is only filled if `moment` is set.
+    echo_times: Mapping[int, float] = field(default_factory=dict)
     steps: list[tuple[float, str]] = field(default_factory=list)
 
-    def note(self, step):
-        """Adds a step to the evidence."""
-        self.steps.append((time.monotonic(), step))
+    def log_step(self, description):
+        """Add a step to the timeline that is shown after a failure."""
+        self.steps.append((time.monotonic(), description))
 
     @property
     def heartbeat_s(self):
@@ -58,201 +63,260 @@ class Scene:
     def node(self, number):
         return self.cluster.node(number)
 
-    def pause(self, shortest, longest):
-        time.sleep(self.random.uniform(shortest, longest))
+    def pause(self, min_s, max_s):
+        """Sleep for a random time within a range."""
+        time.sleep(self.rng.uniform(min_s, max_s))
 
-    def pause_within_heartbeat(self, number):
-        """Waits up to one heartbeat: for `moment` in the heartbeat of this node, or for a random time."""
+    def pause_within_heartbeat(self, node_id):
+        """Sleep for up to one heartbeat: until `moment` in this node's heartbeat, or at random."""
         if self.moment is None:
             self.pause(0.0, self.heartbeat_s)
         else:
-            wanted = self.echoes[number] + self.moment * self.heartbeat_s
-            time.sleep((wanted - time.monotonic()) % self.heartbeat_s)
+            target = self.echo_times[node_id] + self.moment * self.heartbeat_s
+            time.sleep((target - time.monotonic()) % self.heartbeat_s)
 
-    def part(self, *sides):
-        """Splits the nodes; each of them still hears the arbitrator."""
-        self.cluster.switch.partition(*([f"n{number}" for number in side] for side in sides))
+    def split(self, *partitions):
+        """Split the nodes into partitions of node IDs. All of them still reach the arbitrator."""
+        self.cluster.switch.partition(*(port_names(node_ids) for node_ids in partitions))
 
-    def isolate(self, *numbers):
-        """These nodes hear nobody but each other."""
-        others = [node.name for node in self.cluster.nodes if node.number not in numbers]
-        self.cluster.switch.partition([f"n{number}" for number in numbers], [*others, ARBITRATOR])
+    def isolate(self, *node_ids):
+        """Cut these nodes off from the other nodes and from the arbitrator."""
+        others = [node.name for node in self.cluster.nodes if node.number not in node_ids]
+        self.cluster.switch.partition(port_names(node_ids), [*others, ARBITRATOR])
 
-    def wait_side(self, *numbers):
-        side = frozenset(numbers)
-        what = f"only nodes {sorted(side)} have quorum"
-        self.cluster.watch.wait(lambda now: only_side(now, side), settled_seconds_max(self.cluster), what)
+    def wait_for_winners(self, *node_ids):
+        """Wait until these nodes, and no others, have quorum."""
+        partition = frozenset(node_ids)
+        self.cluster.watch.wait(
+            lambda states: is_only_quorate_partition(states, partition),
+            settle_timeout_s(self.cluster),
+            f"only nodes {sorted(partition)} have quorum",
+        )
 
 
 @dataclass(frozen=True)
 class Fault:
-    """`happen` brings the fault about and returns its time, in seconds of CLOCK_MONOTONIC.
-
-    `winners`: the nodes that have quorum together in the end, while no other node has it. None: either side may win.
-    `keeps`: the winners must not lose quorum in between. `any_order`: random steps, which can add up to a case that is not promised.
-    `moment`: as in `Scene`.
-    """
+    """A fault, and what is expected of the cluster after it."""
 
     name: str
-    happen: Callable[[Scene], float]
+    # Injects the fault, and returns the time from which to measure.
+    inject: Callable[[Scene], float]
+    # The nodes that must end up as the only quorate partition. None means that either may win.
     winners: frozenset[int] | None
+    # Whether the winners must keep quorum throughout.
     keeps: bool = False
-    any_order: bool = False
+    # Whether the fault consists of random steps, which can add up to a case that is not promised.
+    is_random: bool = False
+    # See `Scene.moment`.
     moment: float | None = None
 
 
 @dataclass(frozen=True)
 class Outcome:
-    """What came of a fault, in seconds.
+    """The measurements for one fault. Except for the overlap, durations count from the fault."""
 
-    `start`: before the first step, by the clock of the changes.
-    `detected_s`: from the fault until Corosync has formed the winners' ring. None: it had formed it before.
-    `handover_s`: from the fault until the winners have quorum in that ring.
-    `lost`: when a winner had no quorum after the fault.
-    `gave_up_s`: for each loser, from the fault until it reported no quorum.
-    `ring_s`: for each node, from the fault until its last new ring.
-    """
-
+    # The time just before the fault's first step.
     start: float
     winners: frozenset[int]
+    # Until Corosync formed the winners' ring. None if the ring predates the fault.
     detected_s: float | None
+    # Until the winners had quorum in that ring.
     handover_s: float
     overlap_s: float
+    # The states after the fault in which a winner was inquorate.
     lost: tuple[Change, ...]
+    # Until each loser became inquorate, by node ID.
     gave_up_s: Mapping[int, float]
+    # Until each node entered its last ring, by node ID.
     ring_s: Mapping[int, float]
+    # A timeline of the steps and state changes.
     evidence: str = field(repr=False)
 
 
+def port_names(node_ids):
+    """Return the switch ports of these nodes."""
+    return [f"n{node_id}" for node_id in node_ids]
+
+
 def heartbeat_s(settings):
-    """Seconds between two echo requests of the stock daemon, or the lease if our daemon runs on several nodes."""
+    """Return the stock daemon's echo interval, or the lease if several nodes run our daemon."""
     if len(settings.own_daemons) > 1:
-        return LEASE_MS / 1000
-    return min(120.0, max(1.0, 0.8 * (settings.timeout_ms or 10_000) / 1000))
+        return DEFAULT_LEASE_MS / 1000
+    # corosync-qdevice uses 80% of quorum.device.timeout, within limits.
+    timeout_ms = settings.timeout_ms or 10_000
+    return min(120.0, max(1.0, 0.8 * timeout_ms / 1000))
 
 
 def detection_s(cluster):
-    """Corosync's token timeout, and the time to agree on a new ring, which is 1.2 times as long."""
-    return 2.2 * token_in_force_ms(len(cluster.nodes), cluster.settings.token_ms) / 1000
+    """Return how long Corosync takes to form a new ring after a failure.
 
-
-def settled_seconds_max(cluster):
-    return WAITS_SECONDS_MAX + DETECTIONS_MAX * detection_s(cluster)
-
-
-def last_sent(node):
-    """When the node last sent data to its arbitrator, in seconds of CLOCK_MONOTONIC. None: it is not connected."""
-    shown = node.run("ss", "-tinH", "state", "established", f"dport = {ARBITRATOR_PORT}")
-    ago_ms = [int(ms) for ms in LAST_SENT.findall(shown)]
-    return time.monotonic() - min(ago_ms) / 1000 if ago_ms else None
-
-
-def steady_echoes(cluster, steady_s):
-    """The time of one echo request of each node, when the cluster has been whole for `steady_s`.
-
-    On a busy machine a node with a short heartbeat can lose its arbitrator for a moment. The cluster then has to become steady again.
+    That is the token timeout, plus the consensus timeout, which is 1.2 times as long.
     """
-    deadline = time.monotonic() + settled_seconds_max(cluster)
+    return 2.2 * effective_token_ms(len(cluster.nodes), cluster.settings.token_ms) / 1000
+
+
+def settle_timeout_s(cluster):
+    """Return how long the cluster may take to settle after a fault."""
+    return SETTLE_BASE_S + SETTLE_DETECTIONS * detection_s(cluster)
+
+
+def get_last_send_time(node):
+    """Return when the node last sent data to its arbitrator, or None if it is not connected."""
+    output = node.run("ss", "-tinH", "state", "established", f"dport = {ARBITRATOR_PORT}")
+    ages_ms = [int(age_ms) for age_ms in LAST_SENT.findall(output)]
+    return time.monotonic() - min(ages_ms) / 1000 if ages_ms else None
+
+
+def _measure_echo_times(cluster, steady_s):
+    """Return the time of one echo request per node, `steady_s` after the cluster has all votes.
+
+    On a busy host, a node with a short heartbeat can briefly lose its arbitrator. In that case,
+    the measurement starts again.
+    """
+    deadline = time.monotonic() + settle_timeout_s(cluster)
     while time.monotonic() < deadline:
         cluster.wait_all_votes()
         time.sleep(steady_s)
-        found = {node.number: sent for node in cluster.nodes if (sent := last_sent(node)) is not None}
-        if len(found) == len(cluster.nodes):
-            return found
-    raise AssertionError(f"only nodes {sorted(found)} are connected to the arbitrator")
+        echo_times = {}
+        for node in cluster.nodes:
+            sent_at = get_last_send_time(node)
+            if sent_at is not None:
+                echo_times[node.number] = sent_at
+        if len(echo_times) == len(cluster.nodes):
+            return echo_times
+    raise AssertionError(f"only nodes {sorted(echo_times)} are connected to the arbitrator")
 
 
-def only_side(now, side):
-    """Exactly these nodes have quorum, in a ring of their own."""
-    return all((state.quorate and state.members == side) if node in side else not state.quorate for node, state in now.items())
-
-
-def some_side(now):
-    """The side that alone has quorum, if it is not the whole cluster."""
-    side = frozenset(node for node, state in now.items() if state.quorate)
-    return side if side and side != now.keys() and only_side(now, side) else None
-
-
-def observe(cluster, fault, seed, pause_s):
-    """Lets the fault happen after a pause of `pause_s` (shortest, longest), and waits until the cluster has settled.
-
-    A fault with a `moment` happens after the shortest pause, at that moment of a heartbeat.
-    """
-    watch = cluster.watch
-    scene = _scene(cluster, fault, seed, pause_s)
-    start = time.monotonic()
-    try:
-        at = fault.happen(scene)
-    except Exception as error:
-        error.add_note("\n".join([f"{fault.name}, seed {seed}", *_story(watch.changes(start), scene.steps)]))
-        raise
-    wanted = fault.winners
-
-    def settled(now):
-        return some_side(now) is not None if wanted is None else only_side(now, wanted)
-
-    what = f"{fault.name}: quorum for {'one side' if wanted is None else sorted(wanted)} and nobody else"
-    wait_until_it_lasts(watch, settled, settled_seconds_max(cluster), what)
-    winners = wanted or some_side(watch.now)
-    assert winners is not None
-    since = watch.changes(at)
-    return Outcome(
-        start,
-        winners,
-        held_after(since, at, lambda now: all(now[node].ring == winners for node in winners)),
-        held_after(since, at, lambda now: all(now[node].quorate and now[node].members == winners for node in winners)) or 0.0,
-        watch.overlap(start),
-        tuple(change for node in sorted(winners) for change in watch.lost_quorum(node, at)),
-        {node: watch.lost_quorum(node, at)[0].at - at for node in watch.now if node not in winners},
-        {node: change.at - at for node, change in _last_rings(since).items()},
-        "\n".join([f"{fault.name}, seed {seed}", *_story(watch.changes(start), [*scene.steps, (at, "the fault")])]),
+def is_only_quorate_partition(states, partition):
+    """Return whether exactly these nodes have quorum, in a membership of their own."""
+    return all(
+        (state.quorate and state.members == partition) if node in partition else not state.quorate
+        for node, state in states.items()
     )
 
 
-def _scene(cluster, fault, seed, pause_s):
-    """Returns when the fault is to happen."""
+def find_quorate_partition(states):
+    """Return the only quorate partition, or None if there is none or it is the entire cluster."""
+    quorate = frozenset(node for node, state in states.items() if state.quorate)
+    if not quorate or quorate == states.keys():
+        return None
+    return quorate if is_only_quorate_partition(states, quorate) else None
+
+
+def observe(cluster, fault, seed, pause_s):
+    """Inject a fault, wait until the cluster has settled, and return the `Outcome`.
+
+    `pause_s` is the (minimum, maximum) of a random delay before the fault. A fault with a `moment`
+    waits for the minimum, and then for that moment of a heartbeat.
+    """
+    watch = cluster.watch
+    scene = _wait_for_fault_time(cluster, fault, seed, pause_s)
+    title = f"{fault.name}, seed {seed}"
+    start = time.monotonic()
+    try:
+        fault_at = fault.inject(scene)
+    except Exception as error:
+        error.add_note(_format_timeline(title, watch.changes(start), scene.steps))
+        raise
+    winners = _wait_for_winners(cluster, fault)
+
+    def have_formed_ring(states):
+        return all(states[node].ring == winners for node in winners)
+
+    def have_quorum(states):
+        return all(states[node].quorate and states[node].members == winners for node in winners)
+
+    changes = watch.changes(fault_at)
+    steps = [*scene.steps, (fault_at, "the fault")]
+    return Outcome(
+        start=start,
+        winners=winners,
+        detected_s=time_until_stable(changes, fault_at, have_formed_ring),
+        handover_s=time_until_stable(changes, fault_at, have_quorum) or 0.0,
+        overlap_s=watch.overlap(start),
+        lost=tuple(
+            change for node in sorted(winners) for change in watch.lost_quorum(node, fault_at)
+        ),
+        gave_up_s={
+            node: watch.lost_quorum(node, fault_at)[0].at - fault_at
+            for node in watch.now
+            if node not in winners
+        },
+        ring_s={node: change.at - fault_at for node, change in _last_ring_changes(changes).items()},
+        evidence=_format_timeline(title, watch.changes(start), steps),
+    )
+
+
+def _wait_for_fault_time(cluster, fault, seed, pause_s):
+    """Sleep until the fault is due, and return its `Scene`."""
     if fault.moment is None:
         scene = Scene(cluster, random.Random(seed))
         scene.pause(*pause_s)
         return scene
-    echoes = steady_echoes(cluster, pause_s[0])
-    scene = Scene(cluster, random.Random(seed), fault.moment, echoes)
-    lost = [number for number in echoes if fault.winners is None or number not in fault.winners]
-    scene.pause_within_heartbeat(min(lost or echoes))
+    echo_times = _measure_echo_times(cluster, steady_s=pause_s[0])
+    scene = Scene(cluster, random.Random(seed), fault.moment, echo_times)
+    losers = [node for node in echo_times if fault.winners is None or node not in fault.winners]
+    scene.pause_within_heartbeat(min(losers or echo_times))
     return scene
 
 
-def wait_until_it_lasts(watch, settled, seconds, what):
+def _wait_for_winners(cluster, fault):
+    """Wait until the expected partition is the only quorate one, and return its node IDs."""
+    expected = fault.winners
+
+    def is_settled(states):
+        if expected is None:
+            return find_quorate_partition(states) is not None
+        return is_only_quorate_partition(states, expected)
+
+    label = "one side" if expected is None else sorted(expected)
+    description = f"{fault.name}: quorum for {label} and nobody else"
+    wait_until_stable(cluster.watch, is_settled, settle_timeout_s(cluster), description)
+    winners = expected or find_quorate_partition(cluster.watch.now)
+    assert winners is not None
+    return winners
+
+
+def wait_until_stable(watch, condition, seconds, description):
+    """Wait until a condition is true, and is also true `STABLE_PERIOD_S` later."""
     deadline = time.monotonic() + seconds
     while True:
-        watch.wait(settled, deadline - time.monotonic(), what)
-        time.sleep(AFTERMATH_SECONDS)
+        watch.wait(condition, deadline - time.monotonic(), description)
+        time.sleep(STABLE_PERIOD_S)
         watch.read()
-        if settled(watch.now):
+        if condition(watch.now):
             return
 
 
-def _last_rings(changes):
-    """The change by which each node got its last ring."""
-    found: dict[int, Change] = {}
+def _last_ring_changes(changes):
+    """Return the change with which each node entered its last ring, by node ID."""
+    latest: dict[int, Change] = {}
     for change in changes:
-        if change.node not in found or found[change.node].state.ring != change.state.ring:
-            found[change.node] = change
-    return found
+        if change.node not in latest or latest[change.node].state.ring != change.state.ring:
+            latest[change.node] = change
+    return latest
 
 
-def _story(changes, steps):
-    lines = [(change.at, str(change)) for change in changes] + [(at, f"{at:.3f} --- {step}") for at, step in steps]
-    return [line for _, line in sorted(lines)]
+def _format_timeline(title, changes, steps):
+    entries = [(change.at, str(change)) for change in changes]
+    entries += [(at, f"{at:.3f} --- {step}") for at, step in steps]
+    return "\n".join([title, *(line for _, line in sorted(entries))])
 
 
-def held_after(changes, at, condition):
-    """Seconds from `at` until the condition holds for good. None: it held from the start, or never."""
-    now: dict[int, State] = {}
-    held: float | None = None
+def time_until_stable(changes, start, condition):
+    """Return the seconds from `start` until the condition became true and stayed true.
+
+    Return None if it was true throughout, or is false in the end.
+    """
+    node_count = len({change.node for change in changes})
+    states: dict[int, State] = {}
+    true_since: float | None = None
     for change in changes:
-        now[change.node] = change.state
-        whole = len(now) == len({each.node for each in changes})
-        holds = whole and condition(now)
-        held = (held or change.at) if holds else None
-    return None if held is None or held <= at else held - at
+        states[change.node] = change.state
+        if len(states) == node_count and condition(states):
+            true_since = true_since or change.at
+        else:
+            true_since = None
+    if true_since is None or true_since <= start:
+        return None
+    return true_since - start

@@ -1,4 +1,7 @@
-"""The pictures of README.md and docs/watch.md, made anew: `python -m tests.e2e.lab.screenshots [FOLDER]`."""
+"""Regenerates the screenshots for README.md and docs/watch.md.
+
+Usage: python -m tests.e2e.lab.screenshots [DIRECTORY]
+"""
 
 from __future__ import annotations
 
@@ -13,63 +16,73 @@ from typing import Literal
 
 from playwright.async_api import async_playwright
 
-from tests.dashboard_here import WORDS, set_password
-from tests.page_here import page_here
 from tests.style.tree import ROOT
-from thirdvote.web import badge
+from tests.support.servers.dashboard import DASHBOARD_PASSWORD, set_password
+from tests.support.servers.dashboard_with_samples import run_sample_dashboard
+from thirdvote.dashboard import badge
 
-PHONE, DESK = (390, 780), (1120, 760)
+PHONE_SIZE = (390, 780)
+DESKTOP_SIZE = (1120, 760)
+
+# An approximation of how Proxmox VE shows a datacenter's notes, with the badge in them.
+NOTES_HTML = """\
+<body style="margin: 0; padding: 14px 20px; font: 14px 'Liberation Sans', sans-serif">
+<h1 style="font-size: 17px; border-bottom: 1px solid #ccc; padding-bottom: 6px; \
+margin: 0 0 12px">Home cluster</h1>
+<p>Third vote, on the NAS in the attic:</p><p style="margin: 0">{picture}</p>"""
 
 
 @dataclass(frozen=True)
-class Picture:
-    """`act`: who looks has logged in, and sends the first form."""
+class Screenshot:
+    """A page of the dashboard to capture."""
 
     name: str
     path: str
-    size: tuple[int, int] = DESK
-    scheme: Literal["light", "dark"] = "light"
-    act: bool = False
+    size: tuple[int, int] = DESKTOP_SIZE
+    color_scheme: Literal["light", "dark"] = "light"
+    # Whether to log in, and submit the page's first form.
+    submits_form: bool = False
 
 
-NOTES = """<body style="margin: 0; padding: 14px 20px; font: 14px 'Liberation Sans', sans-serif">
-<h1 style="font-size: 17px; border-bottom: 1px solid #ccc; padding-bottom: 6px; margin: 0 0 12px">Home cluster</h1>
-<p>Third vote, on the NAS in the attic:</p><p style="margin: 0">{picture}</p>"""
-"""The notes of a datacenter, about as Proxmox VE shows them."""
-
-PICTURES = (
-    Picture("healthy", "/clusters/office", (1120, 350)),
-    Picture("overview", "/"),
-    Picture("phone", "/clusters/shop-porto", PHONE, "dark"),
-    Picture("cluster", "/clusters/branch-lyon", (1120, 1270)),
-    Picture("enrol", "/enrol", (1120, 510), act=True),
+SCREENSHOTS = (
+    Screenshot("healthy", "/clusters/office", (1120, 350)),
+    Screenshot("overview", "/"),
+    Screenshot("phone", "/clusters/shop-porto", PHONE_SIZE, color_scheme="dark"),
+    Screenshot("cluster", "/clusters/branch-lyon", (1120, 1270)),
+    Screenshot("enrol", "/enrol", (1120, 510), submits_form=True),
 )
 
 
-async def take(folder, pictures=PICTURES):
-    with tempfile.TemporaryDirectory() as data:
-        async with page_here(Path(data)) as (place, here), async_playwright() as playwright:
-            set_password(here)
-            browser = await playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-sandbox"])
-            for picture in pictures:
-                await _take(browser, place, picture, folder / f"{picture.name}.png")
-            notes = await browser.new_page(viewport={"width": 560, "height": 150})
-            drawn = badge.picture(here.context.board, "office", datetime(2026, 11, 25, 14, 31, tzinfo=UTC).timestamp())
-            await notes.set_content(NOTES.format(picture=drawn))
-            await notes.screenshot(path=folder / "notes.png")
+async def capture_all(directory, screenshots=SCREENSHOTS):
+    """Serve a dashboard with sample data, and save its screenshots in `directory`."""
+    with tempfile.TemporaryDirectory() as data_dir:
+        async with (
+            run_sample_dashboard(Path(data_dir)) as (url, dashboard),
+            async_playwright() as playwright,
+        ):
+            set_password(dashboard)
+            browser = await playwright.chromium.launch(
+                executable_path=shutil.which("chromium"), args=["--no-sandbox"]
+            )
+            for screenshot in screenshots:
+                await _capture_page(browser, url, screenshot, directory / f"{screenshot.name}.png")
+            await _capture_notes(browser, dashboard, directory / "notes.png")
             await browser.close()
 
 
-async def _take(browser, place, picture, file):
-    width, height = picture.size
+async def _capture_page(browser, base_url, screenshot, file):
+    width, height = screenshot.size
     context = await browser.new_context(
-        viewport={"width": width, "height": height}, color_scheme=picture.scheme, locale="en-GB", timezone_id="Europe/Lisbon"
+        viewport={"width": width, "height": height},
+        color_scheme=screenshot.color_scheme,
+        locale="en-GB",
+        timezone_id="Europe/Lisbon",
     )
     page = await context.new_page()
-    if picture.act:
-        await _log_in(page, place, picture.path)
-    await page.goto(place + picture.path)
-    if picture.act:
+    if screenshot.submits_form:
+        await _log_in(page, base_url, screenshot.path)
+    await page.goto(base_url + screenshot.path)
+    if screenshot.submits_form:
         await page.locator("main form button.main").first.click()
         await page.wait_for_load_state()
     await page.locator("html[data-live]").wait_for()
@@ -77,11 +90,20 @@ async def _take(browser, place, picture, file):
     await context.close()
 
 
-async def _log_in(page, place, path):
-    await page.goto(f"{place}/login?next={path}")
-    await page.get_by_label("Password").fill(WORDS)
+async def _capture_notes(browser, dashboard, file):
+    page = await browser.new_page(viewport={"width": 560, "height": 150})
+    now = datetime(2026, 11, 25, 14, 31, tzinfo=UTC).timestamp()
+    svg = badge.draw_cluster(dashboard.context.live_state, "office", now)
+    await page.set_content(NOTES_HTML.format(picture=svg))
+    await page.screenshot(path=file)
+
+
+async def _log_in(page, base_url, next_path):
+    await page.goto(f"{base_url}/login?next={next_path}")
+    await page.get_by_label("Password").fill(DASHBOARD_PASSWORD)
     await page.get_by_role("button", name="Log in").click()
 
 
 if __name__ == "__main__":
-    asyncio.run(take(Path(sys.argv[1]) if len(sys.argv) > 1 else ROOT / "docs" / "images"))
+    output_dir = Path(sys.argv[1]) if len(sys.argv) > 1 else ROOT / "docs" / "images"
+    asyncio.run(capture_all(output_dir))

@@ -1,4 +1,4 @@
-"""A git repository with everything that is in this checkout, committed or not."""
+"""Creates a git repository that contains this checkout, including its uncommitted changes."""
 
 import re
 import subprocess
@@ -6,36 +6,51 @@ import subprocess
 from tests.e2e.lab.debian import ROOT
 from tests.e2e.lab.namespaces import run
 
-FIRST_RELEASE = "c27490e2"
-"""The commit of the oldest release. In the copy, it is the tag `first`, if this checkout has it."""
+FIRST_RELEASE_COMMIT = "c27490e2"
 
-NEWS = "## {}\n\n- It is newer.\n\n"
+CHANGELOG_ENTRY = "## {}\n\n- It is newer.\n\n"
 
 
 def copy_checkout(folder):
+    """Create the repository in `folder`.
+
+    If this checkout's history includes the oldest release, the copy has it as the tag `first`.
+    """
     run(["git", "init", "--quiet", "--initial-branch=main", str(folder)])
-    release = subprocess.run(["git", "-C", str(ROOT), "archive", FIRST_RELEASE], capture_output=True, check=False)
+    release = subprocess.run(
+        ["git", "-C", str(ROOT), "archive", FIRST_RELEASE_COMMIT], capture_output=True, check=False
+    )
     if release.returncode == 0:
         subprocess.run(["tar", "-x", "-C", str(folder)], input=release.stdout, check=True)
-        run(["git", "-C", str(folder), "add", "--all"])
+        _git(folder, "add", "--all")
         _commit(folder, "the first release")
-        run(["git", "-C", str(folder), "tag", "first"])
-        run(["git", "-C", str(folder), "rm", "-r", "--quiet", "."])
+        _git(folder, "tag", "first")
+        _git(folder, "rm", "-r", "--quiet", ".")
     run(["git", f"--git-dir={folder}/.git", f"--work-tree={ROOT}", "add", "--all"])
     _commit(folder, "as it is here")
-    run(["git", "-C", str(folder), "reset", "--quiet", "--hard"])
+    _git(folder, "reset", "--quiet", "--hard")
 
 
 def commit_version(folder, version):
-    """A newer version of the program, which can be released."""
-    program, changes = folder / "src/thirdvote/__init__.py", folder / "CHANGELOG.md"
-    program.write_text(re.sub('__version__ = ".*"', f'__version__ = "{version}"', program.read_text(encoding="utf-8")), encoding="utf-8")
-    before, heading, after = changes.read_text(encoding="utf-8").partition("## ")
-    changes.write_text(before + NEWS.format(version) + heading + after, encoding="utf-8")
-    run(["git", "-C", str(folder), "add", "--all"])
+    """Commit a new version number and changelog entry, so that the copy can be released."""
+    init_file = folder / "src/thirdvote/__init__.py"
+    source = init_file.read_text(encoding="utf-8")
+    source = re.sub('__version__ = ".*"', f'__version__ = "{version}"', source)
+    init_file.write_text(source, encoding="utf-8")
+
+    changelog = folder / "CHANGELOG.md"
+    preamble, marker, releases = changelog.read_text(encoding="utf-8").partition("## ")
+    entry = CHANGELOG_ENTRY.format(version)
+    changelog.write_text(preamble + entry + marker + releases, encoding="utf-8")
+
+    _git(folder, "add", "--all")
     _commit(folder, version)
 
 
-def _commit(folder, subject):
-    person = ("-c", "user.name=a developer", "-c", "user.email=developer@example.com")
-    run(["git", "-C", str(folder), *person, "commit", "--quiet", "--message", subject])
+def _commit(repository, subject):
+    identity = ("-c", "user.name=a developer", "-c", "user.email=developer@example.com")
+    _git(repository, *identity, "commit", "--quiet", "--message", subject)
+
+
+def _git(repository, *arguments):
+    run(["git", "-C", str(repository), *arguments])

@@ -1,4 +1,4 @@
-"""A person at a root shell on a machine of the lab, with a real terminal: pastes lines, reads the screen, types answers."""
+"""An interactive root shell on a lab machine, driven through a pseudo-terminal."""
 
 import fcntl
 import os
@@ -11,31 +11,44 @@ import termios
 import time
 from contextlib import suppress
 
-SECONDS_MAX = 180
-END_SECONDS_MAX = 60
-COLUMNS, LINES = 500, 50
-"""So wide that the shell does not break the line that is pasted."""
+WAIT_TIMEOUT_S = 180
+EXIT_TIMEOUT_S = 60
 
+# Wide enough that the shell does not wrap a pasted line.
+COLUMNS = 500
+LINES = 50
+
+LOGIN_ENVIRONMENT = {
+    "HOME": "/root",
+    "USER": "root",
+    "TERM": "xterm",
+    "LANG": "C.UTF-8",
+    "PATH": "/usr/sbin:/usr/bin:/sbin:/bin",
+}
+
+# The prompt includes the exit status of the last command.
 _PROMPT = re.compile(r"\[(\d+)\] \w+# $")
-"""Shows the status of the last command."""
-_ESCAPES = re.compile(r"\x1b\[[?0-9;]*[A-Za-z]")
+_ANSI_ESCAPE = re.compile(r"\x1b\[[?0-9;]*[A-Za-z]")
 
 
 class Terminal:
-    """`environment` is added to what root has after a login."""
+    """A terminal that runs bash, with `environment` added to `LOGIN_ENVIRONMENT`."""
 
     def __init__(self, machine, **environment):
-        self._shown = b""
+        self._output = b""
         self._master, slave = os.openpty()
         fcntl.ioctl(slave, termios.TIOCSWINSZ, struct.pack("HHHH", LINES, COLUMNS, 0, 0))
-        login = {"HOME": "/root", "USER": "root", "TERM": "xterm", "LANG": "C.UTF-8", "PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}
         self._shell = subprocess.Popen(
             machine.command("setsid", "--ctty", "sh", "-c", "cd; exec bash --noprofile --norc"),
-            stdin=slave, stdout=slave, stderr=slave, start_new_session=True,
-            env={**login, "PS1": f"[$?] {machine.name}# ", **environment},
-        )  # fmt: skip
+            stdin=slave,
+            stdout=slave,
+            stderr=slave,
+            start_new_session=True,
+            env={**LOGIN_ENVIRONMENT, "PS1": f"[$?] {machine.name}# ", **environment},
+        )
         os.close(slave)
-        self._seen = 0
+        # The position in `screen` from which the next wait searches.
+        self._offset = 0
         self.wait_for_prompt()
 
     def __enter__(self):
@@ -46,15 +59,17 @@ class Terminal:
 
     @property
     def screen(self):
-        """Everything that was shown, without colours."""
-        return _ESCAPES.sub("", self._shown.decode(errors="replace")).replace("\r\n", "\n")
+        """All output that has been read so far, without escape sequences."""
+        return _ANSI_ESCAPE.sub("", self._output.decode(errors="replace")).replace("\r\n", "\n")
 
     def type(self, text):
         os.write(self._master, text.encode())
 
-    def run(self, line, *answers, seconds=SECONDS_MAX):
-        """Pastes the line, and answers its questions: pairs of what is asked and what is typed then. Returns the status, and what was
-        shown since."""
+    def run(self, line, *answers, seconds=WAIT_TIMEOUT_S):
+        """Run a command line, and return its exit status and everything that it displayed.
+
+        `answers` are (question, answer) pairs. Each answer is typed when its question appears.
+        """
         start = len(self.screen)
         self.type(f"{line}\n")
         for question, answer in answers:
@@ -63,38 +78,47 @@ class Terminal:
         status = self.wait_for_prompt(seconds)
         return status, self.screen[start:]
 
-    def wait_for(self, text, seconds=SECONDS_MAX):
-        """Until this is shown, after everything that was waited for before. Fails at once if the command ends without it."""
-        self._read_until(lambda: text in self.screen[self._seen :] or _PROMPT.search(self.screen, self._seen), repr(text), seconds)
-        assert text in self.screen[self._seen :], f"the command has ended before {text!r}:\n{self.screen}"
-        self._seen = self.screen.index(text, self._seen) + len(text)
+    def wait_for(self, text, seconds=WAIT_TIMEOUT_S):
+        """Wait for `text` to appear after the previous match. Fail if the command ends first."""
 
-    def wait_for_prompt(self, seconds=SECONDS_MAX):
-        """Returns the status of the last command."""
-        self._read_until(lambda: _PROMPT.search(self.screen, self._seen), "a prompt", seconds)
-        found = _PROMPT.search(self.screen, self._seen)
-        self._seen = len(self.screen)
-        return int(found[1])
+        def has_text():
+            return text in self.screen[self._offset :]
+
+        self._read_until(lambda: has_text() or self._find_prompt(), repr(text), seconds)
+        assert has_text(), f"the command has ended before {text!r}:\n{self.screen}"
+        self._offset = self.screen.index(text, self._offset) + len(text)
+
+    def wait_for_prompt(self, seconds=WAIT_TIMEOUT_S):
+        """Wait for the next prompt, and return the exit status of the last command."""
+        self._read_until(self._find_prompt, "a prompt", seconds)
+        prompt = self._find_prompt()
+        self._offset = len(self.screen)
+        return int(prompt[1])
 
     def close(self):
-        """As when the window is closed, or the connection breaks."""
+        """Hang up, as when the window is closed or the connection breaks."""
         if self._master is None:
             return
         os.close(self._master)
         self._master = None
         try:
-            self._shell.wait(END_SECONDS_MAX)
+            self._shell.wait(EXIT_TIMEOUT_S)
         except subprocess.TimeoutExpired:
             self._shell.send_signal(signal.SIGKILL)
             self._shell.wait()
 
-    def _read_until(self, condition, what, seconds):
+    def _find_prompt(self):
+        return _PROMPT.search(self.screen, self._offset)
+
+    def _read_until(self, condition, description, seconds):
         deadline = time.monotonic() + seconds
         while not condition():
-            readable, _, _ = select.select([self._master], [], [], max(0.0, deadline - time.monotonic()))
-            assert readable, f"{what} is not shown after {seconds} s:\n{self.screen}"
+            remaining_s = max(0.0, deadline - time.monotonic())
+            readable, _, _ = select.select([self._master], [], [], remaining_s)
+            assert readable, f"{description} is not shown after {seconds} s:\n{self.screen}"
             data = b""
-            with suppress(OSError):  # when the shell has ended
+            # Reading fails once the shell has exited.
+            with suppress(OSError):
                 data = os.read(self._master, 65_536)
-            assert data, f"the shell ended before {what}:\n{self.screen}"
-            self._shown += data
+            assert data, f"the shell ended before {description}:\n{self.screen}"
+            self._output += data

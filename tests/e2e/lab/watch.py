@@ -1,4 +1,8 @@
-"""What the nodes of a cluster report, change by change, and how long two sides had quorum at once."""
+"""Records the quorum state of a cluster's nodes, and measures overlap.
+
+Overlap is time during which two partitions are quorate (split brain). Each node runs `monitor.py`,
+which timestamps what Corosync reports. All times are in seconds of `time.monotonic()`.
+"""
 
 from __future__ import annotations
 
@@ -13,53 +17,57 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from tests.e2e.lab.namespaces import only_child
+from tests.e2e.lab.namespaces import wait_for_child_pid
 
-OVERLAP_RESOLUTION_SECONDS = 0.1
-"""Corosync tells two machines at two moments, and their monitors wait for a processor: a shorter overlap cannot be told from none."""
+# A shorter overlap cannot be distinguished from none: Corosync notifies two machines at slightly
+# different times, and their monitors have to wait for a CPU.
+OVERLAP_RESOLUTION_S = 0.1
 
-MONITOR = Path(__file__).with_name("monitor.py")
+MONITOR_PATH = Path(__file__).with_name("monitor.py")
 
 
 @dataclass(frozen=True)
 class State:
-    """What a node reports. Without corosync it reports nothing, which is this state's default."""
+    """What Corosync reports on one node. The defaults describe a node without Corosync."""
 
     quorate: bool = False
+    # The membership to which `quorate` applies. It lags behind `ring` during a change.
     members: frozenset[int] = frozenset()
     ring: frozenset[int] = frozenset()
     total_votes: int = 0
     expected_votes: int = 0
+    # Whether the quorum device is registered, and whether it casts its vote for this node.
     device: bool = False
     cast: bool = False
 
     @property
-    def alone_quorate(self):
+    def is_quorate_alone(self):
         return self.quorate and len(self.members) == 1
 
     def after(self, event):
-        """`event` is a line of the monitor."""
+        """Return the state that results from an event of the monitor."""
         match event["kind"]:
             case "quorum":
                 return replace(self, quorate=event["quorate"], members=frozenset(event["members"]))
             case "ring":
                 return replace(self, ring=frozenset(event["members"]))
             case "votes":
-                votes = replace(self, total_votes=event["total"], expected_votes=event["expected"])
-                return replace(votes, device=event["device"], cast=event["cast"])
+                state = replace(self, total_votes=event["total"], expected_votes=event["expected"])
+                return replace(state, device=event["device"], cast=event["cast"])
             case _:
                 return State()
 
     def __str__(self):
         quorum = f"{'quorate' if self.quorate else 'no quorum'} in {sorted(self.members)}"
         return (
-            f"{quorum}, ring {sorted(self.ring)}, votes {self.total_votes}/{self.expected_votes}{' with the device' if self.cast else ''}"
+            f"{quorum}, ring {sorted(self.ring)}, votes {self.total_votes}/{self.expected_votes}"
+            f"{' with the device' if self.cast else ''}"
         )
 
 
 @dataclass(frozen=True)
 class Change:
-    """`at` in seconds of CLOCK_MONOTONIC, as time.monotonic() has them."""
+    """A node's new state, and the time at which it began."""
 
     at: float
     node: int
@@ -69,179 +77,214 @@ class Change:
         return f"{self.at:.3f} node {self.node}: {self.state}"
 
 
+# A predicate on the states of all nodes, by node ID.
 Condition = Callable[[Mapping[int, State]], bool]
 
 
 class Watch:
-    """Reads the monitors of all nodes. The times are the monitors', so it does not matter when they are read."""
+    """Collects the events of all nodes' monitors.
+
+    The monitors timestamp their events, so it does not matter how late these are read.
+    """
 
     def __init__(self):
+        # The latest state that has been read, by node ID.
         self.now: dict[int, State] = {}
         self._changes: list[Change] = []
         self._monitors: dict[int, _Monitor] = {}
         self._selector = selectors.DefaultSelector()
 
     def add(self, node, machine):
-        """From a machine's power-on to its power-off."""
+        """Start monitoring a node whose machine has been powered on."""
         assert node not in self._monitors
         monitor = _Monitor(machine)
         self._monitors[node] = monitor
-        self._selector.register(monitor.descriptor, selectors.EVENT_READ, node)
-        self._note(Change(time.monotonic(), node, State()))
+        self._selector.register(monitor.fd, selectors.EVENT_READ, node)
+        self._record(Change(time.monotonic(), node, State()))
 
     def remove(self, node):
-        """The machine has lost its power: from now on it reports nothing."""
-        self._take(node)
+        """Stop monitoring a node that has lost power, and reset its state."""
+        self._drain(node)
         monitor = self._monitors.pop(node)
-        self._selector.unregister(monitor.descriptor)
+        self._selector.unregister(monitor.fd)
         monitor.close()
-        self._note(Change(time.monotonic(), node, State()))
+        self._record(Change(time.monotonic(), node, State()))
 
     def forget(self, node):
-        """It is no node of the cluster any more."""
+        """Drop the state of a node that has been removed from the cluster."""
         del self.now[node]
 
-    def wait(self, condition, seconds, what):
-        """Reads on until the condition holds, and returns the time from which it does (or now, if it does already)."""
+    def wait(self, condition, seconds, description):
+        """Wait for a `Condition`. Return the time at which it became true, or now if it is true."""
         self.read()
         if condition(self.now):
             return time.monotonic()
         deadline = time.monotonic() + seconds
-        while (left := deadline - time.monotonic()) > 0:
-            for key, _ in self._selector.select(left):
-                held = [change.at for change in self._read(key.data) if condition(self.now)]
-                if held:
-                    return held[0]
-                self._monitors[key.data].expect_running()
-        raise AssertionError(f"not within {seconds} s: {what}\n" + "\n".join(map(str, self._changes[-40:])))
+        while (remaining_s := deadline - time.monotonic()) > 0:
+            for key, _ in self._selector.select(remaining_s):
+                true_at = [
+                    change.at for change in self._apply_events(key.data) if condition(self.now)
+                ]
+                if true_at:
+                    return true_at[0]
+                self._monitors[key.data].assert_running()
+        raise AssertionError(
+            f"not within {seconds} s: {description}\n" + "\n".join(map(str, self._changes[-40:]))
+        )
 
-    def stays(self, condition, seconds, what):
-        """The condition holds now, and after every change within the time."""
+    def assert_stays(self, condition, seconds, description):
+        """Assert that a `Condition` holds now, and after every change in the next `seconds`."""
         self.read()
-        assert condition(self.now), f"{what}: {self.shown()}"
+        assert condition(self.now), f"{description}: {self.format_states()}"
         deadline = time.monotonic() + seconds
-        while (left := deadline - time.monotonic()) > 0:
-            for key, _ in self._selector.select(left):
-                for change in self._read(key.data):
-                    assert condition(self.now), f"{what}, until {change}"
-                self._monitors[key.data].expect_running()
+        while (remaining_s := deadline - time.monotonic()) > 0:
+            for key, _ in self._selector.select(remaining_s):
+                for change in self._apply_events(key.data):
+                    assert condition(self.now), f"{description}, until {change}"
+                self._monitors[key.data].assert_running()
 
-    def shown(self):
+    def format_states(self):
+        """Return the states of all nodes as one line of text."""
         return "; ".join(f"node {node}: {state}" for node, state in sorted(self.now.items()))
 
     def read(self):
-        """Everything the monitors have said so far."""
+        """Process all events that the monitors have written so far."""
         for node in list(self._monitors):
-            self._take(node)
+            self._drain(node)
 
     def changes(self, since=0.0):
-        """In order of time. The state that each node had at `since` comes first."""
+        """Return each node's state at `since`, followed by all later changes in time order."""
         self.read()
         ordered = sorted(self._changes, key=lambda change: change.at)
-        before = {change.node: replace(change, at=since) for change in ordered if change.at < since}
-        return [*before.values(), *(change for change in ordered if change.at >= since)]
+        initial = {
+            change.node: replace(change, at=since) for change in ordered if change.at < since
+        }
+        return [*initial.values(), *(change for change in ordered if change.at >= since)]
 
     def overlap(self, since):
-        """The longest overlap from `since` to now, in seconds."""
-        return max((end - start for start, end in overlaps(self.changes(since), time.monotonic())), default=0.0)
+        """Return the longest overlap between `since` and now, in seconds."""
+        return max(
+            (end - start for start, end in overlaps(self.changes(since), time.monotonic())),
+            default=0.0,
+        )
 
     def lost_quorum(self, node, since):
-        return [change for change in self.changes(since) if change.node == node and not change.state.quorate]
+        """Return those of `changes(since)` in which the node is inquorate."""
+        return [
+            change
+            for change in self.changes(since)
+            if change.node == node and not change.state.quorate
+        ]
 
     def end(self):
         for node in list(self._monitors):
             self.remove(node)
         self._selector.close()
 
-    def _take(self, node):
-        for _ in self._read(node):
+    def _drain(self, node):
+        for _ in self._apply_events(node):
             pass
 
-    def _read(self, node):
-        """One change after the other is in `now` when it is handed out."""
-        for event in self._monitors[node].events():
+    def _apply_events(self, node):
+        """Apply the node's pending events to `now` one at a time, and yield each change."""
+        for event in self._monitors[node].read_events():
             change = Change(event["at"], node, self.now.get(node, State()).after(event))
-            self._note(change)
+            self._record(change)
             yield change
 
-    def _note(self, change):
+    def _record(self, change):
         self.now[change.node] = change.state
         self._changes.append(change)
 
 
 def overlaps(changes, end):
-    """Stretches of time in which a node was quorate in a ring without another node while that other still reported quorum.
+    """Return the (start, end) intervals in which two partitions were quorate.
 
-    `changes` in order of time; the last state lasts until `end`.
+    `changes` must be in time order. The last state is taken to last until `end`.
     """
-    now: dict[int, State] = {}
-    stretches: list[tuple[float, float]] = []
+    states: dict[int, State] = {}
+    intervals: list[tuple[float, float]] = []
     start: float | None = None
     for change in changes:
-        now[change.node] = change.state
-        both = _two_sides_quorate(now)
-        if both and start is None:
+        states[change.node] = change.state
+        is_split_brain = _is_split_brain(states)
+        if is_split_brain and start is None:
             start = change.at
-        elif not both and start is not None:
-            stretches.append((start, change.at))
+        elif not is_split_brain and start is not None:
+            intervals.append((start, change.at))
             start = None
-    return stretches if start is None else [*stretches, (start, end)]
+    return intervals if start is None else [*intervals, (start, end)]
 
 
-def _two_sides_quorate(now):
-    quorate = {node: state for node, state in now.items() if state.quorate}
+def _is_split_brain(states):
+    """Return whether a node is quorate without another node that still reports quorum."""
+    quorate = {node: state for node, state in states.items() if state.quorate}
     return any(
-        other not in state.members and not (other in state.ring and node in quorate[other].ring)  # they have found each other again
+        other not in state.members
+        # Two nodes that are in each other's ring have merged, even if `members` still lags behind.
+        and not (other in state.ring and node in quorate[other].ring)
         for node, state in quorate.items()
         for other in quorate
     )
 
 
-def given_in_breaking_ring(changes, node, detection_s):
-    """Whether the device's vote came to count on this node less than `detection_s` before it was in a ring without one of the others."""
-    before: State | None = None
-    given_at: float | None = None
+def was_cast_in_failing_ring(changes, node, detection_s):
+    """Return whether the device's vote began to count on a node whose ring was already failing.
+
+    That is the case if the node's ring lost a member less than `detection_s` later.
+    """
+    previous: State | None = None
+    cast_at: float | None = None
     for change in changes:
         if change.node != node:
             continue
-        if before is not None:
-            if change.state.cast and not before.cast:
-                given_at = change.at
-            if given_at is not None and node in change.state.ring < before.ring and change.at - given_at < detection_s:
+        if previous is not None:
+            if change.state.cast and not previous.cast:
+                cast_at = change.at
+            if (
+                cast_at is not None
+                # The node is in a new ring that is a proper subset of the previous one.
+                and node in change.state.ring < previous.ring
+                and change.at - cast_at < detection_s
+            ):
                 return True
-        before = change.state
+        previous = change.state
     return False
 
 
 class _Monitor:
-    """The monitor on one machine, and what it has written so far."""
+    """The process that runs `monitor.py` on one machine."""
 
     def __init__(self, machine):
         self._process = subprocess.Popen(
-            machine.command(machine.python, "-I", "-S", MONITOR),
+            machine.command(machine.python, "-I", "-S", MONITOR_PATH),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             env=dict(machine.environment()),
             start_new_session=True,
         )
-        self._pid = only_child(self._process)
+        self._pid = wait_for_child_pid(self._process)
         assert self._process.stdout is not None
-        self.descriptor = self._process.stdout.fileno()
-        os.set_blocking(self.descriptor, False)
-        self._partial = b""
+        self.fd = self._process.stdout.fileno()
+        os.set_blocking(self.fd, False)
+        self._buffer = b""
 
-    def events(self):
+    def read_events(self):
+        """Return the events that have arrived since the last call, without blocking."""
         with suppress(BlockingIOError):
-            while chunk := os.read(self.descriptor, 65536):
-                self._partial += chunk
-        *lines, self._partial = self._partial.split(b"\n")
+            while chunk := os.read(self.fd, 65536):
+                self._buffer += chunk
+        *lines, self._buffer = self._buffer.split(b"\n")
         return [json.loads(line) for line in lines]
 
-    def expect_running(self):
-        assert self._process.poll() is None, f"the monitor ended with status {self._process.returncode}"
+    def assert_running(self):
+        assert self._process.poll() is None, (
+            f"the monitor ended with status {self._process.returncode}"
+        )
 
     def close(self):
         if self._pid is not None and self._process.poll() is None:
-            with suppress(ProcessLookupError):  # it has ended with its machine, and nsenter does not know yet
+            # The monitor may have died with its machine, before nsenter has exited.
+            with suppress(ProcessLookupError):
                 os.kill(self._pid, signal.SIGKILL)
         self._process.communicate()

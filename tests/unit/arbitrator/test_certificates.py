@@ -1,71 +1,81 @@
-"""The arbitrator notices a change of its certificates by their files."""
+"""Tests for detecting changes to the certificate files, and for preloading them."""
 
 from pathlib import Path
 
 import pytest
 
 from thirdvote.arbitrator import certificates
-from thirdvote.arbitrator.certificates import EarlyLoad, look
-from thirdvote.certificates import inventory, paths, revocation_list
-from thirdvote.server.certificates import Loaded
-from thirdvote.settings import Settings
+from thirdvote.arbitrator.certificate_watch import LoadedCertificates
+from thirdvote.arbitrator.certificates import CertificatePreloader, read_file_state
+from thirdvote.common.certificates import inventory, paths, revocation_list
+from thirdvote.core.settings import Settings
 
 
-def test_end_of_a_damaged_list_is_noticed(tmp_path):
-    damaged = tmp_path / "pki" / revocation_list.DAMAGED
-    damaged.parent.mkdir()
-    damaged.write_text("damaged")
-    before = look(tmp_path)
-    damaged.unlink()
-    assert look(tmp_path) != before
+def test_file_state_tracks_corrupt_revocation_list(tmp_path):
+    corrupt_file = tmp_path / "pki" / revocation_list.CORRUPT_FILE
+    corrupt_file.parent.mkdir()
+    corrupt_file.write_text("damaged")
+    before = read_file_state(tmp_path)
+    corrupt_file.unlink()
+    assert read_file_state(tmp_path) != before
 
 
-@pytest.mark.parametrize("lose", [Path.unlink, lambda path: path.write_bytes(b"")], ids=["deleted", "emptied"])
-def test_lost_inventory_is_noticed_and_a_change_of_it_is_not(tmp_path, lose):
+@pytest.mark.parametrize(
+    "lose", [Path.unlink, lambda path: path.write_bytes(b"")], ids=["deleted", "emptied"]
+)
+def test_file_state_tracks_inventory_loss_but_not_edits(tmp_path, lose):
     path = tmp_path / "pki" / inventory.FILE
     path.parent.mkdir()
     path.write_text("one")
-    before = look(tmp_path)
+    before = read_file_state(tmp_path)
     path.write_text("two certificates")
-    assert look(tmp_path) == before
+    assert read_file_state(tmp_path) == before
+
     lose(path)
-    assert look(tmp_path) != before
-
-
-# ---- while an elected arbitrator waits
+    assert read_file_state(tmp_path) != before
 
 
 @pytest.fixture
 def loads(tmp_path, monkeypatch):
-    """A list with an entry for each time that the certificates were loaded. There is an authority."""
-    authority = paths.folder_in(tmp_path).authority
-    authority.parent.mkdir()
-    authority.write_text("one")
-    found = []
-    monkeypatch.setattr(certificates, "load", lambda settings: found.append(settings) or Loaded(files=look(Path(settings.data))))
-    return found
+    """Create a CA file and fake the loader. Return a list with one entry per load."""
+    ca_path = paths.pki_layout(tmp_path).ca_certificate
+    ca_path.parent.mkdir()
+    ca_path.write_text("one")
+    calls = []
+
+    def fake_load(settings):
+        calls.append(settings)
+        return LoadedCertificates(file_state=read_file_state(Path(settings.data)))
+
+    monkeypatch.setattr(certificates, "load", fake_load)
+    return calls
 
 
-def test_certificates_are_loaded_while_the_elected_waits(tmp_path, loads):
-    early = EarlyLoad(Settings(data=str(tmp_path)))
-    early.begin()
-    early.finish()
+def test_preloaded_certificates_are_reused(tmp_path, loads):
+    """An elected arbitrator loads them while it waits to become the leader."""
+    preloader = CertificatePreloader(Settings(data=str(tmp_path)))
+    preloader.start()
+    preloader.finish()
     assert len(loads) == 1
 
 
-def test_certificates_that_have_changed_since_are_loaded_again(tmp_path, loads):
-    early = EarlyLoad(Settings(data=str(tmp_path)))
-    early.begin()
-    early._loading.result()
-    paths.folder_in(tmp_path).authority.write_text("another")
-    assert early.finish().files == look(tmp_path)
+def test_preloader_reloads_changed_certificates(tmp_path, loads):
+    preloader = CertificatePreloader(Settings(data=str(tmp_path)))
+    preloader.start()
+    preloader._loading.result()  # Wait for the first load.
+    paths.pki_layout(tmp_path).ca_certificate.write_text("another")
+
+    loaded = preloader.finish()
+
+    assert loaded.file_state == read_file_state(tmp_path)
     assert len(loads) == 2
 
 
-def test_authority_is_made_only_by_a_leader(tmp_path, loads):
-    paths.folder_in(tmp_path).authority.unlink()
-    early = EarlyLoad(Settings(data=str(tmp_path)))
-    early.begin()
-    assert early._loading is None
-    early.finish()
+def test_preloader_does_not_create_a_ca(tmp_path, loads):
+    """Only the leader may create one."""
+    paths.pki_layout(tmp_path).ca_certificate.unlink()
+    preloader = CertificatePreloader(Settings(data=str(tmp_path)))
+    preloader.start()
+    assert preloader._loading is None
+    preloader.finish()
     assert len(loads) == 1

@@ -1,4 +1,7 @@
-"""`thirdvote join`, `setup`, `tune` and `remove`. What they do on the nodes is tested in tests/unit/cluster_setup."""
+"""Tests for `thirdvote join`, `setup`, `tune` and `remove`.
+
+The changes that these commands make on the nodes are tested in tests/unit/node_setup.
+"""
 
 import os
 import pty
@@ -9,46 +12,45 @@ from pathlib import Path
 
 import pytest
 
-from tests.certificates import request
-from tests.control_here import control_here
-from tests.corosync_confs import PROXMOX, with_nodes
-from tests.https_here import https_here
-from tests.nodes_here import nodes_here
-from tests.unit.cluster_setup.test_remove import joined
-from thirdvote.certificates import inventory, material, paths, server_certificates
-from thirdvote.certificates.join_url import JoinUrl, Token
-from thirdvote.cli.main import main
-from thirdvote.cli.setup import LocalEnrolment, perform
-from thirdvote.cluster_setup import change_run, steps, stop_order
-from thirdvote.cluster_setup.change_run import ClusterTask, How, joining
-from thirdvote.cluster_setup.joining import Options
-from thirdvote.cluster_setup.screen import Screen
-from thirdvote.cluster_setup.steps import Interrupted, Interruption, Step
+from tests.support.fakes.control_socket import fake_control_socket
+from tests.support.fakes.node_hosts import create_fake_cluster
+from tests.support.samples.certificate_requests import make_csr
+from tests.support.samples.corosync_confs import PROXMOX, with_nodes
+from tests.support.servers.enrolment_https import run_https_service
+from tests.unit.cli.helpers import run_thirdvote
+from tests.unit.node_setup.test_remove import joined as create_joined_cluster
+from thirdvote.cli.setup import LocalEnrolment, run_task
+from thirdvote.common.certificates import inventory, paths, server_certificates, x509_utils
+from thirdvote.core.portable.join_url import JoinUrl, Token
 from thirdvote.errors import UsageError, UserError
+from thirdvote.node_setup import node_files, runner, steps
+from thirdvote.node_setup.console import Console
+from thirdvote.node_setup.join_common import JoinOptions
+from thirdvote.node_setup.runner import AccessOptions, ClusterTask, join_task
+from thirdvote.node_setup.steps import Interrupted, InterruptFlag, Step
 
 pytestmark = pytest.mark.slow
 
 NODES = ("10.0.0.1", "10.0.0.2")
 
-TOGETHER = ("cluster ffsplit of nodes 1 2, tie-breaker lowest", "nodes 1 2 start together in ring 1.a")
-"""The nodes are connected from 192.0.2.1 and 192.0.2.2."""
+# Two nodes, connected from 192.0.2.1 and 192.0.2.2.
+CONNECTED_STORY = (
+    "cluster ffsplit of nodes 1 2, tie-breaker lowest",
+    "nodes 1 2 start together in ring 1.a",
+)
 
 URL = JoinUrl("10.0.0.9", 5443, Token(bytes(8), bytes(16), bytes(32))).text
 
 
-def run(*arguments):
-    return main([str(argument) for argument in arguments], lambda settings, reload: None)
-
-
 @pytest.fixture
-def here(tmp_path):
-    """Nodes whose certificate tool makes a real request."""
+def fake_cluster(tmp_path):
+    """Return fake nodes whose certificate tool produces a real signing request."""
     (tmp_path / "nodes").mkdir()
-    here = nodes_here(tmp_path / "nodes", PROXMOX)
-    tool = here.folder / "programs" / "corosync-qdevice-net-certutil"
-    (here.folder / "request").write_bytes(request("office"))
+    fake_cluster = create_fake_cluster(tmp_path / "nodes", PROXMOX)
+    tool = fake_cluster.folder / "programs" / "corosync-qdevice-net-certutil"
+    (fake_cluster.folder / "request").write_bytes(make_csr("office"))
     tool.write_text(tool.read_text().replace('echo "request for $3" >', 'cat "$ALL/request" >'))
-    return here
+    return fake_cluster
 
 
 @pytest.fixture
@@ -57,84 +59,116 @@ def data(tmp_path):
     return tmp_path / "data"
 
 
-def test_steps_are_carried_out_and_undone_without_a_terminal(monkeypatch):
+def setup_command(cluster, data):
+    """Return the arguments of a `setup` that runs on the arbitrator's host."""
+    return ("setup", *NODES, "--ssh", cluster.ssh, "--arbitrator", "10.0.0.9", "--data", data)
+
+
+def test_steps_are_undone_after_terminal_is_closed(monkeypatch):
     master, slave = os.openpty()
     monkeypatch.setattr(sys, "stdout", os.fdopen(slave, "w"))
     os.close(master)
     log = []
-    change_run = [Step(name, partial(log.append, name), partial(log.append, f"not {name}"), f"restore {name}") for name in "ab"]
+
+    def make_reversible_step(name):
+        apply = partial(log.append, name)
+        undo = partial(log.append, f"not {name}")
+        return Step(name, apply, undo, f"restore {name}")
+
+    def fail():
+        raise UserError("it broke")
+
+    plan = [make_reversible_step("a"), make_reversible_step("b"), Step("c", fail)]
+
     with pytest.raises(UserError, match="it broke"):
-        steps.perform([*change_run, Step("c", partial(fail, "it broke"))], Screen(agrees=True).say, Interruption())
+        steps.perform(plan, Console(assume_yes=True).print_line, InterruptFlag())
+
     assert log == ["a", "b", "not b", "not a"]
 
 
-def fail(text):
-    raise UserError(text)
-
-
-# ---- thirdvote setup
-
-
-def test_setup_by_a_token(here, data, capsys):
-    with https_here(data) as service:
-        run("setup", ",".join(NODES), "--ssh", here.ssh, "--token", service.token().text, "--timeout", 3_000, "--yes")
+def test_setup_with_token(fake_cluster, data, capsys):
+    with run_https_service(data) as service:
+        run_thirdvote(
+            "setup",
+            ",".join(NODES),
+            "--ssh",
+            fake_cluster.ssh,
+            "--token",
+            service.token().text,
+            "--timeout",
+            3_000,
+            "--yes",
+        )
     out = capsys.readouterr().out
+
     assert "+    timeout: 3000" in out
     assert out.endswith(
-        "done: the cluster 'office' has its third vote, and survives the loss of either node, unless the arbitrator runs on one of them\n"
+        "done: the cluster 'office' has its third vote, "
+        "and survives the loss of either node, unless the arbitrator runs on one of them\n"
     )
-    assert "host: 127.0.0.1" in here.in_force
-    assert [host.runs for host in here.hosts] == [True, True]
+    assert "host: 127.0.0.1" in fake_cluster.loaded_conf
+    assert [host.is_qdevice_running for host in fake_cluster.hosts] == [True, True]
 
 
-def test_setup_on_the_arbitrators_host(here, data, capsys):
-    command = ("setup", *NODES, "--ssh", here.ssh, "--arbitrator", "10.0.0.9", "--data", data)
-    before = [host.files for host in here.hosts]
-    run(*command, "--dry-run")
+def test_setup_on_arbitrator_host(fake_cluster, data, capsys):
+    command = setup_command(fake_cluster, data)
+    before = [host.files for host in fake_cluster.hosts]
+    run_thirdvote(*command, "--dry-run")
     out = capsys.readouterr().out
     assert "would do: arbitrator: sign the certificate" in out
     assert "done" not in out
-    assert [host.files for host in here.hosts] == before
-    run(*command)
-    assert "host: 10.0.0.9" in here.in_force
-    (entry,) = inventory.every(data / paths.FOLDER)
-    assert (entry.cluster, entry.way) == ("office", "cli")
+    assert [host.files for host in fake_cluster.hosts] == before
+
+    run_thirdvote(*command)
+    assert "host: 10.0.0.9" in fake_cluster.loaded_conf
+
+    (entry,) = inventory.load(data / paths.PKI_DIRECTORY)
+    assert entry.cluster == "office"
+    assert entry.way == "cli"
 
 
-def test_changes_that_corosync_has_not_read_are_announced(here, data, capsys):
-    command = ("setup", *NODES, "--ssh", here.ssh, "--arbitrator", "10.0.0.9", "--data", data, "--dry-run")
-    run(*command)
+def test_setup_warns_about_unloaded_conf_changes(fake_cluster, data, capsys):
+    command = (*setup_command(fake_cluster, data), "--dry-run")
+    run_thirdvote(*command)
     assert "warning" not in capsys.readouterr().out
-    for host in here.hosts:
-        host.path("/etc/corosync/corosync.conf").write_text(PROXMOX.replace("config_version: 7", "config_version: 8\n  token: 9000"))
-    run(*command)
+
+    for host in fake_cluster.hosts:
+        host.path("/etc/corosync/corosync.conf").write_text(
+            PROXMOX.replace("config_version: 7", "config_version: 8\n  token: 9000")
+        )
+    run_thirdvote(*command)
     assert "It uses version 7, and the file has version 8" in capsys.readouterr().out
-    (here.folder / "in-force").write_text(PROXMOX.replace("config_version: 7", ""))
-    run(*command)
+
+    (fake_cluster.folder / "in-force").write_text(PROXMOX.replace("config_version: 7", ""))
+    run_thirdvote(*command)
     assert "It uses a file without a version, and the file has version 8" in capsys.readouterr().out
 
 
-def test_failed_setup_is_undone(here, data, capsys):
-    (here.folder / "request").write_text("no request")
-    before = [host.files for host in here.hosts]
+def test_failed_setup_is_undone(fake_cluster, data, capsys):
+    (fake_cluster.folder / "request").write_text("no request")
+    before = [host.files for host in fake_cluster.hosts]
     with pytest.raises(UserError, match="certificate request"):
-        run("setup", *NODES, "--ssh", here.ssh, "--arbitrator", "10.0.0.9", "--data", data)
+        run_thirdvote(*setup_command(fake_cluster, data))
+
     assert "undoing all changes" in capsys.readouterr().out
-    assert [host.files for host in here.hosts] == before
+    assert [host.files for host in fake_cluster.hosts] == before
 
 
-def test_setup_respects_another_cluster_of_the_same_name(here, data, tmp_path, monkeypatch):
-    """The arbitrator's socket may be elsewhere. An address of the cluster proves nothing."""
-    command = ("setup", *NODES, "--ssh", here.ssh, "--arbitrator", "10.0.0.9", "--data", data)
-    before = [host.files for host in here.hosts]
+def test_setup_rejects_name_of_connected_cluster(fake_cluster, data, tmp_path, monkeypatch):
+    """The control socket may be outside the data directory. A matching address proves nothing."""
+    command = setup_command(fake_cluster, data)
+    before = [host.files for host in fake_cluster.hosts]
     monkeypatch.setenv("THIRDVOTE_CONTROL", str(tmp_path / "arbitrator.sock"))
-    with control_here(tmp_path / "arbitrator.sock", TOGETHER, name="office"):
-        with pytest.raises(UserError, match="'office' is taken: node 1 is connected from") as refused:
-            run(*command)
-        assert "add --replace to this command" in refused.value.hint
-        assert [host.files for host in here.hosts] == before
-        run(*command, "--replace")
-    assert "host: 10.0.0.9" in here.in_force
+    with fake_control_socket(tmp_path / "arbitrator.sock", CONNECTED_STORY, name="office"):
+        with pytest.raises(
+            UserError, match="'office' is taken: node 1 is connected from"
+        ) as caught:
+            run_thirdvote(*command)
+        assert "add --replace to this command" in caught.value.hint
+        assert [host.files for host in fake_cluster.hosts] == before
+        run_thirdvote(*command, "--replace")
+
+    assert "host: 10.0.0.9" in fake_cluster.loaded_conf
 
 
 @pytest.mark.parametrize(
@@ -152,111 +186,119 @@ def test_setup_respects_another_cluster_of_the_same_name(here, data, tmp_path, m
         ("join", URL, "--by-hand"),
     ],
 )
-def test_options_that_exclude_each_other(arguments):
-    with pytest.raises(UsageError) as refused:
-        run(*arguments)
-    assert refused.value.hint
+def test_conflicting_or_invalid_options_are_rejected(arguments):
+    with pytest.raises(UsageError) as caught:
+        run_thirdvote(*arguments)
+    assert caught.value.hint
 
 
-def test_authority_on_this_host_signs(data):
-    enrolment = LocalEnrolment(data, data / "control.sock", 5404, False)
-    assert enrolment.authority().encode() == material.certificate_pem(server_certificates.load_authority(data).certificate)
+def test_local_enrolment_signs_and_revokes(data):
+    enrolment = LocalEnrolment(data, control=data / "control.sock", port=5404, replaces=False)
+    ca_certificate = server_certificates.load_authority(data).certificate
+
+    assert enrolment.fetch_authority().encode() == x509_utils.certificate_pem(ca_certificate)
     assert enrolment.vote_port("office") == 5404
+
     with pytest.raises(UserError):
         enrolment.vote_port("Qnetd Server")
-    assert enrolment.give_back("office") == "no certificate was signed"
-    certificate, authority = enrolment.certificate("office", request("office"))
+    assert enrolment.revoke_certificate("office") == "no certificate was signed"
+
+    certificate, authority = enrolment.request_certificate("office", make_csr("office"))
     assert certificate.startswith("-----BEGIN CERTIFICATE-----")
+
     with pytest.raises(UserError, match="'office' is taken: it has a valid certificate"):
         enrolment.vote_port("office")
-    assert authority == enrolment.authority()
-    assert enrolment.give_back("office").endswith(" is revoked")
+    assert authority == enrolment.fetch_authority()
+    assert enrolment.revoke_certificate("office").endswith(" is revoked")
 
 
-# ---- thirdvote join
+def test_join_rejects_truncated_url():
+    with pytest.raises(UserError, match="token"):
+        run_thirdvote("join", URL[:-3])
 
 
 def test_join_needs_root_on_a_node(monkeypatch):
-    with pytest.raises(UserError, match="token"):
-        run("join", URL[:-3])
     monkeypatch.setattr(os, "geteuid", lambda: 1_000)
-    monkeypatch.setattr(change_run, "exists", lambda host, path: True)
+    monkeypatch.setattr(runner, "path_exists", lambda host, path: True)
     with pytest.raises(UserError, match="only root"):
-        run("join", URL)
+        run_thirdvote("join", URL)
 
 
-@pytest.mark.parametrize("user", [0, 5_403])
+@pytest.mark.parametrize("user", [0, 5_403], ids=["root", "container user"])
 def test_join_needs_a_node(monkeypatch, user):
-    """The arbitrator's container is none, and its user cannot become root."""
+    """The arbitrator's container is not a node, and its user cannot become root."""
     monkeypatch.setattr(os, "geteuid", lambda: user)
     monkeypatch.setenv("PATH", "/nothing")
-    monkeypatch.setattr("thirdvote.cluster_setup.host.PATH_OF_ROOT", "/nothing")
+    monkeypatch.setattr("thirdvote.node_setup.host.SBIN_PATH", "/nothing")
     with pytest.raises(UserError, match="this host is not a cluster node"):
-        run("join", URL)
+        run_thirdvote("join", URL)
 
 
-def test_one_node_is_checked_before_the_others_are_asked(tmp_path):
-    here = nodes_here(tmp_path, PROXMOX)
-    check = joining(None, Options("10.0.0.9")).check
-    change_run._look(here.hosts[0], check)
-    here.members([1])
+def test_first_node_is_checked_on_its_own(tmp_path):
+    cluster = create_fake_cluster(tmp_path, PROXMOX)
+    check = join_task(None, JoinOptions("10.0.0.9")).check
+    runner._inspect_and_check(cluster.hosts[0], check)
+    cluster.members([1])
     with pytest.raises(UserError, match="pve2 is missing"):
-        change_run._look(here.hosts[0], check)
-    here.hosts[0].path("/etc/corosync/corosync.conf").write_text(with_nodes(PROXMOX, 3))
+        runner._inspect_and_check(cluster.hosts[0], check)
+
+    cluster.hosts[0].path("/etc/corosync/corosync.conf").write_text(with_nodes(PROXMOX, 3))
     with pytest.raises(UserError, match="is odd"):
-        change_run._look(here.hosts[0], check)
+        runner._inspect_and_check(cluster.hosts[0], check)
 
 
-# ---- thirdvote remove
-
-
-def test_remove_brings_the_old_conf_back(tmp_path, capsys):
-    here = joined(tmp_path)
-    before = here.in_force
-    run("remove", *NODES, "--ssh", here.ssh, "--dry-run")
+def test_remove_restores_previous_conf(tmp_path, capsys):
+    cluster = create_joined_cluster(tmp_path)
+    before = cluster.loaded_conf
+    run_thirdvote("remove", *NODES, "--ssh", cluster.ssh, "--dry-run")
     assert "would do: 10.0.0.2: stop corosync-qdevice" in capsys.readouterr().out
-    assert here.in_force == before
-    run("remove", *NODES, "--ssh", here.ssh)
-    assert capsys.readouterr().out.endswith("done: the cluster 'office' no longer has the arbitrator's vote\n")
-    assert here.in_force == PROXMOX.replace("config_version: 7", "config_version: 9")
+    assert cluster.loaded_conf == before
+
+    run_thirdvote("remove", *NODES, "--ssh", cluster.ssh)
+    out = capsys.readouterr().out
+    assert out.endswith("done: the cluster 'office' no longer has the arbitrator's vote\n")
+    assert cluster.loaded_conf == PROXMOX.replace("config_version: 7", "config_version: 9")
 
 
-# ---- thirdvote tune
+def test_tune_by_hand_prints_commands(capsys):
+    run_thirdvote("tune", "--by-hand", "--timeout", "2s")
+    out = capsys.readouterr().out
 
-
-def test_tune_shows_what_to_type(capsys):
-    run("tune", "--by-hand", "--timeout", "2s")
-    shown = capsys.readouterr().out
-    assert "ms=2000;" in shown
-    assert stop_order.ADD in shown
-    assert "reports the cluster's token timeout to the arbitrator" in shown
-    assert "thirdvote tune --by-hand --timeout 5000" in shown
-
-
-# ---- questions and interruptions
+    assert "ms=2000;" in out
+    assert node_files.shutdown_order_command() in out
+    assert "install -D -m 755 ./thirdvote-take-over /usr/local/sbin/thirdvote-take-over" in out
+    assert "reports the cluster's token timeout to the arbitrator" in out
+    assert "thirdvote tune --by-hand --timeout 5000" in out
 
 
 def test_signal_interrupts_a_command(monkeypatch):
-    def look_at(host):
+    def interrupted_inspect(host):
         os.kill(os.getpid(), signal.SIGINT)
         raise Interrupted("interrupted")
 
-    monkeypatch.setattr(change_run.running_cluster, "look", look_at)
+    monkeypatch.setattr(runner.running_cluster, "inspect_node", interrupted_inspect)
     with pytest.raises(KeyboardInterrupt):
-        perform(How(["n1"], ("ssh",), True), ClusterTask(lambda seen: None, lambda work: pytest.fail("nothing may be done")))
+        run_task(
+            AccessOptions(nodes=["n1"], ssh=("ssh",), dry_run=True),
+            ClusterTask(lambda report: None, lambda work: pytest.fail("nothing may be done")),
+        )
 
 
-def test_person_confirms_with_enter(monkeypatch, capsys):
-    ours, theirs = pty.openpty()
-    with os.fdopen(theirs) as terminal:
+def test_enter_confirms_prompt(monkeypatch, capsys):
+    master, slave = pty.openpty()
+    with os.fdopen(slave) as terminal:
         monkeypatch.setattr(sys, "stdin", terminal)
-        os.write(ours, b"\n")
-        Screen(agrees=True).confirm("done? ", Interruption())
+        os.write(master, b"\n")
+        Console(assume_yes=True).confirm("done? ", InterruptFlag())
         assert capsys.readouterr().err == "done? "
         with pytest.raises(Interrupted):
-            Screen(agrees=True).confirm("done? ", Interruption(asked=True))
-    os.close(ours)
-    with Path(os.devnull).open() as ended:
-        monkeypatch.setattr(sys, "stdin", ended)
+            Console(assume_yes=True).confirm("done? ", InterruptFlag(is_set=True))
+
+    os.close(master)
+
+
+def test_prompt_needs_a_terminal(monkeypatch):
+    with Path(os.devnull).open() as empty_input:
+        monkeypatch.setattr(sys, "stdin", empty_input)
         with pytest.raises(UserError, match="there is no terminal"):
-            Screen(agrees=True).confirm("done? ", Interruption())
+            Console(assume_yes=True).confirm("done? ", InterruptFlag())

@@ -1,76 +1,100 @@
-"""When windows end, and their tokens and passwords with them."""
+"""Tests for closing and expiring windows, together with their tokens and passwords."""
 
 import pytest
 
-from tests.certificates import NEEDED, arbitrator
-from tests.https_here import https_here
+from tests.support.samples.certificate_requests import CLUSTER_NEEDING_VOTE, fake_arbitrator_socket
+from tests.support.servers.enrolment_https import run_https_service
 from thirdvote.errors import UserError
 
 
 @pytest.fixture
-def here(tmp_path):
-    with https_here(tmp_path) as running:
+def harness(tmp_path):
+    with run_https_service(tmp_path) as running:
         yield running
 
 
-def opened(here, **request):
-    """The number of a new window."""
-    return here.run(here.service.commands()["open"](request))["window"]["window"]
+def open_window(harness, **request):
+    """Open a window and return its number."""
+    return harness.run(harness.service.commands()["open"](request))["window"]["window"]
 
 
-def closed(here, **request):
-    return [window["window"] for window in here.run(here.service.commands()["close"](request))["closed"]]
+def close_windows(harness, **request):
+    """Close the matching windows and return their numbers."""
+    reply = harness.run(harness.service.commands()["close"](request))
+    return [window["window"] for window in reply["closed"]]
 
 
-def numbers(here):
-    return [window["window"] for window in here.service.status()["windows"]]
+def open_window_numbers(harness):
+    return [window["window"] for window in harness.service.status()["windows"]]
 
 
-def taken(here, number, cluster):
-    """By its password."""
-    windows = here.service._windows
+def claim_window(harness, number, cluster):
+    """Record that the cluster has used the window's password to get a certificate."""
+    windows = harness.service._windows
 
     async def sign():
-        windows.has_signed(windows.state.window_for({number}, cluster), cluster, "4f", "")
+        token = windows.state.acquire_window({number}, cluster)
+        windows.record_ssh_certificate(token, cluster, "4f", "")
 
-    here.run(sign())
+    harness.run(sign())
 
 
-def test_windows_are_closed_by_number_cluster_or_all(here):
-    for cluster in ("a", None, None, "b"):
-        opened(here, cluster=cluster)
-    taken(here, 3, "c")
-    assert [closed(here, cluster="c"), closed(here, window=2), closed(here), numbers(here)] == [[3], [2], [1, 4], []]
+def test_windows_are_closed_by_number_cluster_or_all(harness):
+    for_a = open_window(harness, cluster="a")
+    unclaimed = open_window(harness, cluster=None)
+    claimed = open_window(harness, cluster=None)
+    for_b = open_window(harness, cluster="b")
+    claim_window(harness, claimed, "c")
+    assert [for_a, unclaimed, claimed, for_b] == [1, 2, 3, 4]
+
+    assert close_windows(harness, cluster="c") == [claimed]
+    assert close_windows(harness, window=unclaimed) == [unclaimed]
+    assert close_windows(harness) == [for_a, for_b]
+    assert open_window_numbers(harness) == []
 
 
 @pytest.mark.parametrize(
-    ("request_", "stays"), [({}, True), ({"replace": True}, False), ({"cluster": "a"}, False), ({"cluster": "b", "replace": True}, True)]
+    ("fields", "first_stays_open"),
+    [
+        ({}, True),
+        ({"replace": True}, False),
+        ({"cluster": "a"}, False),
+        ({"cluster": "b", "replace": True}, True),
+    ],
 )
-def test_new_window_replaces_that_of_the_same_cluster(here, request_, stays):
-    """With `--replace` and without a name, it may be the same one."""
-    first = opened(here)
-    taken(here, first, "a")
-    second = opened(here, **request_)
-    assert numbers(here) == ([first] if stays else []) + [second]
+def test_new_window_replaces_window_of_same_cluster(harness, fields, first_stays_open):
+    """A window with `--replace` and no name may be meant for the same cluster."""
+    first = open_window(harness)
+    claim_window(harness, first, "a")
+
+    second = open_window(harness, **fields)
+
+    expected = [first, second] if first_stays_open else [second]
+    assert open_window_numbers(harness) == expected
 
 
-def test_window_does_not_replace_certificates_while_the_vote_is_needed(here):
-    answer = {"ok": True, "snapshot": {"clusters": [NEEDED]}}
-    with arbitrator(here.data / "control.sock", answer), pytest.raises(UserError, match=r"node 1 of web .* would lose it"):
-        opened(here, cluster="web", replace=True, force=False)
-    opened(here, cluster="web", replace=True, force=True)
+def test_replace_needs_force_while_vote_is_needed(harness):
+    reply = {"ok": True, "snapshot": {"clusters": [CLUSTER_NEEDING_VOTE]}}
+    with (
+        fake_arbitrator_socket(harness.data / "control.sock", reply),
+        pytest.raises(UserError, match=r"node 1 of web .* would lose it"),
+    ):
+        open_window(harness, cluster="web", replace=True, force=False)
+    open_window(harness, cluster="web", replace=True, force=True)
 
 
-def test_window_ends_by_the_time_of_day(here):
-    opened(here, for_s=60)
-    here.clock.now += 60
-    assert numbers(here) == []
+def test_window_expires_by_wall_clock(harness):
+    open_window(harness, for_s=60)
+    harness.clock.now += 60
+    assert open_window_numbers(harness) == []
 
 
-def test_window_is_closed_while_the_clock_is_wrong(here):
-    """It would be open again when the clock is right."""
-    first = opened(here)
-    here.clock.now -= 86_400
-    assert (numbers(here), closed(here, window=first)) == ([], [first])
-    here.clock.now += 86_400
-    assert numbers(here) == []
+def test_window_can_be_closed_while_clock_is_wrong(harness):
+    """Otherwise the window would reopen when the clock is corrected."""
+    first = open_window(harness)
+    harness.clock.now -= 86_400
+    assert open_window_numbers(harness) == []
+    assert close_windows(harness, window=first) == [first]
+
+    harness.clock.now += 86_400
+    assert open_window_numbers(harness) == []

@@ -1,10 +1,12 @@
+"""Tests for parsing the Host header, whose address ends up in the program that a node runs."""
+
 import pytest
 
 from thirdvote.enrolment import join_requests
 
 
 @pytest.mark.parametrize(
-    ("host", "place"),
+    ("host", "expected"),
     [
         ("192.0.2.20:5443", "192.0.2.20:5443"),
         ("vote.example.org", "vote.example.org:443"),
@@ -12,16 +14,33 @@ from thirdvote.enrolment import join_requests
         ("[::1]", "[::1]:443"),
     ],
 )
-def test_address_of_the_line_is_used(host, place):
-    assert join_requests.place_in(host) == place
+def test_host_header_is_parsed_as_address(host, expected):
+    assert join_requests.parse_host_header(host) == expected
 
 
-DAMAGED = (
-    "", ":5443", "a:", "a:0", "a:65536", "a:123456", "a/b", "a@b", "a b", "a'b", 'a"', "a\\", "[::1", "::1", "[a%b]", "-a", "\u00e4", "a\n",
+INVALID_HOSTS = (
+    "",
+    ":5443",
+    "a:",
+    "a:0",
+    "a:65536",
+    "a:123456",
+    "a/b",
+    "a@b",
+    "a b",
+    "a'b",
+    'a"',
+    "a\\",
+    "[::1",
+    "::1",
+    "[a%b]",
+    "-a",
+    "\u00e4",
+    "a\n",
     "a" * 254,
-)  # fmt: skip
+)
 
 
-@pytest.mark.parametrize("host", DAMAGED)
-def test_damaged_address_is_not_used(host):
-    assert join_requests.place_in(host) is None
+@pytest.mark.parametrize("host", INVALID_HOSTS)
+def test_invalid_host_header_is_ignored(host):
+    assert join_requests.parse_host_header(host) is None

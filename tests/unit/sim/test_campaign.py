@@ -1,17 +1,27 @@
+"""Tests for drawing, running and shrinking random schedules."""
+
 import os
 import signal
 from dataclasses import replace
 
 import pytest
 
+from thirdvote.core.portable.quorum_device import DEFAULT_SYNC_TIMEOUT_MS
 from thirdvote.errors import UserError
-from thirdvote.sim import campaign as module
-from thirdvote.sim import schedule
-from thirdvote.sim.campaign import BATCH, RUNS_MAX, campaign, shrink, smallest_of
-from thirdvote.sim.draw import CHANGES_MAX, FAULTS_MAX, FIRST_FAULT_S, Daemons, FixedValues, draw
-from thirdvote.sim.draw_faults import BURSTS_MAX, EVENTS_MAX
+from thirdvote.sim import campaign as campaign_module
+from thirdvote.sim import schedule as schedule_module
+from thirdvote.sim.campaign import BATCH_SIZE, MAX_SHRINK_RUNS, campaign, run_and_shrink, shrink
 from thirdvote.sim.faults import Outcome, run
-from thirdvote.sim.invariants import Invariant, Measures, Violation
+from thirdvote.sim.generate import (
+    FIRST_FAULT_S,
+    MAX_CHANGES,
+    MAX_FAULTS,
+    DaemonMix,
+    Overrides,
+    draw,
+)
+from thirdvote.sim.generate_faults import MAX_BURSTS, MAX_FAULTS_PER_BURST
+from thirdvote.sim.invariants import Invariant, Measurements, Violation
 from thirdvote.sim.schedule import (
     ChangeSettings,
     Delay,
@@ -31,197 +41,268 @@ from thirdvote.sim.schedule import (
 )
 from thirdvote.types import Algorithm, Handover, TieBreakerMode
 
-STOCK = FixedValues(Handover.STOCK)
+STOCK = Overrides(handover=Handover.STOCK)
 
 
 @pytest.mark.slow
-def test_several_processes_find_the_same_as_one(monkeypatch):
-    monkeypatch.setattr(module, "BATCH", 5)
-    *_, alone = campaign(1, 13, 1, STOCK)
-    *_, together = campaign(1, 13, 2, STOCK)
-    assert alone == together
-    assert alone.runs == 13
-    assert alone.faults.total() > alone.runs
-    assert alone.failures == []
+def test_parallel_campaign_matches_serial_campaign(monkeypatch):
+    monkeypatch.setattr(campaign_module, "BATCH_SIZE", 5)
+    *_, serial = campaign(first_seed=1, runs=13, jobs=1, overrides=STOCK)
+    *_, parallel = campaign(first_seed=1, runs=13, jobs=2, overrides=STOCK)
+
+    assert serial == parallel
+    assert serial.runs == 13
+    assert serial.faults.total() > serial.runs
+    assert serial.failures == []
 
 
-def test_broken_world_is_a_failure(monkeypatch):
-    def refuse(schedule):
+def test_exception_in_run_is_reported_as_failure(monkeypatch):
+    def fake_run_raising(schedule):
         if schedule.seed == 2:
             raise ValueError("no such world")
         return run(schedule)
 
-    monkeypatch.setattr(module, "run", refuse)
-    *_, summary = campaign(1, 3, 2, STOCK)
+    monkeypatch.setattr(campaign_module, "run", fake_run_raising)
+    *_, summary = campaign(first_seed=1, runs=3, jobs=2, overrides=STOCK)
     assert summary.runs == 3
-    assert summary.failures == [(draw(2, STOCK), Violation(Invariant.PROGRAM, 0.0, 0, "ValueError: no such world"))]
+    assert summary.failures == [
+        (
+            draw(2, STOCK),
+            Violation(Invariant.PROGRAM, at=0.0, step=0, text="ValueError: no such world"),
+        )
+    ]
 
 
-def test_killed_process_ends_the_campaign(monkeypatch):
-    def die(schedule):
+def test_killed_worker_ends_campaign(monkeypatch):
+    def fake_run_killed(schedule):
         os.kill(os.getpid(), signal.SIGKILL)
         raise AssertionError
 
-    monkeypatch.setattr(module, "run", die)
+    monkeypatch.setattr(campaign_module, "run", fake_run_killed)
     with pytest.raises(UserError, match="a process of the simulator was killed"):
-        list(campaign(1, 3 * BATCH, 2, STOCK))
-
-
-# ---- schedules
+        list(campaign(first_seed=1, runs=3 * BATCH_SIZE, jobs=2, overrides=STOCK))
 
 
 @pytest.fixture(scope="module")
-def many():
-    return [draw(seed, FixedValues()) for seed in range(600)]
+def random_schedules():
+    return [draw(seed, Overrides()) for seed in range(600)]
 
 
-def test_given_values_are_not_drawn():
-    wanted = FixedValues(Handover.FAST, Algorithm.LMS, 1_250)
+def test_overrides_replace_random_values():
+    overrides = Overrides(handover=Handover.FAST, algorithm=Algorithm.LMS, timeout_ms=1_250)
     for seed in range(50):
-        setup = draw(seed, wanted).setup
-        assert (setup.handover, setup.algorithm, setup.timeout_ms) == (Handover.FAST, Algorithm.LMS, 1_250)
+        setup = draw(seed, overrides).setup
+        assert setup.handover == Handover.FAST
+        assert setup.algorithm == Algorithm.LMS
+        assert setup.timeout_ms == 1_250
 
 
-def test_faults_are_between_the_start_and_the_repair(many):
-    for drawn in many:
-        times = [fault.at for fault in drawn.faults]
-        enrolments = [fault for fault in drawn.faults if isinstance(fault, Enrol)]
-        changes = [fault for fault in drawn.faults if isinstance(fault, ChangeSettings)]
-        assert len(enrolments) in (0, drawn.setup.nodes)
-        assert len(changes) <= CHANGES_MAX
-        assert 1 <= len(times) - len(enrolments) - len(changes) <= max(FAULTS_MAX, BURSTS_MAX * (EVENTS_MAX + 1))
+def test_faults_are_bounded_and_precede_repair(random_schedules):
+    max_other_faults = max(MAX_FAULTS, MAX_BURSTS * (MAX_FAULTS_PER_BURST + 1))
+    for schedule in random_schedules:
+        times = [fault.at for fault in schedule.faults]
+        enrolments = sum(isinstance(fault, Enrol) for fault in schedule.faults)
+        changes = sum(isinstance(fault, ChangeSettings) for fault in schedule.faults)
+        other_faults = len(schedule.faults) - enrolments - changes
+
+        assert enrolments in (0, schedule.setup.nodes)
+        assert changes <= MAX_CHANGES
+        assert 1 <= other_faults <= max_other_faults
         assert times == sorted(times)
-        assert times[0] >= FIRST_FAULT_S
-        assert drawn.until > times[-1]
+        assert min(times) >= FIRST_FAULT_S
+        assert max(times) < schedule.until
 
 
-def test_one_node_often_has_several_events_within_a_heartbeat(many):
-    def events(drawn):
-        return [(fault.at, fault.node) for fault in drawn.faults if isinstance(fault, KillDaemon | StopDaemon | HangDaemon)]
+def test_node_often_has_several_faults_per_heartbeat(random_schedules):
+    def daemon_events(schedule):
+        return [
+            (fault.at, fault.node)
+            for fault in schedule.faults
+            if isinstance(fault, KillDaemon | StopDaemon | HangDaemon)
+        ]
 
-    def is_crowded(drawn):
-        found = events(drawn)
-        return any(sum(node == other and 0 <= later - at < 2.0 for later, other in found) >= 3 for at, node in found)
+    def is_crowded(schedule):
+        node_events = daemon_events(schedule)
+        return any(
+            sum(node == other and 0 <= later - at < 2.0 for later, other in node_events) >= 3
+            for at, node in node_events
+        )
 
-    assert sum(map(is_crowded, many)) > len(many) / 20
+    assert sum(map(is_crowded, random_schedules)) > len(random_schedules) / 20
 
 
-def test_settings_never_say_less_than_the_nodes_have(many):
-    changed = [(drawn.setup, fault) for drawn in many for fault in drawn.faults if isinstance(fault, ChangeSettings)]
+def test_changed_settings_never_understate_timeouts(random_schedules):
+    changed = [
+        (schedule.setup, fault)
+        for schedule in random_schedules
+        for fault in schedule.faults
+        if isinstance(fault, ChangeSettings)
+    ]
+
     assert {fault.handover for _, fault in changed} == set(Handover)
     assert {fault.restart_s is None for _, fault in changed} == {True, False}
-    assert all(fault.token_ms is None or fault.token_ms >= setup.token_ms for setup, fault in changed)
-    assert all((fault.sync_timeout_ms or 30_000) >= setup.sync_timeout_ms for setup, fault in changed)
+    for setup, fault in changed:
+        assert fault.token_ms is None or fault.token_ms >= setup.token_ms
+        assert (fault.sync_timeout_ms or DEFAULT_SYNC_TIMEOUT_MS) >= setup.sync_timeout_ms
 
 
-def test_every_kind_of_fault_and_cluster_is_drawn(many):
-    assert len({type(fault) for drawn in many for fault in drawn.faults}) == 18
-    assert {drawn.setup.nodes for drawn in many} == {2, 3, 4, 5}
-    assert {drawn.setup.algorithm for drawn in many} == {Algorithm.FFSPLIT, Algorithm.LMS, Algorithm.TWO_NODE_LMS}
-    assert all(drawn.setup.nodes == 2 for drawn in many if drawn.setup.algorithm is Algorithm.TWO_NODE_LMS)
+def test_every_kind_of_fault_is_drawn(random_schedules):
+    fault_types = {type(fault) for schedule in random_schedules for fault in schedule.faults}
+
+    assert len(fault_types) == 18
 
 
-def own_daemons(kind):
-    setups = [draw(seed, FixedValues(daemons=kind)).setup for seed in range(100)]
-    return [(setup.nodes, setup.own_daemons) for setup in setups]
+def test_every_kind_of_cluster_is_drawn(random_schedules):
+    setups = [schedule.setup for schedule in random_schedules]
+
+    assert {setup.nodes for setup in setups} == {2, 3, 4, 5}
+    assert {setup.algorithm for setup in setups} == {
+        Algorithm.FFSPLIT,
+        Algorithm.LMS,
+        Algorithm.TWO_NODE_LMS,
+    }
+    assert all(setup.nodes == 2 for setup in setups if setup.algorithm is Algorithm.TWO_NODE_LMS)
 
 
-def test_nodes_have_the_wanted_daemons():
-    assert all(not own for _, own in own_daemons(Daemons.STOCK))
-    assert all(len(own) == nodes for nodes, own in own_daemons(Daemons.OURS))
-    assert all(0 < len(own) < nodes for nodes, own in own_daemons(Daemons.MIXED))
-    assert {(len(own) > 0) + (len(own) == nodes) for nodes, own in own_daemons(Daemons.ANY)} == {0, 1, 2}
+def classify_daemons(setup):
+    """Return whether "none", "some" or "all" of the nodes run `thirdvote node`."""
+    if not setup.own_daemons:
+        return "none"
+    return "all" if len(setup.own_daemons) == setup.nodes else "some"
 
 
-def test_daemons_change_nothing_else_in_a_world_but_its_longest_wait():
+@pytest.mark.parametrize(
+    ("mix", "expected"),
+    [
+        (DaemonMix.STOCK, {"none"}),
+        (DaemonMix.OURS, {"all"}),
+        (DaemonMix.MIXED, {"some"}),
+        (DaemonMix.ANY, {"none", "some", "all"}),
+    ],
+    ids=["stock", "ours", "mixed", "any"],
+)
+def test_daemon_mix_selects_daemons(mix, expected):
+    setups = [draw(seed, Overrides(daemons=mix)).setup for seed in range(100)]
+
+    assert {classify_daemons(setup) for setup in setups} == expected
+
+
+def test_daemon_mix_changes_only_daemons_and_duration():
     for seed in range(50):
-        stock, ours = draw(seed, FixedValues()), draw(seed, FixedValues(daemons=Daemons.OURS))
-        assert replace(ours, setup=replace(ours.setup, own_daemons=(), leases=None), until=stock.until) == stock
+        stock = draw(seed, Overrides())
+        thirdvote = draw(seed, Overrides(daemons=DaemonMix.OURS))
+
+        with_stock_daemons = replace(thirdvote.setup, own_daemons=(), leases=None)
+        assert replace(thirdvote, setup=with_stock_daemons, until=stock.until) == stock
 
 
-NAMES = {**vars(schedule), "Algorithm": Algorithm, "Handover": Handover, "TieBreakerMode": TieBreakerMode}
+EVAL_NAMESPACE = {
+    **vars(schedule_module),
+    "Algorithm": Algorithm,
+    "Handover": Handover,
+    "TieBreakerMode": TieBreakerMode,
+}
 
 
-def test_schedule_can_be_pasted():
+def test_schedule_literal_round_trips():
     for seed in range(50):
-        wanted = draw(seed, FixedValues())
-        assert eval(literal(wanted), NAMES) == wanted
+        original = draw(seed, Overrides())
+        assert eval(literal(original), EVAL_NAMESPACE) == original
 
 
 @pytest.mark.parametrize(
     ("fault", "expected"),
     [
-        (HangArbitrator(1.0, 2.0), True),
-        (PowerCut(1.0, 0), True),
-        (PowerCut(1.0, 2), False),
-        (Split(1.0, ((0,), (1, 2))), True),
-        (Split(1.0, ((0, 1), (2,))), False),
-        (OneWayLoss(1.0, 0, 2), True),
-        (OneWayLoss(1.0, 1, 2), False),
-        (Delay(1.0, 1, 0, 0.1), True),
-        (HangDaemon(1.0, 1, 2.0), False),
+        (HangArbitrator(at=1.0, seconds=2.0), True),
+        (PowerCut(at=1.0, host=0), True),
+        (PowerCut(at=1.0, host=2), False),
+        (Split(at=1.0, sides=((0,), (1, 2))), True),
+        (Split(at=1.0, sides=((0, 1), (2,))), False),
+        (OneWayLoss(at=1.0, source=0, target=2), True),
+        (OneWayLoss(at=1.0, source=1, target=2), False),
+        (Delay(at=1.0, host=1, other=0, seconds=0.1), True),
+        (HangDaemon(at=1.0, node=1, seconds=2.0), False),
     ],
 )
-def test_faults_of_the_arbitrator_touch_no_node(fault, expected):
+def test_arbitrator_faults_are_those_sparing_nodes(fault, expected):
     assert is_of_the_arbitrator(fault) is expected
 
 
-def test_same_schedule_is_the_same_world():
+def test_same_schedule_gives_same_outcome():
     for seed in range(5):
-        schedule = draw(seed, FixedValues(Handover.STOCK))
-        first, second = run(schedule), run(schedule, tracing=True)
-        assert (first.steps, first.changes, first.measures) == (second.steps, second.changes, second.measures)
+        schedule = draw(seed, Overrides(handover=Handover.STOCK))
+        first = run(schedule)
+        second = run(schedule, tracing=True)
+        assert first.steps == second.steps
+        assert first.changes == second.changes
+        assert first.measures == second.measures
         assert second.trace
         assert not first.trace
 
 
-def test_outcome_has_the_times_of_quorum():
-    outcome = run(Schedule(4, Setup(handover=Handover.STOCK), (PowerCut(9.0, 2),), 30.0))
+def test_outcome_reports_quorum_times():
+    schedule = Schedule(
+        seed=4,
+        setup=Setup(handover=Handover.STOCK),
+        faults=(PowerCut(at=9.0, host=2),),
+        until=30.0,
+    )
+    outcome = run(schedule)
     assert outcome.lost_quorum(2) == [9.0]
     assert outcome.lost_quorum(2, after=9.0) == []
     assert outcome.lost_quorum(1) == []
-    alone = outcome.went_on_without(1, lost=2)
-    assert 11.0 < alone < 22.0
+
+    failover_at = outcome.went_on_without(1, lost=2)
+    assert 11.0 < failover_at < 22.0
     assert outcome.went_on_without(1, lost=2, after=30.0) is None
 
 
-# ---- small schedules
-
-GUILTY = KillDaemon(at=5.123, node=1)
-BIG = Schedule(
-    9, Setup(nodes=3, latency_s=0.03, timeout_ms=1_250), (Split(2.0, ((1,), (2,))), GUILTY, Heal(6.0), HangDaemon(30.0, 1, 1.0)), 40.0
+CULPRIT = KillDaemon(at=5.123, node=1)
+LARGE_SCHEDULE = Schedule(
+    seed=9,
+    setup=Setup(nodes=3, latency_s=0.03, timeout_ms=1_250),
+    faults=(
+        Split(at=2.0, sides=((1,), (2,))),
+        CULPRIT,
+        Heal(at=6.0),
+        HangDaemon(at=30.0, node=1, seconds=1.0),
+    ),
+    until=40.0,
 )
 
 
-def outcome_of(schedule, invariant=Invariant.OVERLAP):
-    failure = None if invariant is None else Violation(invariant, 20.0, 100, "")
-    return Outcome(schedule, failure, Measures(), (), 100)
+def make_outcome(schedule, invariant=Invariant.OVERLAP):
+    failure = None if invariant is None else Violation(invariant, at=20.0, step=100, text="")
+    return Outcome(schedule, failure=failure, measures=Measurements(), changes=(), steps=100)
 
 
-def test_failing_schedule_is_made_small():
-    def fails_while_the_daemon_is_killed_and_the_timeout_is_short(schedule):
+def test_shrink_minimizes_failing_schedule():
+    def fake_run(schedule):
+        """Report an overlap only if a daemon is killed and the timeout is short."""
         if not any(isinstance(fault, KillDaemon) for fault in schedule.faults):
-            return outcome_of(schedule, Invariant.LIVENESS)
-        return outcome_of(schedule, Invariant.OVERLAP if schedule.setup.timeout_ms == 1_250 else None)
+            return make_outcome(schedule, Invariant.LIVENESS)
+        return make_outcome(
+            schedule, Invariant.OVERLAP if schedule.setup.timeout_ms == 1_250 else None
+        )
 
-    small = shrink(outcome_of(BIG), fails_while_the_daemon_is_killed_and_the_timeout_is_short)
+    small = shrink(make_outcome(LARGE_SCHEDULE), fake_run)
     assert small.failure.invariant is Invariant.OVERLAP
-    assert small.schedule.faults == (replace(GUILTY, at=5.1),)
+    assert small.schedule.faults == (replace(CULPRIT, at=5.1),)
     assert small.schedule.setup == Setup(nodes=3, timeout_ms=1_250)
 
 
-def test_schedule_that_holds_has_no_smallest():
-    assert smallest_of(draw(1, STOCK)) is None
+def test_passing_schedule_is_not_shrunk():
+    assert run_and_shrink(draw(1, STOCK)) is None
 
 
-def test_search_for_a_smaller_schedule_ends():
-    faults = tuple(Heal(at=number + 0.123) for number in range(40))
+def test_shrink_stops_after_max_runs():
+    faults = tuple(Heal(at=index + 0.123) for index in range(40))
     count = 0
 
-    def flips(schedule):
+    def fake_flaky_run(schedule):
         nonlocal count
         count += 1
-        return outcome_of(schedule, Invariant.OVERLAP if count % 30 == 0 else None)
+        return make_outcome(schedule, Invariant.OVERLAP if count % 30 == 0 else None)
 
-    shrink(outcome_of(replace(BIG, faults=faults)), flips)
-    assert count <= RUNS_MAX
+    shrink(make_outcome(replace(LARGE_SCHEDULE, faults=faults)), fake_flaky_run)
+    assert count <= MAX_SHRINK_RUNS

@@ -1,0 +1,10 @@
+# Dependabot updates the actions. workflows/lock.yml updates the Python packages.
+version: 2
+updates:
+  - package-ecosystem: github-actions
+    directory: /
+    schedule:
+      interval: monthly
+    groups:
+      actions:
+        patterns: ["*"]

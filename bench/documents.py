@@ -1,0 +1,37 @@
+"""Write the measured figures into the documentation. `make docs` runs this module.
+
+Each table is enclosed in `<!-- make docs: NAME -->` and `<!-- end -->`. Only the names in
+`measurements.PARTS` are filled here; scripts/docs fills the others.
+"""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+from bench.measurements import PARTS
+
+ROOT = Path(__file__).parents[1]
+PAGES = ("README.md", "docs/*.md", "bench/*.md")
+TABLE = re.compile(rf"(<!-- make docs: ({'|'.join(PARTS)}) -->\n).*?(<!-- end -->)", re.DOTALL)
+
+
+def find_outdated() -> dict[Path, str]:
+    """Return the new text of each page whose tables differ from the stored figures."""
+    outdated = {}
+    for page in sorted(path for pattern in PAGES for path in ROOT.glob(pattern)):
+        text = page.read_text(encoding="utf-8")
+        new_text = TABLE.sub(lambda match: f"{match[1]}\n{PARTS[match[2]]()}\n\n{match[3]}", text)
+        if new_text != text:
+            outdated[page] = new_text
+    return outdated
+
+
+def main() -> None:
+    for page, text in find_outdated().items():
+        page.write_text(text, encoding="utf-8")
+        print(f"rewritten: {page.relative_to(ROOT)}")
+
+
+if __name__ == "__main__":
+    main()

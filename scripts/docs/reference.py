@@ -1,0 +1,215 @@
+"""Generate the lists and tables of docs/reference.md from the program's own definitions."""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import textwrap
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import pairwise
+
+import click
+
+from scripts.docs.metrics import list_metrics
+from thirdvote.api import acts, operations
+from thirdvote.cli.main import COMMANDS, thirdvote
+from thirdvote.common.explain.findings import FindingKind
+from thirdvote.common.explain.plan.failures import build_failure_table
+from thirdvote.common.explain.plan.quorum import uniform_setup
+from thirdvote.core.settings import Limits, Settings
+from thirdvote.core.settings.options import (
+    CLUSTER_OPTIONS,
+    GLOBAL_OPTIONS_BY_NAME,
+    LIMIT_NAMES,
+    OPTIONS,
+)
+from thirdvote.types import Algorithm
+
+FAILURE_TABLE_NODE_COUNTS = range(2, 9)
+
+# The page explains these options once, instead of under each command.
+COMMON_OPTIONS = frozenset(
+    {"--help", "--config", "--json", *(f"--{option.name}" for option in OPTIONS)}
+)
+
+
+def _format_table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
+    lines = [header, ["---"] * len(header), *rows]
+    return "\n".join(f"| {' | '.join(map(_format_cell, line))} |" for line in lines)
+
+
+def _format_cell(value: object) -> str:
+    return _collapse_whitespace(str(value)).replace("|", "\\|")
+
+
+def _collapse_whitespace(text: str) -> str:
+    return " ".join(text.split())
+
+
+def _format_names(names: Iterable[str]) -> str:
+    return ", ".join(f"`{name}`" for name in names)
+
+
+def format_commands() -> str:
+    """List every command with its options, grouped as in `thirdvote --help`."""
+    root_context = click.Context(thirdvote, info_name="thirdvote")
+    lines: list[str] = []
+    for heading, names in COMMANDS.items():
+        lines += [f"**{heading[0].upper()}{heading[1:]}**", ""]
+        for name in names:
+            lines += _format_command(thirdvote, root_context, name)
+            lines.append("")
+    return "\n".join(lines).rstrip()
+
+
+def _format_command(parent: click.Group, parent_context: click.Context, name: str) -> Iterator[str]:
+    """Yield the lines for a command, followed by those of its subcommands."""
+    command = parent.get_command(parent_context, name)
+    assert command is not None, "the group lists it"
+    context = click.Context(command, info_name=name, parent=parent_context)
+
+    usage = [context.command_path]
+    if not isinstance(command, click.Group):
+        usage += [piece for piece in command.collect_usage_pieces(context) if piece != "[OPTIONS]"]
+    first_paragraph = (command.help or "").split("\n\n")[0]
+    yield f"- `{' '.join(usage)}`: {_collapse_whitespace(first_paragraph)}"
+
+    for parameter in command.get_params(context):
+        record = parameter.get_help_record(context)
+        if record is None or not isinstance(parameter, click.Option):
+            continue
+        if COMMON_OPTIONS.isdisjoint(parameter.opts):
+            syntax, help_text = record
+            yield f"  - `{syntax}`: {_collapse_whitespace(help_text)}"
+
+    if isinstance(command, click.Group):
+        for subcommand_name in command.list_commands(context):
+            yield from _format_command(command, context, subcommand_name)
+
+
+def format_settings() -> str:
+    """Tabulate the arbitrator's settings, in the order of `thirdvote config`."""
+    defaults = Settings()
+    rows = []
+    for option in OPTIONS:
+        default = option.format_value(defaults)
+        default_cell = f"`{default}`" if default else ""
+        rows.append([f"`{option.name}`", f"`{option.metavar}`", default_cell, option.help])
+    return _format_table(["setting", "value", "default", "meaning"], rows)
+
+
+def format_reloadable_settings() -> str:
+    """List the settings that apply on SIGHUP."""
+    names = [option.name for option in OPTIONS if option.reloadable]
+    fixed_limits = [
+        name
+        for name, option in GLOBAL_OPTIONS_BY_NAME.items()
+        if option.is_limit and not option.reloadable
+    ]
+    return (
+        f"- {_format_names(names)}\n"
+        "- the settings of single clusters\n"
+        f"- all limits except {_format_names(fixed_limits)}"
+    )
+
+
+def format_shared_settings() -> str:
+    """List the settings that the arbitrators of a group share."""
+    names = [option.name for option in OPTIONS if option.shared]
+    limit_names = [
+        name for name, option in GLOBAL_OPTIONS_BY_NAME.items() if option.is_limit and option.shared
+    ]
+    unshared = [option.name for option in CLUSTER_OPTIONS if not option.shared]
+    return (
+        f"- {_format_names(names)}\n"
+        f"- the settings of single clusters, except {_format_names(unshared)}\n"
+        f"- {_format_names(limit_names)}"
+    )
+
+
+def format_cluster_settings() -> str:
+    """Tabulate the settings that can be set for a single cluster."""
+    rows = [[f"`{option.name}`", f"`{option.metavar}`", option.help] for option in CLUSTER_OPTIONS]
+    return _format_table(["setting", "value", "meaning"], rows)
+
+
+def format_limits() -> str:
+    """Tabulate the limits, with the descriptions from the source of `Limits`."""
+    descriptions = read_attribute_docstrings(Limits)
+    defaults = Limits()
+    rows = [
+        [f"`{name}`", _format_limit(getattr(defaults, field)), descriptions[field]]
+        for name, field in LIMIT_NAMES.items()
+    ]
+    return _format_table(["limit", "default", "meaning"], rows)
+
+
+def _format_limit(value: object) -> str:
+    if isinstance(value, bool):
+        return "on" if value else "off"
+    return str(value).removesuffix(".0")
+
+
+def read_attribute_docstrings(cls: type) -> dict[str, str]:
+    """Return the string that follows each attribute in the source of a class, keyed by name."""
+    class_node = ast.parse(textwrap.dedent(inspect.getsource(cls))).body[0]
+    assert isinstance(class_node, ast.ClassDef)
+    docstrings = {}
+    for statement, next_statement in pairwise(class_node.body):
+        match statement, next_statement:
+            case ast.AnnAssign(target=ast.Name(name)), ast.Expr(ast.Constant(text)):
+                docstrings[name] = str(text)
+            case ast.Assign(targets=[ast.Name(name), *_]), ast.Expr(ast.Constant(text)):
+                docstrings[name] = str(text)
+    return docstrings
+
+
+def format_findings() -> str:
+    """Tabulate the findings of `thirdvote doctor`."""
+    descriptions = read_attribute_docstrings(FindingKind)
+    rows = [[f"`{kind.id}`", kind.level.word, descriptions[kind.name]] for kind in FindingKind]
+    return _format_table(["finding", "level", "meaning"], rows)
+
+
+def format_metrics() -> str:
+    """Tabulate the Prometheus metrics, except for the standard process metrics."""
+    rows = [[f"`{name}`", kind, help_text] for name, kind, help_text in list_metrics()]
+    return _format_table(["metric", "type", "meaning"], rows)
+
+
+def format_routes() -> str:
+    """Tabulate the API's read operations, followed by its write operations."""
+    definitions = [*vars(operations).values(), *vars(acts).values()]
+    routes = [value for value in definitions if isinstance(value, operations.Operation)]
+    rows = [[f"`{route.method} {route.path}`", route.about] for route in routes]
+    return _format_table(["request", ""], rows)
+
+
+def format_failures() -> str:
+    """Tabulate how many nodes may fail, for each cluster size and algorithm."""
+    header = ["nodes", "no device"]
+    header += ["`ffsplit`", "`ffsplit`, arbitrator down", "`lms`", "`lms`, arbitrator down"]
+    rows = []
+    for node_count in FAILURE_TABLE_NODE_COUNTS:
+        without_device = build_failure_table(uniform_setup(node_count, None))
+        row: list[object] = [node_count, without_device.may_fail]
+        for algorithm in (Algorithm.FFSPLIT, Algorithm.LMS):
+            with_device = build_failure_table(uniform_setup(node_count, algorithm))
+            row += [with_device.may_fail, with_device.may_fail_without_arbitrator]
+        rows.append(row)
+    return _format_table(header, rows)
+
+
+# Keyed by the name in the `<!-- make docs: NAME -->` marker.
+PARTS: dict[str, Callable[[], str]] = {
+    "commands": format_commands,
+    "settings": format_settings,
+    "reloadable-settings": format_reloadable_settings,
+    "shared-settings": format_shared_settings,
+    "cluster-settings": format_cluster_settings,
+    "limits": format_limits,
+    "findings": format_findings,
+    "metrics": format_metrics,
+    "routes": format_routes,
+    "failures": format_failures,
+}

@@ -1,0 +1,1 @@
+"""Code that several processes share. Each subpackage has one job, and imports no program."""

@@ -1,0 +1,51 @@
+"""The type of a certificate warning.
+
+This is separate from `expiry` so that the arbitrator can use it without loading the cryptography
+library.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Any
+
+# How many clusters get a warning of their own. The rest are only counted.
+MAX_CLUSTER_WARNINGS = 20
+
+
+@dataclass(frozen=True, slots=True)
+class CertificateWarning:
+    """A problem with a certificate, and how to fix it. The field names are also JSON keys."""
+
+    # The description of the problem.
+    what: str
+    advice: str = ""
+    # None unless the warning is about one cluster's certificate.
+    cluster: str | None = None
+    # The expiry date in ISO 8601, if the warning is about expiry.
+    until: str | None = None
+
+    @property
+    def text(self) -> str:
+        return f"{self.what}: {self.advice}" if self.advice else self.what
+
+    def as_json(self) -> dict[str, Any]:
+        return {
+            "text": self.text,
+            "cluster": self.cluster,
+            "what": self.what,
+            "advice": self.advice,
+            "until": self.until,
+        }
+
+
+def summarize_cluster_warnings(warnings: Iterable[CertificateWarning]) -> list[CertificateWarning]:
+    """Sort expiry warnings by date, and summarize those beyond `MAX_CLUSTER_WARNINGS` in one."""
+    by_date = sorted(warnings, key=lambda warning: (warning.until or "", warning.cluster or ""))
+    listed = by_date[:MAX_CLUSTER_WARNINGS]
+    omitted = by_date[MAX_CLUSTER_WARNINGS:]
+    if omitted:
+        text = f"the certificates of {len(omitted)} more clusters expire soon"
+        listed.append(CertificateWarning(text, "see `thirdvote ca list`", until=omitted[0].until))
+    return listed

@@ -1,0 +1,42 @@
+"""Explain the state of clusters and arbitrators: what happened, why, and what to do.
+
+The terminal, the dashboard and notifications all use these texts. This package does no I/O.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+
+_TRAILING_COMMAND_RE = re.compile(r"(.*:) `([^`]+)`", re.DOTALL)
+
+
+def split_trailing_command(text: str) -> tuple[str, str]:
+    """Split a text that ends with a colon and a command in backticks into those two parts.
+
+    People copy the command, so callers put it on a line of its own. If the text does not end with
+    a command, the second part is empty.
+    """
+    match = _TRAILING_COMMAND_RE.fullmatch(text)
+    return (text, "") if match is None else (match[1], match[2])
+
+
+@dataclass(frozen=True, slots=True)
+class ProblemText:
+    """The description of a problem for an administrator."""
+
+    sentence: str
+    # Empty if there is nothing to do.
+    hint: str = ""
+    # Empty if `sentence` already gives the reason.
+    reason: str = ""
+
+    @property
+    def single_line(self) -> str:
+        """All parts in one string, for JSON output, which has a single text per problem."""
+        line = self.sentence
+        if self.reason:
+            line += f": {self.reason}"
+        if self.hint:
+            line += f"; what to do: {self.hint}"
+        return line

@@ -1,0 +1,308 @@
+"""Build the shell commands that an administrator runs on a node.
+
+They enroll the node's cluster, either with thirdvote's one-line command or with the stock tools, or
+change the quorum device's timeout. This module only builds strings, and runs nothing.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Collection
+
+from thirdvote.core.portable.bootstrap_command import TOKEN_ENV_VAR
+from thirdvote.core.portable.parsing import is_loopback, parse_address
+from thirdvote.core.portable.quorum_device import (
+    DEFAULT_TIMEOUT_MS,
+    RECOMMENDED_TIMEOUT_MS,
+    TIMEOUT_STEP_MS,
+    TIMEOUT_TO_TOKEN_RATIO,
+    TOKEN_TIMEOUT_KEY,
+    VOTE_PORT,
+)
+
+SSH_PORT = 22
+
+# Stands in for the arbitrator's address if that is unknown.
+ADDRESS_PLACEHOLDER = "ADDRESS-OF-THIS-HOST"
+
+# Removes the certificates that a failed setup has left on a node.
+CLEANUP_COMMAND = "rm -rf /etc/corosync/qdevice/net/nssdb"
+
+INSTALL_COMMAND = "apt install corosync-qdevice"
+STOCK_TOOLS_TEXT = f"with a password, after `{INSTALL_COMMAND}` on every node:"
+WITHOUT_CURL_TEXT = "on a node without curl:"
+
+# An alias in `~/.ssh/config`, because the stock tool cannot copy files from an IPv6 address.
+SSH_HOST_ALIAS = "thirdvote"
+
+# Without this, a firewall that drops packets would stall the command for minutes. It cannot be much
+# shorter, because a single-board computer may need several seconds to start the enrolment process.
+CONNECT_TIMEOUT_S = 20
+
+# Limits the whole download, which would never finish on a path that drops large packets.
+DOWNLOAD_TIMEOUT_S = 60
+
+# A pipeline has the exit status of its last command, so Python must fail if curl fetched nothing.
+_EXEC_STDIN_COMMAND = 'python3 -c "import sys;exec(sys.stdin.buffer.read()or sys.exit(1))"'
+
+# Prints the device timeout that suits the node's token timeout, like `recommend_timeout_ms`. `$NF`
+# is the token timeout in milliseconds. awk counts in steps of TIMEOUT_STEP_MS: `t` is the exact
+# number of steps, and `n` is `t` rounded up, which is then clamped between `least` and `most`.
+_COMPUTE_TIMEOUT_SCRIPT = (
+    f"$(corosync-cmapctl -g {TOKEN_TIMEOUT_KEY} | awk "
+    f"'{{t = {TIMEOUT_TO_TOKEN_RATIO} * $NF / {TIMEOUT_STEP_MS}; n = int(t); n += n < t; least = "
+    f"{RECOMMENDED_TIMEOUT_MS // TIMEOUT_STEP_MS}; most = "
+    f"{DEFAULT_TIMEOUT_MS // TIMEOUT_STEP_MS}; print {TIMEOUT_STEP_MS} * (n < least ? least : n > "
+    "most ? most : n)}')"
+)
+
+# Sets `sbd` to the number of seconds that Corosync may wait for the device. With Pacemaker's SBD,
+# that is the watchdog timeout, 5 s by default (see `node_setup/sbd.py` for the reason). Without
+# SBD, 9999 stands for no limit.
+_SBD_LIMIT_SCRIPT = (
+    "sbd=9999; if systemctl is-enabled -q sbd 2> /dev/null; then "
+    "sbd=$(cat /etc/default/sbd /etc/sysconfig/sbd 2> /dev/null | "
+    'awk -F= \'/^[ \\t]*SBD_WATCHDOG_TIMEOUT/ {gsub(/[^0-9]/, "", $2); s = $2} '
+    "END {print s ? s : 5}'); fi"
+)
+
+# Rewrites corosync.conf: sets the device timeout to `ms`, limits sync_timeout to `most`, and
+# increments config_version. Both variables are in milliseconds.
+#
+# Each line is split into `key` and `value`, and `path` tracks the enclosing sections, such as
+# ".quorum.device". In that section, the old timeout and sync_timeout lines are dropped. The new
+# timeout is printed after the opening brace, and sync_timeout before the closing one, unless it is
+# Corosync's default of 30000.
+_SET_TIMEOUTS_AWK = " ".join(
+    (
+        'BEGIN {device = ".quorum.device"; sync = 30000}',
+        '{key = $0; sub(/^[ \\t]*/, "", key); value = key;',
+        'sub(/[ \\t]*[:{].*/, "", key); sub(/^[^:]*:/, "", value)}',
+        "key ~ /^#/ {print; next}",
+        '/[{]/ {path = path "." key; print; if (path == device) print "    timeout: " ms; next}',
+        'path == device && key == "timeout" {next}',
+        'path == device && key == "sync_timeout" {sync = value + 0; next}',
+        'key == "config_version" {$0 = "  config_version: " value + 1}',
+        "key ~ /^}/ && path == device && sync > most {sync = most}",
+        'key ~ /^}/ && path == device && sync != 30000 {print "    sync_timeout: " sync}',
+        'key ~ /^}/ {sub(/[.][^.]*$/, "", path)}',
+        "{print}",
+    )
+)
+
+# A title, and the commands to run under it.
+Step = tuple[str, list[str]]
+
+
+def describe_join_command(
+    line: str, guessed: bool, others: Collection[str] = ()
+) -> tuple[str, str]:
+    """Return the title for a join command, and a note about the arbitrator's address in it.
+
+    See `advise_on_address` for the other parameters. The note is empty if the address is certain.
+    """
+    if ADDRESS_PLACEHOLDER in line:
+        title = (
+            f"replace {ADDRESS_PLACEHOLDER} with the address of this host, then paste this into a "
+            "root shell on one node of the cluster:"
+        )
+        permanent_fix = (
+            "To set the address permanently, use the setting `enroll-address`, or with Docker "
+            "Compose `THIRDVOTE_ADDRESS` in the file .env"
+        )
+        return title, rf"put an IPv6 address between \[ and \]. {permanent_fix}"
+
+    escaped_address = line.partition("https://")[2].partition("/")[0]
+    host = parse_address(escaped_address.replace("\\", ""))
+    title = "paste this into a root shell on one node of the cluster:"
+    return title, advise_on_address(host, guessed, others)
+
+
+def advise_on_address(host: str, guessed: bool, others: Collection[str] = ()) -> str:
+    """Return a note if nodes may not reach the arbitrator at `host`, or "" if it is certain.
+
+    `guessed` says that the address was not configured. `others` are this host's other addresses.
+    """
+    alternatives = f" ({' or '.join(others)})" if others else ""
+    if is_loopback(host):
+        fix = (
+            f"replace it with another address of this host{alternatives}. The setting "
+            "`enroll-address` changes it permanently"
+        )
+        return (
+            f"warning: on another host, {host} is that host itself. Unless a tunnel leads from "
+            f"there to this one, {fix}"
+        )
+    if _is_hard_to_resolve(host):
+        return (
+            f"warning: nodes often cannot resolve a name like {host}. Unless `getent hosts "
+            f"{host}` finds it on every node, replace it with the IP address of this "
+            f"host{alternatives}. The setting `enroll-address` changes it permanently"
+        )
+    if guessed:
+        fix = "change it in the command. The setting `enroll-address` changes it permanently"
+        return f"if nodes reach this host at another address{alternatives}, {fix}"
+    return ""
+
+
+def _is_hard_to_resolve(host: str) -> bool:
+    """Return whether `host` is a name that a desktop computer resolves, but a node often does not.
+
+    Proxmox VE uses only DNS and /etc/hosts. Names in .local need mDNS, names in .ts.net need
+    Tailscale, and names without a dot need NetBIOS or a matching search domain.
+    """
+    name = host.lower().rstrip(".")
+    # The placeholder and IPv6 addresses have no dot either, but are not names.
+    if host == ADDRESS_PLACEHOLDER or ":" in name:
+        return False
+    return "." not in name or name.endswith((".local", ".ts.net"))
+
+
+def warn_about_foreign_address(host: str, local_addresses: Collection[str]) -> str:
+    """Return the warning for a configured address that does not belong to this host."""
+    alternatives = f" (it has {' and '.join(local_addresses)})" if local_addresses else ""
+    fix = "correct THIRDVOTE_ENROLL_ADDRESS, THIRDVOTE_ADDRESS or enroll-address, whichever is set"
+    return (
+        f"warning: {host} is not an address of this host{alternatives}. Unless a router forwards "
+        f"it to this host, {fix}"
+    )
+
+
+def join_command(url: str, key: str, token: str) -> str:
+    """Return the one-line command that downloads the setup program and enrolls a cluster.
+
+    `key` is the Base64 SHA-256 hash of the arbitrator's public key. curl sends nothing to a server
+    with another key, so `-k` only skips the check for a public certificate authority.
+
+    The command has no single quotes, so that it can be pasted into `ssh NODE '…'`.
+    """
+    # The shell would read the brackets around an IPv6 address as a glob pattern.
+    escaped_url = re.sub(r"([\[\]])", r"\\\1", url)
+    limits = f"--connect-timeout {CONNECT_TIMEOUT_S} -m {DOWNLOAD_TIMEOUT_S}"
+    return (
+        f"curl -sSk {limits} --noproxy \\* --pinnedpubkey sha256//{key} {escaped_url} | "
+        f"{TOKEN_ENV_VAR}={token} {_EXEC_STDIN_COMMAND}"
+    )
+
+
+def join_command_without_curl(
+    address: str, port: int, path: str, certificate: str, token: str
+) -> str:
+    """Return an equivalent of `join_command` that needs only Python 3.6 or later.
+
+    `certificate` is the hexadecimal SHA-256 hash of the arbitrator's certificate.
+    """
+    statements = (
+        "import hashlib,http.client,ssl,sys",
+        "sys.tracebacklimit=0",
+        f'c=http.client.HTTPSConnection("{address}",{port},timeout={CONNECT_TIMEOUT_S},'
+        "context=ssl._create_unverified_context())",
+        "c.connect()",
+        f'hashlib.sha256(c.sock.getpeercert(1)).hexdigest()=="{certificate}"'
+        'or sys.exit("this is another host: nothing was sent to it")',
+        f'c.request("GET","{path}")',
+        "del sys.tracebacklimit",
+        "exec(c.getresponse().read())",
+    )
+    return f"{TOKEN_ENV_VAR}={token} python3 -c '{';'.join(statements)}'"
+
+
+def stock_setup_commands(
+    address: str, port: int, cluster: str | None, vote_port: int = VOTE_PORT
+) -> list[Step]:
+    """Return the steps that enroll a cluster with the stock tools, over SSH to `port`."""
+    steps = [
+        ("on a node of Proxmox VE, as root:", _pvecm_commands(address, port)),
+        ("on a node of another cluster, as root:", _certutil_commands(address, port, cluster)),
+    ]
+    if vote_port != VOTE_PORT:
+        # The stock tools cannot configure another port for votes.
+        title = (
+            f"then add `port: {vote_port}` to quorum.device.net in corosync.conf, and raise "
+            "config_version. Run on every node:"
+        )
+        steps.append((title, ["corosync-cfgtool -R; systemctl restart corosync-qdevice"]))
+    title = "if the setup fails, run this on every node before you try again:"
+    steps.append((title, [CLEANUP_COMMAND]))
+    return steps
+
+
+def _pvecm_commands(address: str, port: int) -> list[str]:
+    is_ip_address = ":" in address or re.fullmatch(r"[0-9.]+", address)
+    if is_ip_address or address == ADDRESS_PLACEHOLDER:
+        return [*_ssh_port_commands(address, port), f"pvecm qdevice setup {address}"]
+
+    # pvecm accepts only an IP address, so the node has to resolve the name first.
+    lines = [f"address=$(getent ahosts {address} | awk '{{print $1; exit}}')"]
+    if port != SSH_PORT:
+        lines.append(f"printf 'Host %s\\n    Port {port}\\n' \"${{address:?}}\" >> ~/.ssh/config")
+    lines.append('pvecm qdevice setup "${address:?}"')
+    return lines
+
+
+def _certutil_commands(address: str, port: int, cluster: str | None) -> list[str]:
+    if ":" in address:
+        host = SSH_HOST_ALIAS
+        ssh_setup = [_ssh_config_command(f"Host {host}", f"HostName {address}", f"Port {port}")]
+        port_option = ""
+    else:
+        host = address
+        ssh_setup = _ssh_port_commands(address, port)
+        port_option = "" if port == SSH_PORT else f"-p {port} "
+    name = shlex.quote(cluster or "CLUSTER")
+    return [
+        *ssh_setup,
+        f"ssh-copy-id {port_option}root@{host}",
+        f"corosync-qdevice-net-certutil -Q -n {name} {host} NODE1 NODE2",
+    ]
+
+
+def _ssh_port_commands(address: str, port: int) -> list[str]:
+    """Put a non-default port into `~/.ssh/config`, as the stock tools have no option for it."""
+    return [] if port == SSH_PORT else [_ssh_config_command(f"Host {address}", f"Port {port}")]
+
+
+def _ssh_config_command(*lines: str) -> str:
+    """Return a command that appends a section to `~/.ssh/config`."""
+    section = "\\n    ".join(lines).replace("%", "%%")
+    return f"printf '{section}\\n' >> ~/.ssh/config"
+
+
+def timeout_commands(timeout_ms: int | None = None) -> list[Step]:
+    """Return the steps that change quorum.device.timeout in a running cluster without thirdvote.
+
+    The nodes apply the new value one at a time, so that at most one lacks the device's vote. The
+    value is then written to corosync.conf, where it applies from the next start.
+
+    If `timeout_ms` is None, the commands derive the value from the node's token timeout.
+    """
+    set_value = f"ms={_COMPUTE_TIMEOUT_SCRIPT if timeout_ms is None else timeout_ms}"
+    apply_now = (
+        "corosync-cmapctl -s quorum.device.timeout u32 ${ms:?} && systemctl restart "
+        "corosync-qdevice"
+    )
+    find_conf = (
+        "conf=/etc/pve/corosync.conf; [ -e $conf ] || conf=$(readlink -f "
+        "/etc/corosync/corosync.conf)"
+    )
+    rewrite = (
+        f"awk -v ms=${{ms:?}} -v most=${{sbd}}000 '{_SET_TIMEOUTS_AWK}' $conf > /run/corosync.new"
+    )
+    validate = '{ said=$(corosync -t -c /run/corosync.new 2>&1) || { echo "$said"; false; }; }'
+    update_conf = (
+        f"{set_value}; {find_conf}; {_SBD_LIMIT_SCRIPT}; {rewrite} && {validate} && cp "
+        "/run/corosync.new $conf.new && mv $conf.new $conf"
+    )
+    return [
+        (
+            "on every node as root, one node at a time. Each time, wait until Qdevice has its "
+            "vote again:",
+            [f"{set_value}; {apply_now} && sleep 5 && corosync-quorumtool -s"],
+        ),
+        (
+            "then set it in corosync.conf, on one node with Proxmox VE, otherwise on every node:",
+            [update_conf],
+        ),
+        ("finally, on one node:", ["corosync-cfgtool -R"]),
+    ]

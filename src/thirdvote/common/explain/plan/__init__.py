@@ -1,0 +1,1 @@
+"""Work out which failures a cluster survives, for `thirdvote plan`."""

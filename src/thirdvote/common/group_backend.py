@@ -1,0 +1,171 @@
+"""The interface between thirdvote and a group of arbitrators.
+
+A *group* is several arbitrators that share one vote through etcd. One of them is the leader, and
+the others are standbys. Groups are optional: `get_group_backend` returns the implementation in
+`extras/group` for a member, and `NoGroup` for a single arbitrator, which therefore never imports
+the extra.
+
+This module is loaded before the arbitrator opens its port, so its imports must stay small.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Protocol
+
+from thirdvote.common.optional import optional_import
+from thirdvote.core.settings import GROUP_FILE, SHARED_SETTINGS_FILE, Settings
+from thirdvote.errors import UserError
+
+if TYPE_CHECKING:
+    from thirdvote.api.group import Group
+    from thirdvote.common.explain import ProblemText
+    from thirdvote.control_client import ControlClient
+    from thirdvote.core.settings.sources import ResolvedSettings
+
+# Prints the status of a voting arbitrator, given additional advice and (label, text) rows.
+StatusPrinter = Callable[[Sequence["ProblemText"], Sequence[tuple[str, str]]], None]
+
+
+class GroupBackend(Protocol):
+    """The operations that depend on whether the arbitrator belongs to a group.
+
+    All methods block and may raise `UserError`. `status` is the control socket's response to the
+    request of that name, `data` is the data directory, and `control` is the control socket's path.
+
+    The *ledger* is the record of which nodes hold the vote. The parameter `ledger` is the setting
+    that says where it is kept: "sqlite" for a local file, or else the URL of etcd. A *term* is one
+    period of leadership.
+    """
+
+    def serve(
+        self,
+        settings: Settings,
+        reload: Callable[[], Settings] | None,
+        serve_alone: Callable[[], None],
+    ) -> bool:
+        """Run the arbitrator, and return whether it must restart as a standby.
+
+        `serve_alone` runs a single arbitrator. A group runs its own process instead.
+        """
+
+    def join(self, resolved: ResolvedSettings, url: str) -> bool:
+        """Join the group that issued `url`, and return whether this process should now serve."""
+
+    def resolve_ledger(self, resolved: ResolvedSettings) -> ResolvedSettings:
+        """Return the settings with the ledger URL that was stored on joining, if any."""
+
+    def resolve_shared_settings(self, resolved: ResolvedSettings) -> ResolvedSettings:
+        """Return the settings with the values that other members have changed."""
+
+    def check_leads(self, status: Mapping[str, Any]) -> None:
+        """Raise `UserError` if the arbitrator is a standby."""
+
+    def wait_for_leader(
+        self, control: str | Path, data_dirs: Sequence[Path]
+    ) -> ControlClient | None:
+        """Return a client for the leader's enrolment, or None once the local arbitrator leads."""
+
+    def show_status(
+        self,
+        status: dict[str, Any],
+        problems: Sequence[ProblemText],
+        print_status: StatusPrinter,
+    ) -> None:
+        """Print the arbitrator's part of `thirdvote status`, with `print_status` if it votes."""
+
+    def get_members(self, data: Path, control: Path) -> Group | None:
+        """Return the group as the running arbitrator sees it, or None if it is not a member."""
+
+    def generate_key_files(self, data: Path) -> dict[Path, bytes]:
+        """Return new contents for the files with the group's keys, without writing them."""
+
+    def share_files(self, data: Path, ledger: str, term: int) -> None:
+        """Store changed certificates and tokens where the next leader will find them."""
+
+    def create_invitation(self, data: Path, ledger: str, authority_mark: str) -> dict[str, Any]:
+        """Return the ledger URL and the keys for an arbitrator that joins.
+
+        `authority_mark` is a CA's fingerprint. The call fails if that CA has been replaced.
+        """
+
+
+class NoGroup(GroupBackend):
+    """The backend of a single arbitrator, which always leads and shares nothing."""
+
+    def serve(
+        self,
+        settings: Settings,
+        reload: Callable[[], Settings] | None,
+        serve_alone: Callable[[], None],
+    ) -> bool:
+        serve_alone()
+        return False
+
+    def join(self, resolved: ResolvedSettings, url: str) -> bool:
+        # An arbitrator that joins is not a member yet, but needs the group's code to become one.
+        return get_group_backend(in_group=True).join(resolved, url)
+
+    def resolve_ledger(self, resolved: ResolvedSettings) -> ResolvedSettings:
+        return resolved
+
+    def resolve_shared_settings(self, resolved: ResolvedSettings) -> ResolvedSettings:
+        return resolved
+
+    def check_leads(self, status: Mapping[str, Any]) -> None:
+        pass
+
+    def wait_for_leader(self, control: str | Path, data_dirs: Sequence[Path]) -> None:
+        return None
+
+    def show_status(
+        self,
+        status: dict[str, Any],
+        problems: Sequence[ProblemText],
+        print_status: StatusPrinter,
+    ) -> None:
+        print_status([], [])
+
+    def get_members(self, data: Path, control: Path) -> None:
+        return None
+
+    def generate_key_files(self, data: Path) -> dict[Path, bytes]:
+        return {}
+
+    def share_files(self, data: Path, ledger: str, term: int) -> None:
+        pass
+
+    def create_invitation(self, data: Path, ledger: str, authority_mark: str) -> dict[str, Any]:
+        raise UserError(
+            "this arbitrator has its ledger for itself, so no other can join",
+            "run `thirdvote enroll arbitrator` on the leader of a group",
+        )
+
+
+def get_group_backend(*, in_group: bool) -> GroupBackend:
+    """Return the backend for a member of a group or for a single arbitrator.
+
+    Raises:
+        NotInstalledError: If `in_group` is true and `extras/group` is missing.
+    """
+    if not in_group:
+        return NoGroup()
+    with optional_import():
+        from thirdvote.extras.group.backend import EtcdGroup
+    return EtcdGroup()
+
+
+def backend_for_settings(settings: Settings) -> GroupBackend:
+    """Return the backend for the arbitrator with these settings."""
+    # A former member needs the group's code, too: its ledger may still be in etcd, and the shared
+    # settings still apply.
+    paths = [f"{settings.data}/{name}" for name in (GROUP_FILE, SHARED_SETTINGS_FILE)]
+    in_group = settings.ledger != "sqlite" or any(map(os.path.lexists, paths))
+    return get_group_backend(in_group=in_group)
+
+
+def backend_for_status(status: Mapping[str, Any]) -> GroupBackend:
+    """Return the backend for the running arbitrator that reported `status`."""
+    return get_group_backend(in_group=status.get("group") is not None)

@@ -1,0 +1,1 @@
+"""The HTTP server that the dashboard and the enrolment process share."""

@@ -1,0 +1,1 @@
+"""Safe use of the data directory: its lock, private files and SQLite databases."""

@@ -1,0 +1,1 @@
+"""The process's environment: logging, signals, systemd, threads and the kind of host."""

@@ -1,0 +1,99 @@
+"""The objects that all dashboard services share, and small helpers for request handlers."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeVar
+
+from thirdvote.common.children.child_process import EventReporter
+from thirdvote.common.children.dashboard_settings import DashboardSettings
+from thirdvote.core.settings import ENROLMENT_SOCKET
+from thirdvote.dashboard.arbitrator_client import (
+    ArbitratorClient,
+    AsyncControlClient,
+    CertificateCache,
+)
+from thirdvote.dashboard.event_counters import EventCounters
+from thirdvote.dashboard.live_state import LiveState
+from thirdvote.dashboard.store import Store
+from thirdvote.errors import UserError
+
+# This module is always loaded, but Starlette is not until the first HTTP connection.
+if TYPE_CHECKING:
+    from starlette.requests import Request
+
+    from thirdvote.dashboard.credentials import Session
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class DashboardContext:
+    """The settings, shared state and control clients of the dashboard process."""
+
+    settings: DashboardSettings
+    live_state: LiveState
+    history: Store
+    report: EventReporter
+    counters: EventCounters
+    certificates: CertificateCache = field(default_factory=CertificateCache)
+
+    @property
+    def data(self) -> Path:
+        return Path(self.settings.data)
+
+    @property
+    def arbitrator(self) -> ArbitratorClient:
+        return ArbitratorClient(Path(self.settings.control))
+
+    @property
+    def enrolment(self) -> AsyncControlClient:
+        return AsyncControlClient(self.data / ENROLMENT_SOCKET)
+
+
+@dataclass(frozen=True, slots=True)
+class Principal:
+    """The sender of a request, and their permissions."""
+
+    # For the log: the user name from a trusted proxy, or a description of the sender.
+    name: str = ""
+    address: str = ""
+    may_read: bool = False
+    # Whether the sender may make changes.
+    may_act: bool = False
+    # The session's CSRF token, a hidden field of every form. Empty without a session.
+    csrf: str = ""
+    # False while no password is set. The login page then explains how to set one.
+    can_log_in: bool = False
+
+
+def get_principal(request: Request) -> Principal:
+    """Return the principal that `AuthMiddleware` stored, or one without any permissions."""
+    principal: Principal = request.scope.get("state", {}).get("who", Principal())
+    return principal
+
+
+def get_session(request: Request) -> Session | None:
+    """Return the request's login session, or None if the sender is not logged in."""
+    session: Session | None = request.scope.get("state", {}).get("session")
+    return session
+
+
+async def await_or_default(awaitable: Awaitable[T], default: T) -> T:
+    """Return the result of `awaitable`, or `default` if it raises `UserError`.
+
+    Use this where the error is already reported in the log or elsewhere on the page.
+    """
+    try:
+        return await awaitable
+    except UserError:
+        return default
+
+
+def safe_redirect_path(path: str) -> str:
+    """Return `path` if it is a safe redirect target on this host, and "/" otherwise."""
+    # Browsers treat both `//example.com` and `/\example.com` as URLs of another host.
+    is_local = path.startswith("/") and not path.startswith(("//", "/\\")) and path.isprintable()
+    return path if is_local else "/"

@@ -1,0 +1,44 @@
+"""Report unusable notification URLs when they are configured, before a message is lost."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from thirdvote.dashboard.context import DashboardContext
+from thirdvote.dashboard.notify.outbox import Outbox, run_sender
+from thirdvote.dashboard.notify.targets import Target, load_targets
+from thirdvote.errors import UserError
+
+FAILURE_IMPACT_TEXT = "not everybody gets notifications"
+
+# How often the URLs are read. The process that loads apprise is started only if they have changed.
+POLL_INTERVAL_S = 60.0
+
+
+async def run(context: DashboardContext) -> None:
+    """Keep any problems with the URLs in the arbitrator's status, until cancelled."""
+    checked_targets: tuple[Target, ...] | None = None
+    errors = ""
+    hint = ""
+    while True:
+        try:
+            targets = await asyncio.to_thread(load_targets, context.settings)
+            if targets != checked_targets:
+                # A failure here is harmless: only `thirdvote notify status` reads the names.
+                with suppress(UserError):
+                    await asyncio.to_thread(Outbox(context.data).save_target_names, targets)
+                results = await run_sender(
+                    context.settings, "thirdvote.dashboard.notify.delivery:check_urls"
+                )
+                errors = "; ".join(
+                    f"{result.target}: {result.error}" for result in results if result.error
+                )
+                hint = "`thirdvote notify test` tries all URLs"
+                checked_targets = targets
+        except UserError as error:
+            errors = str(error)
+            hint = error.hint or ""
+            checked_targets = None
+        context.report.set_invalid_setting(FAILURE_IMPACT_TEXT, errors, hint)
+        await asyncio.sleep(POLL_INTERVAL_S)

@@ -1,0 +1,432 @@
+"""Draw cluster diagrams, timelines and round-trip plots as inline SVG.
+
+A cluster diagram looks like this. `cli/clusters.py` draws the same in the terminal.
+
+        ◆        The arbitrator, filled while a node has its vote.
+      ╱   ╲      Thick: the vote. Thin: only a connection. Dashed: no connection.
+     ●━━━━━●     Filled: quorate. Hollow: inquorate. Dashed outline: offline.
+    pve1   pve2  An unnamed node has its ID inside the circle.
+
+Elements have CSS classes, and get their colours from the stylesheet. The images are hidden from
+screen readers, because the adjacent text says the same. This module does no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import lru_cache
+from itertools import pairwise
+
+from markupsafe import Markup, escape
+
+from thirdvote.api.shapes import Health, NodeName, Partition, RoundTrip
+from thirdvote.common.system.formatting import truncate_middle
+from thirdvote.core.model.node_names import NodeNames, names_by_id
+from thirdvote.dashboard.pages.cluster import (
+    STATE_LABELS,
+    ClusterDiagram,
+    EventMarker,
+    Lane,
+    LaneState,
+    Span,
+    TimeWindow,
+)
+
+
+def element(tag: str, *children: str, **attributes: str | float | None) -> Markup:
+    """Build an SVG element, escaping children that are not already `Markup`.
+
+    The keyword `stroke_width` becomes the attribute `stroke-width`, and `class_` becomes `class`.
+    Attributes that are None are omitted.
+    """
+    attribute_text = "".join(
+        f' {name.rstrip("_").replace("_", "-")}="{escape(_format_value(value))}"'
+        for name, value in attributes.items()
+        if value is not None
+    )
+    # For speed, the parts are escaped individually and joined as plain strings.
+    content = "".join(map(escape, children))
+    return Markup(f"<{tag}{attribute_text}>{content}</{tag}>")  # noqa: S704
+
+
+def _format_value(value: str | float) -> str:
+    return value if isinstance(value, str) else f"{round(value, 1):g}"
+
+
+def _svg(
+    width: float, height: float, *children: str, class_: str, stretched: bool = False
+) -> Markup:
+    """Build the root element.
+
+    A stretched image fills the available width. Its lines keep their thickness, but it cannot
+    contain text.
+    """
+    return element(
+        "svg",
+        *children,
+        class_=class_,
+        viewBox=f"0 0 {_format_value(width)} {_format_value(height)}",
+        preserveAspectRatio="none" if stretched else None,
+        focusable="false",
+        aria_hidden="true",
+    )
+
+
+MIN_WIDTH = 240.0
+HEIGHT = 128.0
+ARBITRATOR_Y = 22.0
+NODES_Y = 92.0
+NODE_RADIUS = 17.0
+ARBITRATOR_RADIUS = 13.0
+# From the centre of the outermost node to the edge of the image.
+MARGIN = 28.0
+
+# The distance between the centres of adjacent nodes, by the number of nodes.
+SPACING_BY_NODE_COUNT = {1: 0.0, 2: 120.0, 3: 84.0, 4: 60.0}
+DEFAULT_SPACING = 48.0
+
+# Names and longer IDs are drawn below the node. IDs derived from an address have up to ten digits.
+MAX_INLINE_ID_DIGITS = 3
+# The minimum distance between nodes that have captions below them.
+CAPTIONED_SPACING = 72.0
+
+# The width of a character in a caption: three fifths of the font size, as in a monospace font.
+CHAR_WIDTH = 7.2
+
+# A diagram with more nodes is scaled down so far that names would be illegible.
+MAX_LABELLED_NODES = 8
+
+# A small cache is enough for a thousand clusters, because most of them look the same.
+CACHE_SIZE = 200
+
+
+@dataclass(frozen=True, slots=True)
+class _NodeGlyph:
+    """A node, laid out for drawing."""
+
+    node: int
+    # The text below the node. If it is empty, the ID is drawn inside the circle.
+    caption: str
+    # The tooltip, with the full name and the ID.
+    title: str
+    x: float
+    partition: Partition | None
+    # The CSS class: "quorate", "stopped" (running, but inquorate), "lost" or "unknown".
+    kind: str
+
+
+@lru_cache(CACHE_SIZE)
+def draw(diagram: ClusterDiagram, names: tuple[NodeName, ...] = ()) -> Markup:
+    """Draw the full diagram of a cluster, with the arbitrator above its nodes."""
+    glyphs = _lay_out_nodes(diagram, names_by_id(names))
+    # The right margin equals the left one, which is the position of the first node.
+    width = max(MIN_WIDTH, glyphs[0].x + glyphs[-1].x) if glyphs else MIN_WIDTH
+    middle = width / 2
+    has_vote = any(partition.has_vote for partition in diagram.partitions)
+    return _svg(
+        width,
+        HEIGHT,
+        *(
+            _draw_arbitrator_link(glyph, middle, diagram)
+            for glyph in glyphs
+            if glyph.kind != "lost"
+        ),
+        *(_draw_link(left, right) for left, right in pairwise(glyphs)),
+        _draw_arbitrator(middle, diagram.arbitrator, has_vote),
+        element(
+            "text",
+            "arbitrator",
+            x=middle + ARBITRATOR_RADIUS + 6,
+            y=ARBITRATOR_Y + 4,
+            class_="below",
+        ),
+        *(element("g", *_draw_node(glyph), class_=f"node {glyph.kind}") for glyph in glyphs),
+        class_="cluster-picture",
+    )
+
+
+@lru_cache(CACHE_SIZE)
+def draw_small(diagram: ClusterDiagram) -> Markup:
+    """Draw only the nodes and their links, for a row in a list."""
+    glyphs = [
+        replace(glyph, x=8.0 + 22.0 * index)
+        for index, glyph in enumerate(_lay_out_nodes(diagram, {}))
+    ]
+    links = (
+        element(
+            "line", x1=left.x + 6, y1=8.0, x2=right.x - 6, y2=8.0, class_=_link_class(left, right)
+        )
+        for left, right in pairwise(glyphs)
+    )
+    dots = (
+        element("circle", cx=glyph.x, cy=8.0, r=5.0, class_=f"node {glyph.kind}")
+        for glyph in glyphs
+    )
+    return _svg(glyphs[-1].x + 8 if glyphs else 16.0, 16.0, *links, *dots, class_="small-picture")
+
+
+def _lay_out_nodes(diagram: ClusterDiagram, names: NodeNames) -> list[_NodeGlyph]:
+    """Position the nodes from left to right, with the members of a partition next to each other."""
+    glyphs = _order_nodes(diagram)
+    if len(glyphs) > MAX_LABELLED_NODES:
+        names = {}
+
+    spacing = SPACING_BY_NODE_COUNT.get(len(glyphs), DEFAULT_SPACING)
+    margin = MARGIN
+    if any(_caption(glyph.node, names) for glyph in glyphs):
+        spacing = max(spacing, CAPTIONED_SPACING)
+        margin = spacing / 2
+    first_x = max((MIN_WIDTH - spacing * (len(glyphs) - 1)) / 2, margin)
+    caption_width = spacing if len(glyphs) > 1 else MIN_WIDTH
+    max_caption_length = int(caption_width / CHAR_WIDTH) - 1
+    return [
+        replace(
+            glyph,
+            caption=truncate_middle(_caption(glyph.node, names), max_caption_length),
+            title=f"{names[glyph.node]} (node {glyph.node})" if glyph.node in names else "",
+            x=first_x + spacing * index,
+        )
+        for index, glyph in enumerate(glyphs)
+    ]
+
+
+def _order_nodes(diagram: ClusterDiagram) -> list[_NodeGlyph]:
+    """Return unpositioned glyphs, grouped by partition and sorted by each group's lowest ID."""
+
+    def make_glyph(node: int, partition: Partition | None, kind: str) -> _NodeGlyph:
+        if node in diagram.stopped:
+            kind = "stopped"
+        return _NodeGlyph(node, caption="", title="", x=0.0, partition=partition, kind=kind)
+
+    groups = []
+    for partition in diagram.partitions:
+        kind = "quorate" if partition.quorate else "stopped"
+        groups.append([make_glyph(node, partition, kind) for node in partition.nodes])
+    groups += [[make_glyph(node, None, "lost")] for node in diagram.lost]
+    groups += [[make_glyph(node, None, "unknown")] for node in diagram.unknown]
+    groups.sort(key=lambda group: min(glyph.node for glyph in group))
+    return [glyph for group in groups for glyph in group]
+
+
+def _caption(node: int, names: NodeNames) -> str:
+    return names.get(node) or (str(node) if len(str(node)) > MAX_INLINE_ID_DIGITS else "")
+
+
+def _draw_link(left: _NodeGlyph, right: _NodeGlyph) -> Markup:
+    return element(
+        "line",
+        x1=left.x + NODE_RADIUS,
+        y1=NODES_Y,
+        x2=right.x - NODE_RADIUS,
+        y2=NODES_Y,
+        class_=_link_class(left, right),
+    )
+
+
+def _link_class(left: _NodeGlyph, right: _NodeGlyph) -> str:
+    if left.partition is not None and left.partition is right.partition:
+        return f"link {left.kind}"
+    return "link quiet" if {"lost", "unknown"} & {left.kind, right.kind} else "link cut"
+
+
+def _draw_arbitrator_link(glyph: _NodeGlyph, middle: float, diagram: ClusterDiagram) -> Markup:
+    is_connected = diagram.arbitrator and glyph.node not in diagram.away
+    has_vote = (
+        is_connected
+        and glyph.partition is not None
+        and glyph.partition.has_vote
+        and glyph.node not in diagram.voteless
+    )
+    if has_vote:
+        kind = "vote"
+    elif is_connected:
+        kind = "connection"
+    else:
+        kind = "connection none"
+
+    # End the line at the edge of the node's circle.
+    dy = NODES_Y - ARBITRATOR_Y
+    dx = glyph.x - middle
+    length = (dy**2 + dx**2) ** 0.5
+    return element(
+        "line",
+        x1=middle,
+        y1=ARBITRATOR_Y,
+        x2=glyph.x - dx * NODE_RADIUS / length,
+        y2=NODES_Y - dy * NODE_RADIUS / length,
+        class_=kind,
+    )
+
+
+def _draw_arbitrator(x: float, is_up: bool, has_vote: bool) -> Markup:
+    corners = (
+        (x, ARBITRATOR_Y - ARBITRATOR_RADIUS),
+        (x + ARBITRATOR_RADIUS, ARBITRATOR_Y),
+        (x, ARBITRATOR_Y + ARBITRATOR_RADIUS),
+        (x - ARBITRATOR_RADIUS, ARBITRATOR_Y),
+    )
+    if not is_up:
+        kind = "lost"
+    elif has_vote:
+        kind = "voting"
+    else:
+        kind = "idle"
+    return element(
+        "polygon", points=" ".join(f"{x:g},{y:g}" for x, y in corners), class_=f"arbitrator {kind}"
+    )
+
+
+def _draw_node(glyph: _NodeGlyph) -> Iterator[Markup]:
+    if glyph.title:
+        yield element("title", glyph.title)
+    yield element("circle", cx=glyph.x, cy=NODES_Y, r=NODE_RADIUS)
+    y = NODES_Y + (NODE_RADIUS + 14 if glyph.caption else 5)
+    yield element(
+        "text",
+        glyph.caption or str(glyph.node),
+        x=glyph.x,
+        y=y,
+        text_anchor="middle",
+        class_="below" if glyph.caption else None,
+    )
+
+
+# Lanes and plots are stretched to fit. Their names and times are HTML text next to the image.
+STRIP_WIDTH = 1000.0
+LANE_HEIGHT = 24.0
+LANE_MIDDLE = LANE_HEIGHT / 2
+
+# The height of a span's bar. States that are not listed are drawn as a thin line.
+THICKNESS = {
+    LaneState.VOTE: 12.0,
+    LaneState.NO_VOTE: 12.0,
+    LaneState.WAITING: 12.0,
+    LaneState.RUNS: 4.0,
+}
+
+# Keeps very short spans visible.
+MIN_SPAN_WIDTH = 2.0
+
+
+def draw_lane(lane: Lane, listed: Collection[int]) -> Markup:
+    """Draw a timeline lane. Markers of the event IDs in `listed` link to the event list."""
+    markers = (_draw_marker(marker, marker.event.id in listed) for marker in lane.marks)
+    return _svg(
+        STRIP_WIDTH,
+        LANE_HEIGHT,
+        *map(_draw_span, lane.spans),
+        *markers,
+        class_="lane",
+        stretched=True,
+    )
+
+
+def draw_key(state: LaneState) -> Markup:
+    """Draw a short sample of a lane, for the legend."""
+    return _svg(
+        32.0,
+        LANE_HEIGHT,
+        _draw_span(Span(state, 0.0, 32.0 / STRIP_WIDTH)),
+        class_="key",
+        stretched=True,
+    )
+
+
+def _draw_span(span: Span) -> Markup:
+    title = element("title", STATE_LABELS[span.state])
+    begin = span.begin * STRIP_WIDTH
+    end = span.end * STRIP_WIDTH
+    if span.state not in THICKNESS:
+        return element(
+            "line",
+            title,
+            x1=begin,
+            y1=LANE_MIDDLE,
+            x2=end,
+            y2=LANE_MIDDLE,
+            class_=f"span {span.state}",
+        )
+    height = THICKNESS[span.state]
+    width = max(MIN_SPAN_WIDTH, end - begin)
+    return element(
+        "rect",
+        title,
+        x=begin,
+        y=LANE_MIDDLE - height / 2,
+        width=width,
+        height=height,
+        class_=f"span {span.state}",
+    )
+
+
+def _draw_marker(marker: EventMarker, is_listed: bool) -> Markup:
+    x = marker.at * STRIP_WIDTH
+    line = element(
+        "line",
+        element("title", marker.event.text),
+        x1=x,
+        y1=2.0,
+        x2=x,
+        y2=LANE_HEIGHT - 2,
+        class_=f"mark {marker.event.level}",
+    )
+    # The link is not focusable: keyboard and screen reader users have the list itself.
+    return (
+        element("a", line, href=f"#event-{marker.event.id}", tabindex="-1") if is_listed else line
+    )
+
+
+DAY_WIDTH = 8.0
+DAY_HEIGHT = 16.0
+
+
+def draw_days(days: Sequence[Health | None]) -> Markup:
+    """Draw the availability bar, with one segment per day."""
+    segments = (
+        element(
+            "rect",
+            x=index * DAY_WIDTH,
+            y=0.0,
+            width=DAY_WIDTH - 2,
+            height=DAY_HEIGHT,
+            class_=health or "unknown",
+        )
+        for index, health in enumerate(days)
+    )
+    return _svg(len(days) * DAY_WIDTH, DAY_HEIGHT, *segments, class_="days", stretched=True)
+
+
+PLOT_HEIGHT = 40.0
+PLOT_PADDING = 2.0
+
+# A smaller vertical range would magnify clock noise.
+MIN_PLOT_RANGE_S = 0.002
+
+
+def draw_plot(trips: Sequence[RoundTrip], window: TimeWindow) -> Markup:
+    """Plot one node's round trips, which must be sorted oldest first.
+
+    The mean is a line, inside a band from the minimum to the maximum.
+    """
+    max_s = max([MIN_PLOT_RANGE_S, *(trip.longest_s for trip in trips)])
+
+    def to_points(values: Sequence[float]) -> list[str]:
+        xs = (window.position(trip.time) * STRIP_WIDTH for trip in trips)
+        ys = (
+            PLOT_HEIGHT - PLOT_PADDING - value / max_s * (PLOT_HEIGHT - 2 * PLOT_PADDING)
+            for value in values
+        )
+        return [f"{x:.1f},{y:.1f}" for x, y in zip(xs, ys, strict=True)]
+
+    # The outline of the band runs along the maxima, and back along the minima.
+    band = [
+        *to_points([trip.longest_s for trip in trips]),
+        *reversed(to_points([trip.shortest_s for trip in trips])),
+    ]
+    mean = to_points([trip.mean_s for trip in trips])
+    elements = (
+        element("polygon", points=" ".join(band), class_="band"),
+        element("polyline", points=" ".join(mean), class_="mean"),
+    )
+    return _svg(STRIP_WIDTH, PLOT_HEIGHT, *elements, class_="plot", stretched=True)

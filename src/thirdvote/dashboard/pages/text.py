@@ -1,0 +1,141 @@
+"""Format times, names, sentences and cluster paths for the HTML pages.
+
+This module does no I/O, but some results depend on the host's time zone.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from datetime import UTC, datetime, time, timedelta
+from hashlib import sha256
+from urllib.parse import quote
+
+from markupsafe import Markup, escape
+
+from thirdvote.common.system import formatting
+from thirdvote.common.system.deployment import rewrite_commands_for_host
+from thirdvote.core.model.node_names import NodeNames
+from thirdvote.core.portable.quoting import escape_unprintable
+
+# Longer names are shortened in lists. The element's tooltip shows more.
+MAX_NAME_LENGTH = 80
+
+MAX_HEADLINE_NAME_LENGTH = 40
+
+
+def duration(seconds: float | None) -> str:
+    """Format a duration as "3 h 12 min" or, below ten seconds, "9.5 s". None is "unlimited"."""
+    if seconds is None:
+        return "unlimited"
+    return f"{round(seconds, 1):g} s" if seconds < 10 else formatting.format_duration(seconds)
+
+
+def milliseconds(seconds: float | None) -> str:
+    """Format a round-trip time, which is None until it has been measured."""
+    if seconds is None:
+        return "not measured yet"
+    return f"{seconds * 1000:.1f} ms" if seconds < 0.1 else f"{seconds * 1000:,.0f} ms"
+
+
+def format_utc(at: str) -> str:
+    """Format an ISO 8601 time as "2026-01-31 12:00:00 UTC", for browsers without JavaScript."""
+    return f"{datetime.fromisoformat(at).astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+def truncate(text: str, length: int = MAX_NAME_LENGTH) -> str:
+    """Shorten a text in the middle, because names often differ at their start or end.
+
+    Invisible characters are escaped, and an empty text becomes a pair of quotes.
+    """
+    if len(text) > length:
+        end = length // 4
+        text = f"{text[: length - end - 1]}…{text[-end:]}"
+    return escape_unprintable(text) or '""'
+
+
+def sentence(clause: str, near: str | None = None, names: NodeNames | None = None) -> Markup:
+    """Capitalize and punctuate a clause, and mark it up with `prose`.
+
+    A leading node name from `names`, or a setting such as `enroll-address`, keeps its case.
+    """
+    if not clause:
+        return Markup()
+    starts_with_node_name = clause.startswith(tuple((names or {}).values()))
+    starts_with_plain_word = re.match(r"[a-z]+\b(?![._-]\w)", clause)
+    if starts_with_plain_word and not starts_with_node_name:
+        clause = clause[:1].upper() + clause[1:]
+    # A full stop next to a command would be copied with it, or end up on a line of its own.
+    if not clause.endswith(("`", ":")):
+        clause += "."
+    return prose(clause, near)
+
+
+def prose(text: str, near: str | None = None) -> Markup:
+    """Escape a text, and mark up the `commands` and the times of day in it.
+
+    Commands are rewritten as they are typed on the arbitrator's host. Times of day are in that
+    host's time zone. If the ISO 8601 time `near` is given, they get the date closest to it, so
+    that the browser can display them in local time.
+    """
+    text = rewrite_commands_for_host(text)
+    fragments = []
+    position = 0
+    for match in _MARKUP_RE.finditer(text):
+        fragments.append(escape(text[position : match.start()]))
+        fragments.append(_mark_up_match(match, near))
+        position = match.end()
+    fragments.append(escape(text[position:]))
+    return Markup().join(fragments)
+
+
+_MARKUP_RE = re.compile(
+    r"`(?P<code>[^`]+)`"
+    # A full timestamp is matched so that its time of day is left alone.
+    r"|\d{4}-\d\d-\d\d[T ][\d:.]+\S*"
+    r"|(?<![\d:.])(?P<clock>[0-2]\d:[0-5]\d:[0-5]\d)(?![\d:])(?: UTC)?"
+)
+
+
+def _mark_up_match(match: re.Match[str], near: str | None) -> Markup:
+    if match["code"] is not None:
+        return Markup("<code>{}</code>").format(match["code"])
+    if match["clock"] is None or near is None or match["clock"] >= "24":
+        return escape(match[0])
+    reference = datetime.fromisoformat(near).astimezone()
+    same_day = datetime.combine(reference, time.fromisoformat(match["clock"]), reference.tzinfo)
+    candidates = [same_day + timedelta(days=days) for days in (-1, 0, 1)]
+    closest = min(candidates, key=lambda candidate: abs(candidate - reference))
+    timestamp = closest.astimezone(UTC).isoformat()
+    return Markup('<time datetime="{}" data-show="time">{}</time>').format(
+        timestamp, format_utc(timestamp)
+    )
+
+
+# Cluster names may contain any characters, but only those that match are put in a URL path.
+# Browsers remove `.` and `..`, and servers reject request lines of 65,535 bytes.
+PATH_SAFE_RE = re.compile(r"[^~.][^\x00-\x1f]{0,199}")
+
+HASHED_NAME_PREFIX = "~"
+
+
+def cluster_key(name: str) -> str:
+    """Return the URL path segment for a cluster: its quoted name, or a hash if that is unsafe."""
+    if PATH_SAFE_RE.fullmatch(name):
+        return quote(name, safe="")
+    return HASHED_NAME_PREFIX + sha256(name.encode()).hexdigest()
+
+
+def cluster_path(name: str) -> str:
+    """Return the URL path of a cluster's page."""
+    return f"/clusters/{cluster_key(name)}"
+
+
+def resolve_cluster_key(key: str, names: Iterable[str]) -> str | None:
+    """Return the name that a percent-decoded `cluster_key` stands for, or None."""
+    if not key.startswith(HASHED_NAME_PREFIX):
+        return key if key in names else None
+    return next(
+        (name for name in names if not PATH_SAFE_RE.fullmatch(name) and cluster_key(name) == key),
+        None,
+    )

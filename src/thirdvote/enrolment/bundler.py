@@ -1,0 +1,179 @@
+"""Bundle `thirdvote join` into a single script, for nodes that do not have thirdvote installed.
+
+The script runs on Python 3.6 and later. It embeds the modules of `node_setup/` and `core/portable/`
+unchanged, with their comments, so that an administrator can review it first. It has this shape:
+
+    try:
+        ...                                    `_PREAMBLE`: an import hook, and `start`
+        MODULES["thirdvote.errors"] = ...      the source of each module, as a string
+        FILES["thirdvote-take-over"] = ...     each file to install on Proxmox VE nodes
+    finally:
+        start("https://HOST:PORT/join")
+
+`start` installs the hook, which imports the modules from those strings. Before Python 3.10, the
+hook also removes the type annotations that the interpreter could not evaluate.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from pathlib import Path
+from textwrap import indent
+
+from thirdvote import __version__
+from thirdvote.core.portable import join_url as urls
+from thirdvote.node_setup import node_files
+
+_PACKAGE_ROOT = Path(__file__).parents[1]
+
+# The script embeds all modules in these directories, and `errors.py`.
+FOLDERS = ("core/portable", "node_setup")
+
+# Wraps the script in a try statement, so that a truncated download is a syntax error.
+_TRUNCATION_GUARD = (
+    "try:  # this is not a program without its last line: if a download breaks off, nothing runs"
+)
+
+# The start of the script. It is sent to nodes verbatim, including its comments.
+_PREAMBLE = '''\
+# thirdvote {version}
+#
+# This program connects a Corosync or Proxmox VE cluster to its arbitrator, which has the third
+# vote. Run it as root on one node.
+# It checks the cluster first, shows what it will change, and asks for confirmation.
+#
+#     PASTED           connects the cluster. It is the command that `thirdvote enroll open` prints
+#     PASTED tune      shortens the wait after a power cut
+#     PASTED remove    disconnects the cluster from the arbitrator
+#     PASTED --help    shows all options
+#
+# It consists of modules of thirdvote, each as a text, and begins with `start` at the end.
+# FILES contains the files that it installs on Proxmox VE nodes.
+
+import ast
+import importlib.abc
+import importlib.util
+import sys
+
+MODULES = {}
+FILES = {}
+
+
+class Texts(importlib.abc.MetaPathFinder, importlib.abc.ExecutionLoader):
+    """Lets Python import the modules below."""
+
+    def find_spec(self, name, path=None, target=None):
+        if name not in MODULES:
+            return None
+        return importlib.util.spec_from_loader(name, self, is_package=self.is_package(name))
+
+    def is_package(self, name):
+        return any(other.startswith(name + ".") for other in MODULES)
+
+    def get_source(self, name):
+        return MODULES[name]
+
+    def get_filename(self, name):
+        return name.replace(".", "/") + ".py"
+
+    def get_data(self, path):
+        return FILES[path.rpartition("/")[2]].encode("utf-8")
+
+    def source_to_code(self, data, path):
+        tree = ast.parse(data, path)
+        if sys.version_info < (3, 10):
+            tree = WithoutTypes().visit(tree)
+        return compile(tree, path, "exec", dont_inherit=True)
+
+
+class WithoutTypes(ast.NodeTransformer):
+    """Takes out what only type checkers read, and the slots of classes.
+
+    Python before 3.10 would evaluate it, and fail.
+    """
+
+    def visit_ImportFrom(self, node):
+        return None if node.module == "__future__" else node
+
+    def visit_arg(self, node):
+        node.annotation = None
+        return node
+
+    def visit_keyword(self, node):
+        return None if node.arg == "slots" else self.generic_visit(node)
+
+    def visit_FunctionDef(self, node):
+        node.returns = None
+        return self.generic_visit(node)
+
+    def visit_AnnAssign(self, node):
+        node.annotation = ast.copy_location(ast.Str(""), node)
+        return self.generic_visit(node)
+
+    def visit_Assign(self, node):
+        is_subscript = isinstance(node.value, ast.Subscript)
+        if is_subscript and getattr(node.value.value, "id", "") in ("Callable", "tuple"):
+            node.value = ast.copy_location(ast.Str("a type"), node.value)
+        return self.generic_visit(node)
+
+
+def start(url):
+    if sys.version_info < (3, 6):
+        sys.exit(
+            "thirdvote: error: this needs Python 3.6 or later, and this is Python %d.%d\\n"
+            "hint: on Proxmox VE, use `pvecm qdevice setup` instead. "
+            "`thirdvote enroll open --all` on the arbitrator shows how"
+            % sys.version_info[:2]
+        )
+    sys.meta_path.insert(0, Texts())
+    from thirdvote.node_setup import py36_compat
+
+    py36_compat.fill_in()
+    from thirdvote.node_setup import standalone
+
+    sys.exit(standalone.main(url, sys.argv[1:]))
+'''
+
+
+def build_script(join_url: str) -> str:
+    """Return the script for a join URL.
+
+    The URL need not contain a token. The script can remove the vote without one.
+
+    Raises:
+        UserError: If the URL has a token, but is malformed.
+    """
+    if urls.has_token(join_url):
+        urls.parse(join_url)
+    return f"{_TRUNCATION_GUARD}\n{_build_body()}\n\nfinally:\n    start({join_url.strip()!r})\n"
+
+
+@cache
+def _build_body() -> str:
+    """Return the preamble, followed by the statements that define all modules and files."""
+    paths = [_PACKAGE_ROOT / "errors.py"]
+    for directory in FOLDERS:
+        # The pattern skips __init__.py. The packages are defined as empty modules below.
+        paths += sorted((_PACKAGE_ROOT / directory).glob("[a-z]*.py"))
+    packages = [
+        f'MODULES["thirdvote{name}"] = ""'
+        for name in ("", ".core", ".core.portable", ".node_setup")
+    ]
+    header = "\n".join([_PREAMBLE.replace("{version}", __version__), *packages])
+    modules = [_embed_module(path) for path in paths]
+    files = [_embed_file(file) for file in node_files.ALL_FILES]
+    return "\n".join([indent(header, "    "), *modules, *files])
+
+
+def _embed_module(path: Path) -> str:
+    """Return a statement that adds the module's source to MODULES."""
+    name = ".".join(path.relative_to(_PACKAGE_ROOT.parent).with_suffix("").parts)
+    source = path.read_text(encoding="utf-8")
+    return f"\n\n    MODULES[\"{name}\"] = r'''\n{source}'''"
+
+
+def _embed_file(file: node_files.NodeFile) -> str:
+    """Return a statement that adds the file to FILES, with one string literal for each line."""
+    lines = file.content.decode("utf-8").splitlines(keepends=True)
+    literals = "".join(f"        {line!r}\n" for line in lines)
+    return f'\n\n    FILES["{file.name}"] = (\n{literals}    )'

@@ -1,0 +1,104 @@
+"""The file in the data directory that stores tokens and windows.
+
+The file names the CA that its tokens belong to. After that CA is replaced, the file counts as
+empty, even if some process writes the old list back. A corrupt file also counts as empty.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from threading import RLock
+
+from thirdvote.common.certificates import files, server_certificates
+from thirdvote.common.storage.database import stat_signature
+from thirdvote.core.settings import TOKENS_FILE
+from thirdvote.enrolment import tokens
+from thirdvote.enrolment.tokens import TokenList
+from thirdvote.errors import UserError
+
+_DESCRIPTION = "list of tokens"
+
+
+class TokenStore:
+    """A thread-safe cache of the token file.
+
+    `authority` identifies the CA that the tokens must belong to, and defaults to the current one.
+    """
+
+    def __init__(self, data: Path, authority: str = "") -> None:
+        self._data = data
+        self._path = data / TOKENS_FILE
+        # Without the lock, a thread could mistake another thread's write for an external change.
+        self._lock = RLock()
+        self._empty = TokenList(
+            authority=authority or server_certificates.read_ca_fingerprint(data)
+        )
+        # The file's `stat` signature after our last read or write.
+        self._file_signature = stat_signature(self._path)
+        # Why the file could not be loaded, which makes all of its tokens invalid.
+        self.load_error: UserError | None = None
+        self._tokens = self._load()
+
+    @property
+    def current(self) -> TokenList:
+        """The current tokens, after applying any external change to the file.
+
+        Such a change can only revoke tokens. It cannot add any, or make a spent one usable again.
+        """
+        with self._lock:
+            signature = stat_signature(self._path)
+            if signature != self._file_signature:
+                self._file_signature = signature
+                unspent = {token.number for token in self._load().unspent()}
+                ended = [token for token in self._tokens.issued if token.number not in unspent]
+                self._tokens = self._tokens.with_revoked(ended)
+            return self._tokens
+
+    def _load(self) -> TokenList:
+        self.load_error = None
+        try:
+            if files.exists(self._path):
+                content = files.read(self._path, _DESCRIPTION, tokens.MAX_FILE_BYTES)
+                stored = tokens.parse_token_file(content.decode("utf-8", "replace"))
+                # Earlier versions did not record the CA.
+                if stored.authority in ("", self._empty.authority):
+                    return replace(stored, authority=self._empty.authority)
+        except UserError as error:
+            self.load_error = error
+        return self._empty
+
+    def save(self, updated: TokenList) -> None:
+        """Write the list, and only then use it, so that a spent token stays spent after a crash.
+
+        Raises:
+            UserError: If the write fails, or the CA has been replaced.
+        """
+        with self._lock:
+            server_certificates.check_ca_fingerprint(self._data, updated.authority)
+            files.write(self._path, updated.to_text().encode(), files.KEY_MODE, _DESCRIPTION)
+            self._tokens = updated
+            self._file_signature = stat_signature(self._path)
+
+    def save_restriction(self, updated: TokenList) -> None:
+        """Like `save`, but for a change that only restricts access.
+
+        The change takes effect in memory even if the write raises `UserError`.
+        """
+        with self._lock:
+            self._tokens = updated
+            self.save(updated)
+
+    def revoke_all(self) -> None:
+        """Revoke all tokens. If the write fails, delete the file, which works on a full disk.
+
+        Raises:
+            UserError: If the file cannot be deleted either.
+        """
+        try:
+            self.save(self.current.with_revoked(self.current.issued))
+        except UserError:
+            with self._lock, files.translate_errors(self._path, _DESCRIPTION):
+                self._path.unlink(missing_ok=True)
+                self._tokens = self._empty
+                self._file_signature = stat_signature(self._path)

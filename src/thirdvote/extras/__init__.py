@@ -1,0 +1,1 @@
+"""Optional features, one per subpackage. The rest of thirdvote works without them."""

@@ -1,0 +1,99 @@
+"""The group's implementation of `GroupBackend`, through which the rest of thirdvote calls it.
+
+Each method imports what it needs. The arbitrator loads this module before it opens its port, and
+would otherwise keep click and the code of every command in memory.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from thirdvote.common.group_backend import GroupBackend, StatusPrinter
+from thirdvote.core.settings import GROUP_KEY_FILE, Settings
+
+if TYPE_CHECKING:
+    from thirdvote.api.group import Group
+    from thirdvote.common.explain import ProblemText
+    from thirdvote.control_client import ControlClient
+    from thirdvote.core.settings.sources import ResolvedSettings
+
+
+class EtcdGroup(GroupBackend):
+    """The backend of an arbitrator that shares its vote through etcd, or used to."""
+
+    def serve(
+        self,
+        settings: Settings,
+        reload: Callable[[], Settings] | None,
+        serve_alone: Callable[[], None],
+    ) -> bool:
+        from thirdvote.extras.group import start
+
+        return start.serve(settings, reload)
+
+    def join(self, resolved: ResolvedSettings, url: str) -> bool:
+        from thirdvote.extras.group import join_command
+
+        return join_command.join(resolved, url) is join_command.NextStep.SERVE
+
+    def resolve_ledger(self, resolved: ResolvedSettings) -> ResolvedSettings:
+        from thirdvote.extras.group import membership
+
+        return membership.with_stored_ledger(resolved)
+
+    def resolve_shared_settings(self, resolved: ResolvedSettings) -> ResolvedSettings:
+        from thirdvote.extras.group import shared_settings
+
+        return shared_settings.resolve_with_origins(resolved)
+
+    def check_leads(self, status: Mapping[str, Any]) -> None:
+        from thirdvote.extras.group import for_commands
+
+        if not status["group"]["leads"]:
+            raise for_commands.NotLeaderError(status["group"])
+
+    def wait_for_leader(
+        self, control: str | Path, data_dirs: Sequence[Path]
+    ) -> ControlClient | None:
+        from thirdvote.extras.group import for_commands
+
+        return for_commands.wait_for_leader(control, data_dirs)
+
+    def show_status(
+        self,
+        status: dict[str, Any],
+        problems: Sequence[ProblemText],
+        print_status: StatusPrinter,
+    ) -> None:
+        from thirdvote.extras.group import for_commands
+
+        group = status["group"]
+        if not group["leads"]:
+            for_commands.show_standby(status, problems)
+            return
+        advice = for_commands.advice_for_group(group) if status["clusters"] else []
+        print_status(advice, for_commands.leader_rows(group))
+        for_commands.show_members(group)
+
+    def get_members(self, data: Path, control: Path) -> Group | None:
+        from thirdvote.extras.group import for_commands
+
+        return for_commands.read_group_status(data, control)
+
+    def generate_key_files(self, data: Path) -> dict[Path, bytes]:
+        from thirdvote.extras.group import encryption
+
+        key_file = data / GROUP_KEY_FILE
+        return {key_file: encryption.rotated_key_file(key_file)}
+
+    def share_files(self, data: Path, ledger: str, term: int) -> None:
+        from thirdvote.extras.group.shared_files import SharedFiles
+
+        SharedFiles(data, ledger).share(term)
+
+    def create_invitation(self, data: Path, ledger: str, authority_mark: str) -> dict[str, Any]:
+        from thirdvote.extras.group import group_join
+
+        return group_join.create_invitation(data, ledger, authority_mark)

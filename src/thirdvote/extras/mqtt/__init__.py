@@ -1,0 +1,1 @@
+"""Publish the state of the clusters to Home Assistant over MQTT."""

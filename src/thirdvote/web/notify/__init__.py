@@ -1,1 +1,0 @@
-"""Notifications: one message when a problem lasts, and one when it is solved."""

@@ -1,1 +1,0 @@
-"""The page: server-rendered, complete without its script."""

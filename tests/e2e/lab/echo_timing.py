@@ -1,0 +1,31 @@
+"""Predicts a node's echo requests (heartbeats), so that a fault can be timed relative to one."""
+
+import time
+from pathlib import Path
+
+from tests.e2e.lab.arbitrator import ThirdvoteArbitrator
+from thirdvote.control_client import ControlClient
+
+
+def next_echo_time(scene, node, heartbeats=1):
+    """Return the monotonic time of the next echo request from the node with ID `node`.
+
+    Requests that come earlier than `heartbeats` heartbeats after the node connected are skipped.
+    """
+    arbitrator = scene.cluster.arbitrator
+    assert isinstance(arbitrator, ThirdvoteArbitrator), "corosync-qnetd-tool does not tell"
+    socket_path = Path(f"/proc/{arbitrator.pid}/root", "var/lib/thirdvote/control.sock")
+    # Use the socket directly, because the command line tool takes too long to start.
+    with ControlClient(socket_path) as client:
+        (cluster,) = client.request({"command": "snapshot"})["snapshot"]["clusters"]
+        now = time.monotonic()
+    (node_status,) = (status for status in cluster["nodes"] if status["node"] == node)
+    connected_for_s = float(node_status["connected_for_s"])
+    connected_at = now - connected_for_s
+    echo_number = max(heartbeats, int(connected_for_s / scene.heartbeat_s) + 1)
+    return connected_at + echo_number * scene.heartbeat_s
+
+
+def sleep_until(moment):
+    """Sleep until `time.monotonic()` reaches `moment`."""
+    time.sleep(max(0.0, moment - time.monotonic()))

@@ -1,0 +1,301 @@
+"""A Proxmox VE lab whose nodes boot and lose power, for the boot guard and `thirdvote-take-over`.
+
+systemd, Corosync, the node daemon, curl, sqlite3 and the arbitrator are real. pmxcfs, `pvesr` and
+Proxmox VE's services are stand-ins. There is one guest, which starts at boot on its owner.
+"""
+
+import json
+import re
+import shutil
+import time
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.lab.debian import ROOT
+from tests.e2e.lab.namespaces import run
+from tests.e2e.lab.proxmox import PVE_UNITS, WAIT_TIMEOUT_S, proxmox_lab
+
+FILES = ROOT / "src/thirdvote/node_setup/proxmox_files"
+GUARD = "/etc/systemd/system/pve-ha-crm.service.d/wait-for-sync.conf"
+DATABASE = "/var/lib/pve-cluster/config.db"
+
+# Like the real services, these fail if they start while /etc/pve is missing.
+SERVICE_UNIT = """\
+[Unit]
+After=pve-cluster.service corosync.service {after}
+Wants=pve-cluster.service {wants}
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStart=sh -c 'while [ -e {exchange}/%N.late ]; do sleep 0.2; done; test -e /etc/pve/.members'
+{more}
+"""
+
+PVE_CLUSTER_UNIT = """\
+[Unit]
+Wants=corosync.service
+Before=corosync.service
+[Service]
+Type=notify
+# The lab connects the network only after the boot has begun.
+ExecStartPre=sh -c 'until ip route | grep -q lan; do sleep 0.1; done'
+ExecStart=python3 {root}/tests/e2e/lab/fake_pmxcfs.py {exchange}
+ExecStopPost=mv -T /run/pve /run/pve-unmounted
+ExecStopPost=rm -f {exchange}/%H
+"""
+
+# The real task has a process title of this form, and also waits for quorum.
+STARTALL_SCRIPT = """\
+#!/bin/bash
+exec -a "task UPID:$HOSTNAME:startall:" sh -c '
+    until [ -L /etc/pve/local ]; do sleep 0.2; done
+    [ "$(cat /etc/pve/owner)" != "$(hostname)" ] || touch /run/guest'
+"""
+
+PVESR_SCRIPT = """\
+#!/bin/sh
+[ ! -e /run/pvesr-is-broken ] || exit 255
+case $1 in
+    list)
+        echo 'JobID    Target        Schedule   Rate  Enabled'
+        echo '100-0    local/pve2    mon 21:00     -      yes'
+        echo '101-0    local/pve2    */15          -       no' ;;
+    disable) echo "$2" >> /run/disabled-jobs ;;
+esac
+"""
+
+# This comes first in the guard's PATH, so that tests can count its tries and need not sleep.
+COUNTING_QUORUMTOOL_SCRIPT = """\
+#!/bin/sh
+if grep -q pve-ha-crm /proc/self/cgroup; then echo try >> /run/guard-tries; fi
+exec /usr/sbin/corosync-quorumtool "$@"
+"""
+
+SET_UP_SCRIPT = """
+hostname > /etc/hostname
+ln -sfn /run/pve /etc/pve
+cp "$1"/units/* /etc/systemd/system
+cp "$1"/corosync-quorumtool /usr/local/sbin
+mkdir -p /var/lib/pve-cluster
+"$1"/sqlite3 /var/lib/pve-cluster/config.db "
+    CREATE TABLE tree (inode INTEGER PRIMARY KEY, version INTEGER, data TEXT);
+    INSERT INTO tree VALUES (0, 1, 'pve1');"
+# The takeover command does not search /usr/local, and /usr/bin does not survive a reboot.
+for program in pvesr sqlite3; do
+    echo "L /usr/bin/$program - - - - $1/$program" >> /etc/tmpfiles.d/lab.conf
+done
+"""
+
+
+def wait_until(condition, description):
+    deadline = time.monotonic() + WAIT_TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline, f"timed out waiting until {description}"
+        time.sleep(0.3)
+
+
+def read_file(node, path):
+    """Return the text of a file on a node, or "" if it is missing."""
+    return node.run_unchecked("cat", path).stdout
+
+
+def has_file(node, path):
+    return node.run_unchecked("test", "-e", path).returncode == 0
+
+
+def is_running_guest(node):
+    return has_file(node, "/run/guest")
+
+
+def get_state(node, unit):
+    """Return a unit's substate, or "" while systemd does not answer yet."""
+    return node.run_unchecked(
+        "systemctl", "show", "--value", "--property=SubState", unit
+    ).stdout.strip()
+
+
+def is_guard_waiting(node):
+    if get_state(node, "pve-ha-crm") != "start-pre":
+        return False
+    return has_file(node, "/run/thirdvote-boot-guard")
+
+
+def wait_for_guests(node):
+    """Wait until the boot has started the node's guests, if it has any."""
+    wait_until(lambda: get_state(node, "pve-guests") == "exited", f"{node.name} has started guests")
+
+
+def wait_until_quorate_alone(node):
+    def is_quorate_alone():
+        quorum = node.quorum
+        return quorum.quorate and len(quorum.members) == 1
+
+    wait_until(is_quorate_alone, f"{node.name} has quorum without the other node")
+
+
+class BootLab:
+    """Two nodes with both files installed. Each scenario works from any earlier state."""
+
+    def __init__(self, lab, daemon, exchange):
+        self.pve1, self.pve2 = lab.nodes
+        self.arbitrator = lab.arbitrator
+        self.daemon = daemon
+        self.wait_for_votes = lab.wait_for_votes
+        self._exchange = exchange
+
+    def delay(self, name):
+        """Hold up a node's pmxcfs ("pve2") or the start of a service ("pveproxy")."""
+        (self._exchange / f"{name}.late").touch()
+
+    def end_delays(self):
+        for flag in self._exchange.glob("*.late"):
+            flag.unlink()
+
+    def power_off(self, node, *, shut_down=False):
+        node.power_off(shut_down=shut_down)
+        (self._exchange / node.name).unlink(missing_ok=True)
+
+    def boot_together(self):
+        """Start all machines, wait for three votes, and give the guest to pve1."""
+        self.end_delays()
+        if self.arbitrator.server is None:
+            self.arbitrator.start_server()
+        # What a test has changed on a lone pve1, such as its votes, lasts until the next boot.
+        if self.pve1.is_on and self.pve1.quorum.total_votes != 3:
+            self._switch_off_pve1(has_guard=True)
+        for node in (self.pve1, self.pve2):
+            if not node.is_on:
+                node.power_on()
+        for node in (self.pve1, self.pve2):
+            wait_for_guests(node)
+        self.wait_for_votes(3)
+        self.move_guest(self.pve1)
+        wait_until(lambda: self.owners == ["pve1", "pve1"], "both nodes have the same copy")
+
+    def boot_stale(self, *, has_guard=True):
+        """Boot pve1 after pve2 has taken the guest and then failed. pve1 gets no vote."""
+        self.boot_together()
+        self._switch_off_pve1(has_guard=has_guard)
+        wait_until_quorate_alone(self.pve2)
+        self.move_guest(self.pve2)
+        self.power_off(self.pve2)
+        self._boot_until_waiting(has_guard=has_guard)
+        wait_until(self._is_pve2_awaited, "the arbitrator waits for pve2")
+
+    def boot_alone(self, *, has_guard=True, delayed_service=None):
+        """Boot pve1 while pve2 and the arbitrator are off."""
+        self.end_delays()
+        self.arbitrator.stop_server()
+        self.power_off(self.pve2)
+        self._switch_off_pve1(has_guard=has_guard)
+        if delayed_service:
+            self.delay(delayed_service)
+        self._boot_until_waiting(has_guard=has_guard)
+
+    def move_guest(self, node):
+        """Give the guest to a node, in that node's copy of the configuration."""
+        update = f"UPDATE tree SET version = version + 1000, data = '{node.name}'"
+        node.run("sqlite3", "-cmd", ".timeout 60000", DATABASE, update)
+
+    @property
+    def owners(self):
+        """The guest's owner according to each node."""
+        return [read_file(node, "/etc/pve/owner") for node in (self.pve1, self.pve2)]
+
+    @property
+    def cluster(self):
+        """The arbitrator's view of the cluster, or {} while no node is connected."""
+        clusters = json.loads(self.arbitrator.thirdvote("clusters", "--json"))
+        return clusters[0] if clusters else {}
+
+    def _is_pve2_awaited(self):
+        cluster = self.cluster
+        connected = [node["node"] for node in cluster.get("nodes", ())]
+        holders = [(holder["node"], holder["why"]) for holder in cluster.get("holders", ())]
+        return connected == [1] and (2, "knows-guests") in holders
+
+    def _switch_off_pve1(self, *, has_guard):
+        """Switch pve1 off, and decide whether its next boot has the guard."""
+        if not self.pve1.is_on:
+            self.pve1.power_on()
+            wait_until(lambda: get_state(self.pve1, "pve-cluster") == "running", "pve1 is on")
+        if has_guard:
+            _install_files(self.pve1)
+        else:
+            self.pve1.run("rm", "-f", GUARD)
+        # If Corosync leaves in order, pve2 need not wait for the token timeout.
+        self.pve1.run("systemctl", "stop", "corosync")
+        self.power_off(self.pve1)
+
+    def _boot_until_waiting(self, *, has_guard):
+        self.pve1.power_on()
+        if has_guard:
+            wait_until(lambda: is_guard_waiting(self.pve1), "the guard waits")
+        else:
+            wait_until(lambda: get_state(self.pve1, "pve-guests") == "start", "the guests wait")
+
+
+@contextmanager
+def boot_lab(suite, daemon, folder):
+    """Connect a cluster with the pasted command, and prepare its nodes for real boots."""
+    if shutil.which("sqlite3") is None:
+        pytest.skip("not installed: sqlite3")
+    with proxmox_lab(suite, folder) as lab:
+        lab.paste()
+        stand_ins = folder / "shared/stand-ins"
+        exchange = folder / "shared/exchange"
+        exchange.mkdir()
+        _write_stand_ins(stand_ins, exchange)
+        for node in lab.nodes:
+            if daemon == "thirdvote-node":
+                node.use_own_daemon()
+            node.run("systemctl", "stop", "copy-conf")
+            _install_files(node)
+            node.run("sh", "-ec", SET_UP_SCRIPT, "sh", str(stand_ins))
+        # The new units take effect at the next boot.
+        for node in lab.nodes:
+            node.power_off()
+        yield BootLab(lab, daemon, exchange)
+
+
+def _install_files(node):
+    node.run("install", "-D", "-m", "644", str(FILES / "wait-for-sync.conf"), GUARD)
+    node.run("install", str(FILES / "thirdvote-take-over"), "/usr/local/sbin")
+
+
+def _write_stand_ins(directory, exchange):
+    units = directory / "units"
+    units.mkdir(parents=True)
+    for name, after in PVE_UNITS.items():
+        if name == "pve-cluster":
+            text = PVE_CLUSTER_UNIT.format(root=ROOT, exchange=exchange)
+        else:
+            wants = "pve-ha-crm.service" if name == "pve-ha-lrm" else ""
+            more = f"ExecStart={directory}/startall" if name == "pve-guests" else ""
+            text = SERVICE_UNIT.format(after=after, wants=wants, exchange=exchange, more=more)
+        (units / f"{name}.service").write_text(text)
+
+    scripts = {
+        "startall": STARTALL_SCRIPT,
+        "pvesr": PVESR_SCRIPT,
+        "corosync-quorumtool": COUNTING_QUORUMTOOL_SCRIPT,
+        "sqlite3": _copy_sqlite3(directory / "lib"),
+    }
+    for name, text in scripts.items():
+        (directory / name).write_text(text)
+        (directory / name).chmod(0o755)
+
+
+def _copy_sqlite3(directory):
+    """Copy this machine's sqlite3 with its libraries, and return a script that runs it anywhere."""
+    directory.mkdir()
+    program = shutil.which("sqlite3")
+    assert program is not None
+    libraries = re.findall(r"(/\S+) \(0x", run(["ldd", program]))
+    for path in (program, *libraries):
+        shutil.copy(path, directory)
+    loader = next(Path(path).name for path in libraries if "ld-linux" in path)
+    command = f"{directory}/{loader} --library-path {directory} {directory}/sqlite3"
+    return f'#!/bin/sh\nexec {command} "$@"\n'

@@ -1,0 +1,38 @@
+"""Checks whether the test host can run real Corosync nodes."""
+
+import os
+import shutil
+import subprocess
+
+REQUIRED_PROGRAMS = (
+    "corosync",
+    "corosync-quorumtool",
+    "corosync-cfgtool",
+    "corosync-qdevice",
+    "corosync-qdevice-tool",
+    "corosync-qdevice-net-certutil",
+    "corosync-qnetd",
+    "certutil",
+    "ip",
+    "mount",
+    "nft",
+    "nsenter",
+    "unshare",
+)
+
+
+def get_nodes_skip_reason():
+    """Return the reason to skip tests that need real nodes, or "" if they can run."""
+    if os.geteuid() != 0:
+        return "real nodes need root, for network namespaces"
+    if missing := [program for program in REQUIRED_PROGRAMS if shutil.which(program) is None]:
+        return f"not installed: {', '.join(missing)}; scripts/test-programs installs them"
+    probe = subprocess.run(
+        ["unshare", "--net", "--mount", "--pid", "--fork", "true"],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    if probe.returncode != 0:
+        return f"this system gives no namespaces: {probe.stderr.strip()}"
+    return ""

@@ -1,0 +1,94 @@
+"""Tests for installing, updating and removing the node files, with a real systemd."""
+
+import json
+
+import pytest
+
+from tests.e2e.lab.debian import ROOT
+from tests.e2e.lab.proxmox import UNITS_NEEDING_QUORUM, proxmox_lab
+from tests.support.doc_commands import read_marked_blocks
+from tests.support.openssh_client import needs_openssh
+from thirdvote.node_setup.node_files import ALL_FILES, BOOT_GUARD, TAKE_OVER
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_200), needs_openssh]
+
+
+def invocation_ids(lab):
+    """Return IDs that change whenever one of the cluster's services restarts."""
+    units = ("corosync", "pve-cluster", *UNITS_NEEDING_QUORUM)
+    return [node.property("InvocationID", unit) for node in lab.nodes for unit in units]
+
+
+def assert_installed(lab):
+    for node in lab.nodes:
+        for file in ALL_FILES:
+            assert node.run("cat", file.path) == file.content.decode()
+            assert node.run("stat", "-c", "%a %U", file.path).strip() == f"{file.mode:o} root"
+        assert BOOT_GUARD.path in node.property("DropInPaths", "pve-ha-crm")
+        assert node.property("NeedDaemonReload", "pve-ha-crm") == "no"
+
+
+def is_guard_reported(lab):
+    (cluster,) = json.loads(lab.arbitrator.thirdvote("clusters", "--json"))
+    return cluster["times"]["boot_guard"]
+
+
+def doctor_evidence(node):
+    """Return the evidence of doctor's finding about the files, or "" if there is none."""
+    result = node.run_unchecked("thirdvote", "doctor", "--here", "--json")
+    findings = json.loads(result.stdout)["findings"]
+    return "".join(
+        finding["evidence"] for finding in findings if finding["id"] == "boot-guard-files"
+    )
+
+
+def test_files_are_installed_updated_and_removed(real_nodes, tmp_path):
+    with proxmox_lab("trixie", tmp_path) as lab:
+        first, second = lab.nodes
+        files_before = [node.files() for node in lab.nodes]
+        ids_before = invocation_ids(lab)
+        assert all(ids_before)
+
+        # Joining lists the files first, and then installs them.
+        output = lab.paste()
+        for file in ALL_FILES:
+            listed_at = output.index(f"{file.path} on pve1, pve2")
+            written_at = output.index(f"pve1: write {file.path}")
+            assert listed_at < written_at
+        assert_installed(lab)
+        assert is_guard_reported(lab)
+        assert doctor_evidence(second) == ""
+
+        # Doctor reports outdated and missing files.
+        second.shell(
+            f"echo '# old' >> {TAKE_OVER.path}; rm {BOOT_GUARD.path}; systemctl daemon-reload"
+        )
+        evidence = doctor_evidence(second)
+        assert f"{BOOT_GUARD.path} does not exist" in evidence
+        assert f"{TAKE_OVER.path} differs" in evidence
+
+        # `tune` repairs them without restarting the daemon.
+        daemon_invocation_id = second.property("InvocationID", "corosync-qdevice")
+        # With an explicit timeout, a slow machine cannot make `tune` choose another one.
+        timeout = second.run("corosync-cmapctl", "-g", "quorum.device.timeout").split()[-1]
+        output = lab.paste("tune", "--timeout", timeout)
+        assert f"{TAKE_OVER.path} on pve2 (replaces another version)" in output
+        assert_installed(lab)
+        assert is_guard_reported(lab)
+        assert doctor_evidence(second) == ""
+        assert second.property("InvocationID", "corosync-qdevice") == daemon_invocation_id
+
+        # The commands in the manual install the same files.
+        second.run("rm", BOOT_GUARD.path, TAKE_OVER.path)
+        source_directory = ROOT / "src/thirdvote/node_setup/proxmox_files"
+        for line in read_marked_blocks()["boot-guard-by-hand"].splitlines():
+            command = line.removeprefix("node1# ")
+            second.shell(f"cd {source_directory} && {command}")
+        assert_installed(lab)
+
+        # `remove` leaves no file behind. None of these steps has restarted a cluster service.
+        lab.paste("remove")
+        for node, original_files in zip(lab.nodes, files_before, strict=True):
+            assert node.files() - original_files == set()
+        assert BOOT_GUARD.path not in first.property("DropInPaths", "pve-ha-crm")
+        assert invocation_ids(lab) == ids_before

@@ -1,0 +1,110 @@
+"""Tests for reported timeouts that become outdated when `token` is changed manually."""
+
+import json
+import re
+import time
+
+import pytest
+
+from tests.e2e.lab.joining import CLUSTER_NAME, joining_lab
+from tests.e2e.lab.pasting import paste
+from tests.e2e.lab.scene import ARBITRATOR
+from tests.e2e.lab.watch import OVERLAP_RESOLUTION_S, Watch
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+FAILOVER_TIMEOUT_S = 120
+
+
+@pytest.fixture
+def lab(real_nodes, tmp_path):
+    """A cluster with `token: 1000`."""
+    with joining_lab(tmp_path) as lab:
+        yield lab
+
+
+@pytest.fixture
+def watch(lab):
+    watch = Watch()
+    for node in lab.nodes:
+        watch.add(node.number, node)
+    yield watch
+    watch.end()
+
+
+def cluster_status(lab):
+    (cluster,) = json.loads(lab.arbitrator.thirdvote("clusters", CLUSTER_NAME, "--json"))
+    return cluster
+
+
+def failover_bounds(lab):
+    return cluster_status(lab)["bounds"]
+
+
+def set_token_timeout(lab, token_ms):
+    """Edit corosync.conf as a user would, and wait until Corosync uses the new timeout."""
+    for node in lab.nodes:
+        conf = re.sub(r"token: \d+", f"token: {token_ms}", node.conf)
+        conf = re.sub(r"(?<=config_version: )\d+", lambda match: str(int(match[0]) + 1), conf)
+        (node.etc / "corosync.conf").write_text(conf)
+    lab.nodes[0].reload()
+
+    def is_applied(node):
+        return f"= {token_ms}\n" in node.run("corosync-cmapctl", "-g", "runtime.config.totem.token")
+
+    lab.wait(lambda: all(map(is_applied, lab.nodes)), "the new token timeout applies")
+
+
+def wait_for_all_votes(lab):
+    lab.wait(lambda: all(node.quorum.total_votes == 3 for node in lab.nodes), "all votes are back")
+
+
+def measure_failover(lab, watch):
+    """Isolate node 2, check for overlap, heal the network, and return the failover time."""
+    start = time.monotonic()
+    lab.switch.partition(["n2"], ["n1", ARBITRATOR])
+    quorate_at = watch.wait(
+        lambda states: states[1].is_quorate_alone, FAILOVER_TIMEOUT_S, "node 1 is quorate alone"
+    )
+    watch.wait(lambda states: not states[2].quorate, FAILOVER_TIMEOUT_S, "node 2 is inquorate")
+    overlap = watch.overlap(start)
+    assert overlap <= OVERLAP_RESOLUTION_S, f"both had quorum for {overlap:.2f} s"
+    lab.switch.heal()
+    wait_for_all_votes(lab)
+    return quorate_at - start
+
+
+def test_manually_raised_token_causes_no_overlap(lab, watch):
+    # Joining reports the timeouts, so the arbitrator has to assume nothing.
+    result = paste(lab, lab.token(), "--yes")
+    assert result.status == 0, result.output
+    original_bounds = failover_bounds(lab)
+    original_forecast_s = original_bounds["after_failure_s"]
+    assert original_bounds["assumed_token_ms"] is None
+    failover_s = measure_failover(lab, watch)
+    print(f"token 1000: failover in {failover_s:.1f} s, forecast {original_forecast_s:.1f} s")
+
+    # A manual change is not reported, and a restarted arbitrator keeps the old timeouts.
+    set_token_timeout(lab, 5_000)
+    lab.arbitrator.stop_server()
+    lab.arbitrator.start_server()
+    wait_for_all_votes(lab)
+    assert failover_bounds(lab) == original_bounds
+    failover_s = measure_failover(lab, watch)
+    print(f"token 5000, raised by hand: failover in {failover_s:.1f} s")
+
+    # A restarted daemon sends the new config_version, so the old timeout is only an assumption.
+    lab.nodes[0].run("systemctl", "restart", "corosync-qdevice")
+    lab.wait(lambda: cluster_status(lab)["times"]["outdated"], "the timeouts count as outdated")
+    assert failover_bounds(lab)["assumed_token_ms"] == 1_000
+    wait_for_all_votes(lab)
+
+    # `tune` reports the new timeout.
+    result = paste(lab, lab.token(CLUSTER_NAME, "--replace"), "tune", "--yes")
+    assert result.status == 0, result.output
+    assert "token timeout 5000 ms" in result.output
+    assert not cluster_status(lab)["times"]["outdated"]
+    forecast_s = failover_bounds(lab)["after_failure_s"]
+    assert forecast_s > 2 * original_forecast_s
+    failover_s = measure_failover(lab, watch)
+    print(f"token 5000, tuned: failover in {failover_s:.1f} s, forecast {forecast_s:.1f} s")

@@ -1,0 +1,182 @@
+"""Fake recipients of notifications: a webhook server and an SMTP server."""
+
+from __future__ import annotations
+
+import json
+import socketserver
+import ssl
+import threading
+import time
+from email import message_from_bytes, policy
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from typing import Any
+
+from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
+
+
+class FakeNotificationServer:
+    """A server that runs in a thread and records the messages that it accepts.
+
+    Attributes:
+        is_failing: Makes the webhook server respond with status 503.
+        reject: Called with the title and text of each message. It returns an HTTP status or an SMTP
+            reply to reject the message, or None to accept it.
+        delay_s: How long the webhook server waits before it responds.
+        messages: The accepted messages.
+    """
+
+    def __init__(self, address=("127.0.0.1", 0)):
+        self._address = address
+        self.is_failing = False
+        self.reject: Any = lambda title, text: None
+        self.delay_s = 0.0
+        self.messages: list[dict[str, Any]] = []
+        self._condition = threading.Condition()
+        self._server = self._create_server()
+        self._thread = threading.Thread(
+            target=self._server.serve_forever, kwargs={"poll_interval": 0.05}
+        )
+
+    def _create_server(self):
+        raise NotImplementedError
+
+    @property
+    def port(self):
+        return self._server.server_address[1]
+
+    def __enter__(self):
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_):
+        self._server.shutdown()
+        self._server.server_close()
+        self._thread.join()
+
+    def on_message(self, message):
+        with self._condition:
+            self.messages.append(message)
+            self._condition.notify_all()
+
+    def wait(self, count):
+        """Wait for at least `count` messages, and return all of them."""
+        with self._condition:
+            assert self._condition.wait_for(
+                lambda: len(self.messages) >= count, 2 * WAIT_TIMEOUT_S
+            ), self.messages
+            return list(self.messages)
+
+    def assert_no_more_than(self, count, seconds):
+        """Wait for `seconds`, and fail if the number of messages exceeds `count`."""
+        with self._condition:
+            assert not self._condition.wait_for(lambda: len(self.messages) > count, seconds), (
+                self.messages
+            )
+
+
+class FakeWebhookServer(FakeNotificationServer):
+    """Receives apprise's `json://` requests, which have a `title`, a `message` and a `type`."""
+
+    def _create_server(self):
+        receiver = self
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_POST(self):
+                content = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+                if receiver.is_failing:
+                    error = 503
+                else:
+                    error = receiver.reject(content["title"], content["message"])
+                if not error:
+                    receiver.on_message({**content, "path": self.path})
+                time.sleep(receiver.delay_s)
+                self.send_response(error or 200)
+                self.end_headers()
+
+            def log_message(self, *_):
+                pass
+
+        return HTTPServer(self._address, Handler)
+
+    def url(self, secret="secret-token"):
+        return f"json://127.0.0.1:{self.port}/{secret}"
+
+
+class FakeSmtpServer(FakeNotificationServer):
+    """Speaks just enough SMTP to accept mail.
+
+    `replies` overrides the reply to a command, such as RCPT, or with END the reply to the mail's
+    content. If `certificate` is the path of a PEM file, the server offers STARTTLS.
+    """
+
+    def __init__(self, *address, certificate=None, **replies):
+        self.certificate = certificate
+        self.replies = {"QUIT": "221 bye", **replies}
+        if certificate:
+            self.replies["EHLO"] = "250-mail.example.org\r\n250 STARTTLS"
+            self.replies["STARTTLS"] = "220 go ahead"
+        super().__init__(*address)
+
+    def _create_server(self):
+        server = socketserver.ThreadingTCPServer(self._address, _SmtpHandler)
+        server.daemon_threads = True
+        server.receiver = self
+        return server
+
+    def url(self):
+        query = "from=arbitrator@example.org&to=admin@example.org&format=text"
+        return f"mailto://127.0.0.1:{self.port}?{query}"
+
+
+class _SmtpHandler(socketserver.StreamRequestHandler):
+    def handle(self):
+        self._reply("220 mail.example.org")
+        while line := self.rfile.readline():
+            verb = line.split()[0].upper().decode()
+            if verb == "DATA":
+                self._receive_mail()
+            else:
+                self._reply(self.server.receiver.replies.get(verb, "250 ok"))
+            if verb == "STARTTLS" and not self._start_tls():
+                return
+
+    def _receive_mail(self):
+        receiver = self.server.receiver
+        self._reply("354 end with a dot")
+        lines = iter(self.rfile.readline, b".\r\n")
+        mail = message_from_bytes(b"".join(lines), policy=policy.default)
+        text = _get_body_text(mail)
+        if error := receiver.reject(mail["Subject"], text):
+            self._reply(error)
+        elif "END" in receiver.replies:
+            self._reply(receiver.replies["END"])
+        else:
+            headers = {"subject": mail["Subject"], "from": mail["From"], "to": mail["To"]}
+            receiver.on_message({**headers, "text": text, "mail": mail})
+            self._reply("250 ok")
+
+    def _start_tls(self):
+        """Perform the TLS handshake, and return whether it succeeded."""
+        context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+        context.load_cert_chain(self.server.receiver.certificate)
+        try:
+            self.request = context.wrap_socket(self.request, server_side=True)
+        except OSError:  # The client rejected the certificate.
+            return False
+        self.setup()
+        return True
+
+    def _reply(self, text):
+        self.wfile.write(f"{text}\r\n".encode())
+
+
+def _get_body_text(mail):
+    return str(mail.get_body(("plain", "html")).get_content())
+
+
+def poll_until(condition):
+    """Poll `condition` until it is true. This blocks, so do not call it in an event loop."""
+    deadline = time.monotonic() + WAIT_TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.02)

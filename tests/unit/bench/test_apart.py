@@ -1,0 +1,29 @@
+"""Tests for the outage calculation of `bench.apart`."""
+
+import pytest
+
+from bench.apart import time_without_quorum
+from tests.e2e.lab.watch import Change, State
+
+pytestmark = pytest.mark.slow
+
+QUORATE = State(quorate=True)
+INQUORATE = State()
+
+
+# Each change has a time, a node ID and the node's new state.
+START = [Change(10.0, 1, QUORATE), Change(10.0, 2, INQUORATE)]
+
+
+def test_one_quorate_node_is_no_outage():
+    assert time_without_quorum(START, end=15.0) == 0.0
+
+
+def test_outage_is_the_time_with_no_quorate_node():
+    changes = [*START, Change(12.0, 1, INQUORATE), Change(13.5, 2, QUORATE)]
+    assert time_without_quorum(changes, end=15.0) == 1.5
+
+
+def test_ongoing_outage_lasts_until_the_end():
+    changes = [*START, Change(12.0, 1, INQUORATE)]
+    assert time_without_quorum(changes, end=15.0) == 3.0

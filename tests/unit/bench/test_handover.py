@@ -1,0 +1,225 @@
+"""Tests for the plans and tables of `bench.handover`, using fake results."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from bench import handover
+from bench.handover import build_plans
+from bench.handover_table import (
+    DEFAULT_NODES,
+    DETECTION,
+    FAULTS,
+    OVERLAP_COLUMN,
+    POWER_CUT_COLUMN,
+    RATIO_COLUMN,
+    SERVERS,
+    THIRDVOTE_NODES,
+    TOKEN_TIMEOUTS_MS,
+    TUNED_NODES,
+    UNGUARANTEED_FAULTS,
+    VARIANTS_BY_NODES,
+    Report,
+    Setup,
+    all_faults_title,
+    format_markdown,
+    power_cuts_title,
+)
+from tests.e2e.lab.arbitrator import ThirdvoteArbitrator
+from tests.e2e.lab.fleet import Plan, Result
+from tests.e2e.lab.scene import Outcome
+from tests.e2e.lab.settings import QUICK_TOKEN_MS, Settings
+from thirdvote.core.portable.quorum_device import DEFAULT_TOKEN_MS
+
+pytestmark = pytest.mark.slow
+
+NODE_1_POWER_CUT = "node 1 without power"
+NODE_2_POWER_CUT = "node 2 without power"
+CABLE_PULLED = "node 1 isolated (cable)"
+
+# Stock daemons with corosync-qnetd, and with thirdvote's safe and fast handover.
+STOCK, SAFE, FAST = (Setup(DEFAULT_TOKEN_MS, DEFAULT_NODES, server) for server in SERVERS)
+THIRDVOTE_ON_BOTH = Setup(DEFAULT_TOKEN_MS, THIRDVOTE_NODES, "on both")
+
+
+def fake_result(setup, fault_name, handover_s, *, overlap_s=0.0, detected_s=6.0, failed=False):
+    """Return the (setup, result) pair of one run."""
+    fault = next(fault for fault in FAULTS if fault.name == fault_name)
+    plan = Plan(f"{setup}, 1", Settings(), nodes=2, kind=ThirdvoteArbitrator, faults=(fault,))
+    if failed:
+        error = AssertionError("not within 90 s")
+        return setup, Result(plan, fault, outcome=None, error=error, logs="")
+    outcome = Outcome(
+        start=0.0,
+        winners=frozenset({1}),
+        detected_s=detected_s,
+        handover_s=handover_s,
+        overlap_s=overlap_s,
+        lost=(),
+        gave_up_s={2: 2.5},
+        ring_s={},
+        evidence="",
+    )
+    return setup, Result(plan, fault, outcome, error=None, logs="")
+
+
+def find_missed_targets(*results):
+    return list(Report(list(results)).find_missed_targets())
+
+
+def test_power_cut_table_is_built_for_each_token_timeout():
+    quick_stock = STOCK._replace(token_ms=QUICK_TOKEN_MS)
+    quick_safe = SAFE._replace(token_ms=QUICK_TOKEN_MS)
+    results = [
+        fake_result(STOCK, NODE_1_POWER_CUT, handover_s=7.0),
+        fake_result(STOCK, NODE_2_POWER_CUT, handover_s=9.0),
+        fake_result(STOCK, CABLE_PULLED, handover_s=9.0, overlap_s=3.0),
+        fake_result(SAFE, NODE_2_POWER_CUT, handover_s=10.0),
+        fake_result(quick_stock, NODE_2_POWER_CUT, handover_s=8.0, detected_s=2.0),
+        fake_result(quick_safe, NODE_2_POWER_CUT, handover_s=8.0, detected_s=2.0),
+    ]
+
+    tables = Report(results).build_tables()
+
+    default_table = tables[power_cuts_title(DEFAULT_TOKEN_MS)]
+    assert default_table["corosync-qnetd"] == {
+        POWER_CUT_COLUMN: "8.0 (7.0 to 9.0)",
+        RATIO_COLUMN: "1.00 x",
+        OVERLAP_COLUMN: "3.0",
+    }
+    assert default_table["thirdvote"] == {POWER_CUT_COLUMN: "10.0", RATIO_COLUMN: "1.25 x"}
+    assert default_table[DETECTION] == {POWER_CUT_COLUMN: "6.0"}
+    quick_table = tables[power_cuts_title(QUICK_TOKEN_MS)]
+    assert quick_table["thirdvote"] == {POWER_CUT_COLUMN: "8.0", RATIO_COLUMN: "1.00 x"}
+
+
+def test_each_fault_has_a_row():
+    results = [
+        fake_result(STOCK, CABLE_PULLED, handover_s=5.0, overlap_s=3.9),
+        fake_result(STOCK, CABLE_PULLED, handover_s=10.0, overlap_s=0.02),
+        fake_result(SAFE, CABLE_PULLED, handover_s=8.0, overlap_s=0.03),
+    ]
+
+    table = Report(results).build_tables()[all_faults_title(DEFAULT_TOKEN_MS)]
+
+    # A cell has the average handover time, followed by the overlap unless that is negligible.
+    assert format_markdown(table).splitlines() == [
+        "|  | corosync-qnetd | thirdvote | Corosync's own detection |",
+        "| --- | --- | --- | --- |",
+        f"| {CABLE_PULLED} | 7.5 / 2.0 | 8.0 | 6.0 |",
+    ]
+
+
+def test_failed_run_is_reported_and_misses_the_target():
+    result = fake_result(SAFE, NODE_2_POWER_CUT, handover_s=0.0, failed=True)
+
+    table = Report([result]).build_tables()[power_cuts_title(DEFAULT_TOKEN_MS)]
+
+    assert table["thirdvote"][POWER_CUT_COLUMN] == "–, 1 failed"
+    assert find_missed_targets(result) == [f"{SAFE}, {NODE_2_POWER_CUT}: failed 1 times"]
+
+
+@pytest.mark.parametrize("setup", [SAFE, THIRDVOTE_ON_BOTH], ids=str)
+def test_overlap_misses_the_target(setup):
+    result = fake_result(setup, "split", handover_s=6.5, overlap_s=0.15)
+    assert find_missed_targets(result) == [f"{setup}, split: two sides had quorum for 0.15 s"]
+
+
+def test_fast_handover_may_overlap():
+    result = fake_result(FAST, "split", handover_s=6.5, overlap_s=0.15)
+    assert find_missed_targets(result) == []
+
+
+@pytest.mark.parametrize("fault_name", sorted(UNGUARANTEED_FAULTS))
+@pytest.mark.parametrize("setup", [SAFE, THIRDVOTE_ON_BOTH], ids=str)
+def test_fault_without_guarantee_may_overlap(setup, fault_name):
+    result = fake_result(setup, fault_name, handover_s=6.5, overlap_s=28.0)
+    assert find_missed_targets(result) == []
+
+
+@pytest.mark.parametrize(
+    ("setup", "stock_s", "good_s", "slow_s", "missed"),
+    [
+        (SAFE, 10.0, 13.9, 14.2, "14.2 s, 1.42 times corosync-qnetd; the target is 1.4"),
+        (
+            Setup(DEFAULT_TOKEN_MS, TUNED_NODES, "safe"),
+            10.0,
+            13.9,
+            14.2,
+            "14.2 s, 1.42 times corosync-qnetd; the target is 1.4",
+        ),
+        (THIRDVOTE_ON_BOTH, 6.2, 6.5, 6.7, "6.7 s, 1.08 times corosync-qnetd; the target is 1.05"),
+        (
+            THIRDVOTE_ON_BOTH,
+            10.0,
+            7.1,
+            7.5,
+            "7.5 s, 1.25 times Corosync's own detection; the target is 1.2",
+        ),
+        (FAST, 10.0, 7.7, 8.1, "8.1 s, 1.35 times Corosync's own detection; the target is 1.3"),
+    ],
+    ids=["safe", "safe, tuned", "our daemon vs. qnetd", "our daemon vs. detection", "fast"],
+)
+def test_slow_failover_misses_the_target(setup, stock_s, good_s, slow_s, missed):
+    stock = fake_result(setup.with_qnetd, NODE_2_POWER_CUT, handover_s=stock_s)
+    good = fake_result(setup, NODE_2_POWER_CUT, handover_s=good_s)
+    slow = fake_result(setup, NODE_2_POWER_CUT, handover_s=slow_s)
+
+    assert find_missed_targets(stock, good) == []
+    assert find_missed_targets(stock, slow) == [f"{setup}, power cuts: {missed}"]
+
+
+def test_target_averages_the_power_cuts_of_both_nodes():
+    """The limit is 1.4 times the stock server's 10 s."""
+    results = [
+        fake_result(STOCK, NODE_2_POWER_CUT, handover_s=10.0),
+        fake_result(SAFE, NODE_1_POWER_CUT, handover_s=15.0),
+        fake_result(SAFE, NODE_2_POWER_CUT, handover_s=12.0),
+    ]
+    slow = fake_result(SAFE, NODE_1_POWER_CUT, handover_s=16.0)
+
+    assert find_missed_targets(*results) == []
+    assert len(find_missed_targets(*results, slow)) == 1
+
+
+@pytest.mark.parametrize(("runs", "expected_phases"), [(1, [0.5]), (5, [0.1, 0.3, 0.5, 0.7, 0.9])])
+def test_runs_of_a_fault_are_spread_over_a_heartbeat(runs, expected_phases):
+    plans = build_plans(DEFAULT_TOKEN_MS, runs, SERVERS, fault_filters=(), parallel_clusters=2)
+
+    phases_by_fault: dict[tuple[Setup, str], list[float]] = {}
+    for setup, plan in plans:
+        for fault in plan.faults:
+            phases_by_fault.setdefault((setup, fault.name), []).append(fault.moment)
+    setup_count = sum(map(len, VARIANTS_BY_NODES.values()))
+    assert len(phases_by_fault) == setup_count * len(FAULTS)
+    for phases in phases_by_fault.values():
+        assert sorted(phases) == pytest.approx(expected_phases)
+
+
+@pytest.mark.parametrize("token_ms", TOKEN_TIMEOUTS_MS)
+def test_fault_filter_selects_only_power_cuts(token_ms):
+    plans = list(
+        build_plans(token_ms, runs=2, servers=SERVERS, fault_filters=["power"], parallel_clusters=5)
+    )
+
+    fault_names = {fault.name for _, plan in plans for fault in plan.faults}
+    assert fault_names == {NODE_1_POWER_CUT, NODE_2_POWER_CUT}
+    assert {plan.settings.token_ms for _, plan in plans} == {token_ms}
+
+
+def test_saving_keeps_results_that_were_not_remeasured(tmp_path, monkeypatch):
+    path = tmp_path / "handover.json"
+    earlier = {"runs": ["an earlier one"], "tables": {"a": {"row": {"one": "1", "two": "2"}}}}
+    path.write_text(json.dumps(earlier))
+    monkeypatch.setattr(handover, "HANDOVER_PATH", path)
+    monkeypatch.setattr(handover.documents, "main", lambda: None)
+
+    handover.save_tables({"a": {"row": {"two": "3"}}, "b": {"row": {"one": "4"}}})
+
+    stored = json.loads(path.read_text())
+    assert stored["tables"] == {"a": {"row": {"one": "1", "two": "3"}}, "b": {"row": {"one": "4"}}}
+    earlier_run, new_run = stored["runs"]
+    assert earlier_run == "an earlier one"
+    assert new_run.startswith("`python ")

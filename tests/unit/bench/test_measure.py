@@ -1,0 +1,54 @@
+"""Smoke tests that run the benchmarks against real arbitrators, with a minimal workload."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from bench import group, restart, scale
+from bench.probe import ECHO, VOTE_AFTER_PEER_STOP, VOTE_AFTER_RING_CHANGE, VOTE_ON_JOIN
+from bench.results import MEDIAN, THIRDVOTE_STOCK, Results
+from bench.run import QUICK_PLAN, Run
+from tests.support.servers.etcd import needs_etcd
+
+pytestmark = pytest.mark.slow
+
+MINIMAL_PLAN = replace(
+    QUICK_PLAN,
+    scale_timeouts_s={1: 20.0, 2: 20.0},
+    restart_clusters=2,
+    restart_degraded_clusters=1,
+    echo_count=5,
+    decision_count=1,
+    group_clusters=1,
+    group_join_count=1,
+    ledger_duration_s=0.01,
+)
+
+
+def test_scale_and_restart_record_their_metrics(tmp_path):
+    run = Run(MINIMAL_PLAN, (THIRDVOTE_STOCK,), Results(), tmp_path, log=lambda text: None)
+
+    async def measure():
+        await scale.measure(run)
+        await restart.measure(run)
+
+    asyncio.run(measure())
+
+    assert run.results.failures == []
+    for metric in (ECHO, VOTE_ON_JOIN, VOTE_AFTER_PEER_STOP, VOTE_AFTER_RING_CHANGE):
+        assert run.results.cluster_counts(f"{metric}, {MEDIAN}") == [1, 2]
+    assert len(run.results.curves[restart.DEGRADED_RECOVERY][THIRDVOTE_STOCK]) == 1
+    assert len(run.results.curves[restart.HEALTHY_RECOVERY][THIRDVOTE_STOCK]) == 2
+
+
+@needs_etcd
+def test_group_records_ledger_join_and_failover_metrics(tmp_path):
+    run = Run(MINIMAL_PLAN, (), Results(), tmp_path, log=lambda text: None)
+
+    asyncio.run(group.measure(run))
+
+    for deployment in group.DEPLOYMENT_NAMES:
+        assert run.results.get(deployment, group.SERIAL_RATE)
+        for metric in (VOTE_ON_JOIN, group.RECOVERY_AFTER_STOP, group.RECOVERY_AFTER_KILL):
+            assert run.results.get(deployment, f"{metric}, {MEDIAN}", clusters=1)

@@ -1,0 +1,66 @@
+"""Tests for the Markdown tables and charts of `python -m bench`."""
+
+import pytest
+
+from bench import group
+from bench.charts import draw_charts
+from bench.performance_tables import FORMATTERS
+from bench.probe import ECHO
+from bench.restart import HEALTHY_RECOVERY
+from bench.results import QNETD, THIRDVOTE_SAFE, THIRDVOTE_STOCK, Results
+from bench.scale import MEMORY
+from tests.style.tree import ROOT
+
+pytestmark = pytest.mark.slow
+
+
+def make_results():
+    failure = "corosync-qnetd, 5,000 clusters: not done within 120 s"
+    results = Results(environment={"date": "2026-12-17"}, failures=[failure])
+    results.add_times(QNETD, ECHO, [0.002, 0.004], clusters=1_000)
+    results.add_times(THIRDVOTE_STOCK, ECHO, [0.0002, 0.0003], clusters=1_000)
+    results.add_times(THIRDVOTE_SAFE, ECHO, [0.00015], clusters=5_000)
+    results.add(THIRDVOTE_SAFE, MEMORY, 1e8, clusters=1_000)
+    results.add_curve(THIRDVOTE_SAFE, HEALTHY_RECOVERY, [1.0, 2.0, 3.0])
+    return results
+
+
+def test_row_lists_each_server_and_its_ratio_to_qnetd():
+    """A cell has the median, the 99th percentile and the maximum."""
+    rows = FORMATTERS["echo"](make_results()).splitlines()
+
+    row = "| 1,000 | 3.00 / 4.00 / 4.00 ms | 250 / 300 / 300 µs | – | 0.083 / 0.075 / 0.075 | – |"
+    assert row in rows
+    assert "| 5,000 | – | – | 150 / 150 / 150 µs | – | – |" in rows
+
+
+@pytest.mark.parametrize("table", ["start", "ledger"])
+def test_table_without_values_becomes_a_note(table):
+    assert FORMATTERS[table](make_results()) == "Not measured this time."
+
+
+def test_group_table_compares_both_deployments():
+    results = Results()
+    results.add(group.STANDALONE, group.SERIAL_RATE, 1_162)
+    results.add_times(group.GROUP, group.RECOVERY_AFTER_STOP, [3.0, 5.0], clusters=5_000)
+
+    rows = FORMATTERS["group"](results).splitlines()
+
+    assert "| votes a second in the ledger, one after the other | 1,162 | – |" in rows
+    label = "vote back after the arbitrator was stopped, 5,000 clusters"
+    assert f"| {label} | – | 4.00 / 5.00 / 5.00 s |" in rows
+
+
+def draw_and_read_charts(directory):
+    directory.mkdir()
+    draw_charts(make_results(), directory)
+    return {path.name: path.read_bytes() for path in directory.iterdir()}
+
+
+def test_charts_are_reproducible(tmp_path):
+    first = draw_and_read_charts(tmp_path / "once")
+    second = draw_and_read_charts(tmp_path / "again")
+
+    assert first == second
+    committed_names = {path.name for path in (ROOT / "bench" / "images").glob("performance-*.svg")}
+    assert first.keys() == committed_names

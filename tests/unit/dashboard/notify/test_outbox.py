@@ -1,0 +1,281 @@
+"""Tests for the outbox, which holds messages until they are delivered.
+
+Of the three `TARGETS`, the first gets every message, the second only urgent ones, and the third
+only those about the cluster "branch". A fake `send` returns an error text, or None for success.
+"""
+
+from __future__ import annotations
+
+import threading
+from dataclasses import replace
+from datetime import UTC, datetime
+from time import monotonic
+from types import SimpleNamespace
+
+import pytest
+
+from tests.support.fakes.notification_servers import FakeSmtpServer
+from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
+from thirdvote.api.shapes import ProblemKind
+from thirdvote.dashboard.notify import delivery
+from thirdvote.dashboard.notify import outbox as outbox_module
+from thirdvote.dashboard.notify.delivery import deliver
+from thirdvote.dashboard.notify.messages import MessageItem
+from thirdvote.dashboard.notify.outbox import (
+    MAX_RETRY_S,
+    MIN_RETRY_S,
+    DeliveryResult,
+    Outbox,
+    format_local_time,
+)
+from thirdvote.dashboard.notify.rules import Alert, AlertState, NotificationKind
+from thirdvote.dashboard.notify.targets import parse_targets
+from thirdvote.errors import UserError
+
+UNFILTERED, URGENT, BRANCH = parse_targets(
+    "json://h/secret-one\nonly=urgent json://h/secret-two\nclusters=branch json://h/three", "x"
+)
+TARGETS = (UNFILTERED, URGENT, BRANCH)
+LOST = Alert(ProblemKind.LOST, "office", 2)
+
+
+def make_item(cluster="office"):
+    return MessageItem(
+        cluster=cluster,
+        is_urgent=False,
+        is_well=False,
+        title=f"{cluster}: node 2 is offline",
+        lines=("since then",),
+    )
+
+
+def enqueue(outbox, *items, at, targets=TARGETS):
+    """Queue one message, written at the time `at`."""
+    outbox.save({}, at, items, targets)
+
+
+def deliver_all(outbox, send, targets=TARGETS):
+    """Deliver the due messages with a fake `send`, and return the results."""
+    return list(deliver(outbox, targets, "", send))
+
+
+@pytest.fixture
+def outbox(tmp_path):
+    return Outbox(tmp_path)
+
+
+def test_alert_states_are_persisted(outbox, tmp_path):
+    ledger_alert = Alert(NotificationKind.LEDGER)
+    state = AlertState(since=5.0, occurrences=(1.0, 5.0), ended_at=9.0, notified_at=True)
+    outbox.save(
+        {LOST: state, ledger_alert: AlertState(since=1.0, occurrences=(1.0,))}, 10.0, (), ()
+    )
+    outbox.save({ledger_alert: None}, 10.0, (), ())  # None deletes the alert.
+    outbox.record_shutdown(12.5)
+
+    alerts, stopped_at = Outbox(tmp_path).load()
+
+    assert alerts == {LOST: state}
+    assert stopped_at == 12.5
+
+
+def test_message_is_queued_only_for_matching_targets(outbox):
+    assert outbox.next_attempt_at() is None
+
+    enqueue(outbox, make_item(), at=10.0)
+    assert outbox.next_attempt_at() == 0.0
+
+    (message,) = outbox.get_due_messages(UNFILTERED, now=10.0)
+    assert message.time == 10.0
+    assert message.items == (make_item(),)
+    assert (
+        outbox.get_due_messages(URGENT, now=10.0) == outbox.get_due_messages(BRANCH, now=10.0) == ()
+    )
+
+    outbox.record_sent(UNFILTERED, message.id, 11.0)
+    assert outbox.next_attempt_at() is None
+    assert outbox.get_state(UNFILTERED).waiting == 0
+    assert outbox.get_state(UNFILTERED).sent_at == "1970-01-01T00:00:11+00:00"
+
+
+def test_retry_delay_grows_after_failures(outbox):
+    now = 100.0
+    enqueue(outbox, make_item(), at=10.0)
+
+    delays = []
+    for _ in range(9):
+        outbox.record_failure(UNFILTERED, "refused", now)
+        delays.append(outbox.next_attempt_at() - now)
+
+    assert delays[:3] == [MIN_RETRY_S, 2 * MIN_RETRY_S, 4 * MIN_RETRY_S]
+    assert delays[-1] == MAX_RETRY_S
+    assert outbox.get_due_messages(UNFILTERED, now) == ()
+    assert len(outbox.get_due_messages(UNFILTERED, now + MAX_RETRY_S)) == 1
+    state = outbox.get_state(UNFILTERED)
+    assert state.failures == 9
+    assert state.problem == "refused"
+
+
+def test_clock_set_back_does_not_delay_retry(outbox):
+    enqueue(outbox, make_item(), at=10.0)
+    outbox.record_failure(UNFILTERED, "refused", datetime.now(UTC).timestamp() + 86_400.0)
+    assert outbox.next_attempt_at() == 0.0
+
+
+def test_new_message_triggers_immediate_retry(outbox):
+    enqueue(outbox, make_item(), at=10.0)
+    outbox.record_failure(UNFILTERED, "refused", now=100.0)
+    assert outbox.get_due_messages(UNFILTERED, now=101.0) == ()
+
+    enqueue(outbox, make_item("branch"), at=101.0)
+    assert [message.time for message in outbox.get_due_messages(UNFILTERED, now=101.0)] == [
+        10.0,
+        101.0,
+    ]
+
+
+def test_queue_is_bounded_and_dropped_with_its_target(outbox, monkeypatch):
+    monkeypatch.setattr(outbox_module, "MAX_QUEUED_MESSAGES", 5)
+    for number in range(5 + 3):
+        enqueue(outbox, make_item(), at=float(number))
+    assert outbox.get_due_messages(UNFILTERED, now=1e6)[0].time == 3.0
+
+    outbox.keep_only([URGENT])
+    assert outbox.next_attempt_at() is None
+
+
+def test_file_contains_no_secret_and_is_private(outbox):
+    enqueue(outbox, make_item(), at=10.0)
+    assert b"secret" not in outbox.path.read_bytes()
+    assert outbox.path.stat().st_mode & 0o777 == 0o600
+
+
+def test_corrupt_file_is_replaced(outbox, tmp_path):
+    with pytest.raises(UserError, match="cannot be used"):
+        Outbox(tmp_path / "nowhere").load()
+    outbox.path.write_bytes(b"no database " * 100)
+    with pytest.raises(UserError, match="was damaged"):
+        outbox.load()
+
+    assert outbox.load() == ({}, None)
+    assert (tmp_path / "notify.db.broken").exists()
+
+
+def test_each_target_gets_its_items_oldest_first(outbox):
+    sent: list[tuple[str, str]] = []
+
+    def send(url, text):
+        sent.append((url.rpartition("/")[2], text.title))
+
+    enqueue(outbox, make_item("office"), at=1.0)
+    enqueue(outbox, make_item("office"), make_item("branch"), at=2.0)
+    assert {result.error for result in deliver(outbox, TARGETS, "", send)} == {None}
+    assert [title for name, title in sent if name == "secret-one"] == [
+        "delayed: office: node 2 is offline",
+        "delayed: office: node 2 is offline; branch: node 2 is offline",
+    ]
+    assert [title for name, title in sent if name == "three"] == [
+        "delayed: branch: node 2 is offline"
+    ]
+    assert list(deliver(outbox, TARGETS, "", send)) == []
+
+
+def test_late_message_is_marked_as_delayed(outbox):
+    """Its content may be out of date."""
+    sent = []
+    enqueue(outbox, make_item(), at=1.0, targets=[UNFILTERED])
+    enqueue(outbox, make_item(), at=datetime.now(UTC).timestamp(), targets=[UNFILTERED])
+
+    deliver_all(outbox, lambda url, message: sent.append(message), targets=[UNFILTERED])
+
+    late, timely = sent
+    assert late.title == "delayed: office: node 2 is offline"
+    assert late.body == f"written on {format_local_time(1.0)}, and not sent until now\nsince then"
+    assert timely.title == "office: node 2 is offline"
+    assert timely.body == "since then"
+
+
+def test_commands_are_adapted_to_container(outbox, monkeypatch):
+    monkeypatch.setenv("container", "oci")
+    item = replace(make_item(), lines=("type on the arbitrator: `thirdvote release office`",))
+    enqueue(outbox, item, at=1.0, targets=[UNFILTERED])
+    sent = []
+
+    deliver_all(outbox, lambda url, message: sent.append(message), targets=[UNFILTERED])
+
+    (message,) = sent
+    last_line = message.body.splitlines()[-1]
+    assert (
+        last_line == "type on the arbitrator: `docker exec -it thirdvote thirdvote release office`"
+    )
+
+
+def test_slow_target_does_not_delay_others(outbox, monkeypatch):
+    skipped_s = 0.0
+    fake_time = SimpleNamespace(time=delivery.time.time, monotonic=lambda: monotonic() + skipped_s)
+    monkeypatch.setattr(delivery, "time", fake_time)
+    unblock = threading.Event()
+
+    def send(url, message):
+        if url.endswith("secret-one"):
+            unblock.wait(WAIT_TIMEOUT_S)
+
+    enqueue(outbox, make_item("branch"), at=1.0)
+    results = []
+    for result in deliver(outbox, TARGETS, "", send):
+        results.append(result)
+        # Once the fast target has its message, let the slow one run out of time.
+        skipped_s = delivery.BATCH_TIMEOUT_S
+    unblock.set()
+
+    first_result, *later_results = results
+    assert first_result == DeliveryResult("json (x, line 3)")
+    assert DeliveryResult("json (x, line 1)", "no answer within 60 s") in later_results
+    assert outbox.get_state(UNFILTERED).waiting == 1
+
+
+def test_no_send_starts_that_could_exceed_batch_timeout(outbox, monkeypatch):
+    # A batch has time for only one message per target.
+    monkeypatch.setattr(delivery, "SERVICE_TIMEOUT_S", delivery.BATCH_TIMEOUT_S / 2 + 1)
+    enqueue(outbox, make_item(), at=1.0)
+    enqueue(outbox, make_item(), at=2.0)
+
+    first_batch = deliver_all(outbox, send=lambda url, message: None)
+    assert first_batch == [DeliveryResult("json (x, line 1)")]
+    assert outbox.get_state(UNFILTERED).waiting == 1
+    assert outbox.next_attempt_at() == 0.0
+
+    second_batch = deliver_all(outbox, send=lambda url, message: None)
+    assert second_batch == [DeliveryResult("json (x, line 1)")]
+
+
+def test_other_messages_wait_after_a_failure(outbox):
+    enqueue(outbox, make_item(), at=1.0)
+    enqueue(outbox, make_item(), at=2.0)
+
+    results = deliver_all(outbox, send=lambda url, message: "refused")
+
+    assert results == [DeliveryResult("json (x, line 1)", "refused")]
+    assert outbox.get_state(UNFILTERED).waiting == 2
+
+
+@pytest.mark.parametrize(
+    ("query", "sender"),
+    [
+        ("", "thirdvote <me@home.example>"),
+        ("&from=Our%20cluster", "Our cluster <me@home.example>"),
+        ("&from=nas@home.example", "nas@home.example"),
+    ],
+)
+def test_email_login_is_default_sender(query, sender):
+    with FakeSmtpServer() as smtp:
+        url = f"mailto://me%40home.example@127.0.0.1:{smtp.port}?to=admin@home.example{query}"
+        error = delivery.send(
+            url,
+            delivery.TEST_MESSAGE,
+        )
+        assert error is None
+
+        (mail,) = smtp.wait(1)
+
+    assert mail["from"] == sender

@@ -1,0 +1,72 @@
+"""Tests that mail server certificates are verified with every version of apprise."""
+
+import os
+import smtplib
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.fakes.notification_servers import FakeSmtpServer
+from tests.support.samples.tls_material import make_authority
+from thirdvote.dashboard.notify import smtp_tls
+
+OLD_APPRISE = "apprise==1.2.0"
+
+SEND_SCRIPT = """
+import sys
+from thirdvote.dashboard.notify.delivery import TEST_MESSAGE, AppriseLogCapture, send
+AppriseLogCapture()
+for url in sys.argv[1:]:
+    print(send(url, TEST_MESSAGE))
+"""
+
+
+@pytest.fixture
+def mail_server(tmp_path):
+    """Yield a mail server whose certificate this machine does not trust."""
+    certificate = make_authority(tmp_path / "authority").issue("mail.example.org")
+    with FakeSmtpServer(certificate=certificate) as server:
+        yield server
+
+
+def test_certificate_is_verified_unless_disabled(mail_server, monkeypatch):
+    for name in ("SMTP", "SMTP_SSL"):
+        monkeypatch.setattr(smtplib, name, getattr(smtplib, name))  # Restored after the test.
+    smtp_tls.patch_smtplib(True)
+    with (
+        smtplib.SMTP("127.0.0.1", mail_server.port) as server,
+        pytest.raises(OSError, match="certificate verify failed"),
+    ):
+        server.starttls()
+    smtp_tls.patch_smtplib(False)
+    with smtplib.SMTP("127.0.0.1", mail_server.port) as server:
+        reply_code, _ = server.starttls()
+
+    assert reply_code == 220
+
+
+@pytest.mark.slow
+def test_old_apprise_rejects_untrusted_certificate(mail_server, tmp_path):
+    """The password must not be sent to such a server."""
+    uv = Path(sys.executable).with_name("uv")
+    subprocess.run(
+        [uv, "pip", "install", "--quiet", "--target", tmp_path / "old", OLD_APPRISE], check=True
+    )
+    url = f"mailtos://127.0.0.1:{mail_server.port}?to=you@example.org&from=me@example.org"
+    python_path = os.pathsep.join([str(tmp_path / "old"), *sys.path])
+    command = [sys.executable, "-W", "ignore", "-c", SEND_SCRIPT, url, f"{url}&verify=no"]
+    result = subprocess.run(
+        command,
+        env={**os.environ, "PYTHONPATH": python_path},
+        capture_output=True,
+        text=True,
+        check=True,
+    )
+    verified_error, unverified_error = result.stdout.splitlines()
+
+    assert "certificate verify failed" in verified_error
+    assert "&verify=no" in verified_error
+    assert unverified_error == "None"
+    assert len(mail_server.messages) == 1

@@ -1,0 +1,623 @@
+"""Tests for the HTML pages as served to a browser without JavaScript.
+
+Unless a test passes its own clusters, `create_dashboard` has three: "office" is healthy, "branch"
+is split, and "attic" has lost node 2. `tests/e2e/test_dashboard_browser.py` uses a real browser.
+"""
+
+import csv
+import gzip
+import io
+import re
+from dataclasses import replace
+from datetime import UTC, datetime
+
+import pytest
+from starlette.testclient import TestClient
+
+from tests.support.fakes.notification_servers import FakeWebhookServer
+from tests.support.samples.clusters import (
+    BOOT_GUARD_TIMEOUTS,
+    REJECTED_NODE,
+    UNAUTHENTICATED_PEERS,
+    build_cluster,
+    build_degraded_cluster,
+    build_node_names,
+    build_split_cluster,
+    build_stale_rejoined_cluster,
+    build_stale_waiting_cluster,
+)
+from tests.support.samples.groups import with_third_arbitrator
+from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
+from tests.support.servers.dashboard import NOW, STATUS, FakeHistoryStore, create_dashboard, log_in
+from tests.support.servers.dashboard_with_samples import (
+    make_sample_api_events,
+    make_sample_clusters,
+    make_sample_log_events,
+)
+from thirdvote.api.shapes import (
+    Absent,
+    Certificates,
+    ClusterTimes,
+    Ending,
+    Event,
+    KeptHistory,
+    Level,
+)
+from thirdvote.common.explain.node_commands import ADDRESS_PLACEHOLDER
+from thirdvote.core.settings import SYSTEM_CONFIG
+from thirdvote.dashboard.app import make_app
+from thirdvote.dashboard.context import DashboardContext
+from thirdvote.dashboard.pages import routes
+from thirdvote.dashboard.pages.text import cluster_path
+from thirdvote.errors import UserError
+
+HOSTILE_NAME = "<img src=x onerror=alert(1)>\"'\u202e"
+
+
+def cluster_links(overview):
+    """Return the targets of the links in the headings of the cluster cards."""
+    return re.findall(r'<h2><a href="([^"]*)">', overview)
+
+
+def sample_history(cluster):
+    """Return a history with the sample events, which end an hour ago."""
+    return FakeHistoryStore(make_sample_api_events(cluster, datetime.now(UTC)))
+
+
+def make_client(directory, *clusters, history=None):
+    return TestClient(make_app(create_dashboard(directory, *clusters, history=history).context))
+
+
+def test_overview_lists_every_cluster(tmp_path):
+    page = make_client(tmp_path).get("/").text
+    assert cluster_links(page) == [
+        "/clusters/attic",
+        "/clusters/branch",
+        "/clusters/office",
+    ]
+    assert "<h1>2 clusters have warnings</h1>" in page
+    assert "The nodes cannot reach each other; node 1 keeps running." in page
+
+
+@pytest.mark.parametrize(
+    ("cluster", "warning"),
+    [
+        (build_degraded_cluster(released=(2,)), "do not start node 2 yet"),
+        (build_stale_rejoined_cluster(), "a guest may be running on two nodes"),
+    ],
+)
+def test_headings_and_titles_carry_the_hazard(tmp_path, cluster, warning):
+    browser = make_client(tmp_path, cluster)
+    assert f"<h1>office: {warning}</h1>" in browser.get("/").text
+
+    for path in ("/", "/clusters/office"):
+        page = browser.get(path).text
+        assert f"<title>office: {warning}" in page
+        assert "healthy" not in page
+
+
+def test_hazard_is_listed_before_a_critical_cluster(tmp_path):
+    critical = build_stale_waiting_cluster(name="attic")
+    hazardous = build_degraded_cluster(released=(2,))
+
+    page = make_client(tmp_path, critical, hazardous).get("/").text
+
+    assert "<h1>office: do not start node 2 yet; 1 more cluster needs attention</h1>" in page
+    assert cluster_links(page) == ["/clusters/office", "/clusters/attic"]
+
+
+def test_boot_guard_is_recommended_without_an_alert(tmp_path):
+    bounds = replace(build_cluster().bounds, assumed_token_ms=3_000)
+    browser = make_client(tmp_path, build_cluster(ha_guests="possible", bounds=bounds))
+    overview = browser.get("/").text
+    assert "<h1>The cluster is healthy</h1>" in overview
+    assert 'href="/clusters/office#boot-guard"' in overview
+
+    page = browser.get("/clusters/office").text
+    assert 'id="boot-guard"' in page
+    assert page.count("<code>thirdvote tune</code>") == 1
+
+
+def test_release_form_names_the_takeover_command(tmp_path, monkeypatch):
+    dashboard = create_dashboard(tmp_path, build_stale_waiting_cluster(times=BOOT_GUARD_TIMEOUTS))
+    lost = {
+        "node": 1,
+        "connected": False,
+        "why": "knows-guests",
+        "address": None,
+        "last_heard": None,
+    }
+
+    async def request(self, message):
+        if message["command"] != "release":
+            raise UserError("the arbitrator does not answer")
+        return {"lost": [lost], "seen_at": NOW, "released": [1]}
+
+    monkeypatch.setattr(type(dashboard.context.arbitrator), "request", request)
+    browser = TestClient(make_app(dashboard.context), headers={"Accept": "text/html"})
+    csrf = log_in(browser, dashboard)
+
+    form = browser.get("/clusters/office").text.partition('id="release-1"')[2]
+    advice = form.partition("<button")[0]
+    assert "It is safer to run <code>thirdvote-take-over</code> on node 2 instead." in advice
+    result = browser.post(
+        "/act/release", data={"csrf": csrf, "cluster": "office", "node": "1"}
+    ).text
+    assert "you still have to run <code>thirdvote-take-over</code> on node 2." in result
+
+
+def test_empty_overview_links_to_enrolment(tmp_path):
+    dashboard = create_dashboard(tmp_path)
+    dashboard.context.live_state.clusters.clear()
+    page = TestClient(make_app(dashboard.context)).get("/").text
+
+    assert "No cluster has connected yet" in page
+    assert 'href="/enrol">Connect the first cluster' in page
+
+
+def test_known_cluster_is_awaited_after_a_restart(tmp_path):
+    dashboard = create_dashboard(tmp_path, build_cluster(), build_cluster(name=HOSTILE_NAME))
+    dashboard.context.live_state.clusters = {}
+    dashboard.context.live_state.set_clusters(
+        [], NOW, [Absent(name=name, awaited=True) for name in ("office", HOSTILE_NAME)]
+    )
+    browser = TestClient(make_app(dashboard.context))
+    page = browser.get("/").text
+    assert "<h1>Waiting for 2 clusters</h1>" in page
+    assert "No cluster has connected yet" not in page
+    assert "2 clusters have not connected again yet" in page
+
+    for name in ("office", HOSTILE_NAME):
+        response = browser.get(cluster_path(name))
+        assert response.status_code == 200
+        assert "because the arbitrator has just started" in response.text
+    assert browser.get("/clusters/other").status_code == 404
+
+
+def test_enrolment_events_are_labelled(tmp_path):
+    event = Event(
+        id=1,
+        time=NOW,
+        level=Level.INFO,
+        event="enrolment",
+        text="https listens on *:5443",
+        cluster=None,
+        node=None,
+        address=None,
+    )
+    page = make_client(tmp_path, history=FakeHistoryStore([event])).get("/events").text
+    assert '<span class="who">enrolment</span>' in page
+
+
+@pytest.mark.parametrize("path", ["/", cluster_path(HOSTILE_NAME), "/events"])
+def test_names_are_escaped(path, tmp_path):
+    cluster = build_split_cluster(name=HOSTILE_NAME)
+    browser = make_client(tmp_path, cluster, history=sample_history(HOSTILE_NAME))
+
+    response = browser.get(path)
+
+    assert response.status_code == 200
+    assert "<img" not in response.text
+    assert "&lt;img src=x onerror=alert(1)&gt;" in response.text
+
+
+@pytest.mark.parametrize("path", ["/", "/clusters/office", "/events"])
+def test_node_names_are_escaped(tmp_path, path):
+    events = make_sample_api_events("office", datetime.now(UTC))
+    history = FakeHistoryStore([replace(event, node_name=HOSTILE_NAME) for event in events])
+    cluster = build_split_cluster(names=build_node_names(HOSTILE_NAME, HOSTILE_NAME * 20))
+
+    page = make_client(tmp_path, cluster, history=history).get(path).text
+
+    assert "&lt;img src=x" in page
+    assert "<img" not in page
+
+
+def test_naming_nodes_requires_login(tmp_path):
+    dashboard = create_dashboard(
+        tmp_path,
+        build_split_cluster(),
+        build_degraded_cluster(name="attic", names=build_node_names("pve1", "pve2")),
+    )
+    browser = TestClient(make_app(dashboard.context))
+    office, attic = (browser.get(f"/clusters/{name}").text for name in ("office", "attic"))
+    assert "Log in to give them some" in office
+    assert "have no names" not in attic
+    assert "/act/name-node" not in attic
+    assert "<h3>Node 1</h3>" in office
+    assert '<bdi title="pve1 (node 1)">pve1</bdi></h3>' in attic
+
+    log_in(browser, dashboard)
+    office, attic = (browser.get(f"/clusters/{name}").text for name in ("office", "attic"))
+    assert office.count("The nodes have no names yet.") == 1
+    assert 'name="name" value="pve2"' in attic
+
+
+def test_cluster_page_has_reasons_events_and_failures(tmp_path):
+    browser = make_client(tmp_path, build_split_cluster(), history=sample_history("office"))
+
+    page = browser.get("/clusters/office").text
+
+    assert "no: the other half has node 1, the tie-breaker" in page
+    assert "If the arbitrator fails" in page
+    assert "joined with ffsplit" in page
+
+
+def get_cluster_page(directory, cluster):
+    return make_client(directory, cluster).get(cluster_path(cluster.name)).text
+
+
+def test_assumed_token_timeout_is_noted(tmp_path):
+    reported = build_cluster()
+    assumed = replace(reported, bounds=replace(reported.bounds, assumed_token_ms=3_000))
+
+    assert "These times apply with <code>token: 3000</code>" in get_cluster_page(tmp_path, assumed)
+    assert "These times apply" not in get_cluster_page(tmp_path, reported)
+
+
+def test_reported_timeouts_show_their_date(tmp_path):
+    times = ClusterTimes(
+        token_ms=3_000,
+        timeout_ms=2_500,
+        sync_timeout_ms=30_000,
+        wait_for_all=False,
+        told_on="2026-12-22",
+    )
+
+    healthy_page = get_cluster_page(tmp_path, build_cluster(times=times))
+    degraded_page = get_cluster_page(tmp_path, build_degraded_cluster(times=times))
+
+    note = "These times apply to the token timeout that the cluster reported on 2026-12-22: 3000 ms"
+    assert note in healthy_page
+    # With only one node left, there is no failover time to explain.
+    assert "These times apply" not in degraded_page
+
+
+def test_every_cluster_state_renders(tmp_path):
+    samples = make_sample_clusters(datetime.now(UTC))
+    browser = make_client(tmp_path, *samples)
+    assert {browser.get(cluster_path(cluster.name)).status_code for cluster in samples} == {200}
+
+
+def test_offline_cluster_has_page_and_unknown_is_404(tmp_path):
+    dashboard = create_dashboard(tmp_path)
+    dashboard.context.live_state.set_cluster("office", None, NOW)
+    browser = TestClient(make_app(dashboard.context))
+
+    assert "No node is connected" in browser.get("/clusters/office").text
+    assert browser.get("/clusters/nowhere").status_code == 404
+    assert browser.get("/nowhere").status_code == 404
+
+
+def test_offline_cluster_page_offers_removal(tmp_path):
+    dashboard = create_dashboard(tmp_path)
+    dashboard.context.live_state.set_cluster("office", None, NOW)
+    browser = TestClient(make_app(dashboard.context))
+    assert "log in</a> and remove it from the list" in browser.get("/clusters/office").text
+
+    log_in(browser, dashboard)
+    assert '<a href="#forget">remove it from the list</a>' in browser.get("/clusters/office").text
+
+
+def test_events_are_filtered_and_exported(tmp_path):
+    browser = make_client(tmp_path, history=sample_history("office"))
+
+    page = browser.get("/events?q=tie-breaker").text
+    csv_rows = csv.DictReader(io.StringIO(browser.get("/events.csv?q=tie-breaker").text))
+    json_events = browser.get("/events.json?q=tie-breaker").json()
+
+    assert page.count('<li id="event-') == 2
+    assert [row["node"] for row in csv_rows] == ["1", "2"]
+    assert [event["node"] for event in json_events] == [1, 2]
+
+
+def test_static_files_exist_and_are_cached(tmp_path):
+    browser = make_client(tmp_path)
+    paths = re.findall(r'"(/static/[^"]+)"', browser.get("/").text)
+    assert len(paths) == 3
+    assert all(browser.get(path).headers["cache-control"].endswith("immutable") for path in paths)
+    assert browser.get("/static/routes.py").status_code == 404
+
+
+def test_long_pages_are_compressed(tmp_path):
+    response = make_client(tmp_path).get("/", headers={"Accept-Encoding": "identity"})
+    assert "content-encoding" not in response.headers
+
+    with make_client(tmp_path).stream("GET", "/", headers={"Accept-Encoding": "gzip"}) as packed:
+        raw = b"".join(packed.iter_raw())
+    assert b"<h1>2 clusters" in gzip.decompress(raw)
+    assert len(raw) == int(packed.headers["content-length"])
+
+
+class FakeUnreadableHistory(FakeHistoryStore):
+    async def events(self, selection):
+        raise UserError("the disk is full", "make room")
+
+
+def test_current_state_is_shown_without_history(tmp_path):
+    browser = make_client(tmp_path, build_split_cluster(), history=FakeUnreadableHistory())
+    page = browser.get("/clusters/office").text
+    assert "The nodes cannot reach each other" in page
+    assert "the history cannot be read" in page
+    assert "The history cannot be read" in browser.get("/events").text
+    assert browser.get("/events.csv").status_code == 503
+
+
+def test_excess_events_are_drawn_as_gap(tmp_path):
+    now = datetime.now(UTC).isoformat()
+    event = Event(
+        id=0, time=now, level=Level.INFO, event="changed", text="x", cluster="office", node=1
+    )
+    history = FakeHistoryStore([replace(event, id=number) for number in range(1_100)])
+    browser = make_client(tmp_path, build_split_cluster(), history=history)
+
+    page = browser.get("/clusters/office").text
+
+    assert "there are too many events" in page
+    assert page.count('<li id="event-') == 30
+
+
+def test_pages_work_without_the_arbitrator(tmp_path):
+    dashboard = create_dashboard(tmp_path)
+    browser = TestClient(make_app(dashboard.context))
+    dashboard.context.live_state.set_status(STATUS)
+    dashboard.context.live_state.set_status(None)
+    assert "The arbitrator does not answer. Its last answer was at <time" in browser.get("/").text
+
+    for path in ("/certificates", "/enrol"):
+        assert browser.get(path).status_code == 200
+        assert "does not answer" in browser.get(path).text
+
+
+def test_readyz_fails_while_ledger_is_failing(tmp_path):
+    dashboard = create_dashboard(tmp_path)
+    assert TestClient(make_app(dashboard.context)).get("/readyz").status_code == 200
+
+    dashboard.context.live_state.set_status(
+        replace(STATUS, ledger=replace(STATUS.ledger, state="failing", problem="the disk is full"))
+    )
+    response = TestClient(make_app(dashboard.context)).get("/readyz")
+    assert response.status_code == 503
+    assert response.text == "the arbitrator cannot give its vote to nodes that do not have it yet\n"
+
+
+def test_no_redirect_trusts_the_host_header(tmp_path):
+    """Send a request with an empty path, without even a slash."""
+    app = make_app(create_dashboard(tmp_path).context)
+
+    async def without_a_path(scope, receive, send):
+        await app({**scope, "path": "", "raw_path": b""}, receive, send)
+
+    response = TestClient(without_a_path).get(
+        "/", headers={"Host": "example"}, follow_redirects=False
+    )
+    assert response.status_code == 404
+    assert response.headers.get("location") is None
+
+
+def test_events_page_explains_notification_setup(tmp_path):
+    page = make_client(tmp_path).get("/events").text
+
+    _, _, instructions = page.partition("Nobody is notified")
+    assert "mailtos://USER:PASSWORD@HOST" in instructions
+    assert SYSTEM_CONFIG in instructions
+
+
+def test_notifications_can_be_tested_from_the_page(tmp_path, in_process_sender):
+    with FakeWebhookServer() as receiver:
+        dashboard = create_dashboard(tmp_path, notify=receiver.url())
+        browser = TestClient(make_app(dashboard.context), headers={"Accept": "text/html"})
+        assert "Send a test message" not in browser.get("/events").text
+
+        csrf = log_in(browser, dashboard)
+        page = browser.get("/events").text
+        assert "Send a test message" in page
+        assert "secret-token" not in page
+
+        result = browser.post("/act/test-notifications", data={"csrf": csrf, "next": "/events"})
+        reloaded = browser.get("/events")
+        assert "The test message was sent." in result.text
+        assert "The test message was sent." not in reloaded.text
+
+
+def test_refused_node_is_on_overview_and_cluster_page(tmp_path):
+    dashboard = create_dashboard(tmp_path, build_cluster())
+    dashboard.context.live_state.set_status(
+        replace(
+            STATUS,
+            refused=(replace(REJECTED_NODE, text=HOSTILE_NAME),),
+            strangers=UNAUTHENTICATED_PEERS,
+        )
+    )
+    browser = TestClient(make_app(dashboard.context))
+    overview = browser.get("/").text
+    assert "<h1>192.0.2.3 is refused</h1>" in overview
+    assert "40 connections without a valid certificate" in overview
+
+    for page in (overview, browser.get("/clusters/office").text):
+        assert "192.0.2.3 of office is refused: &lt;img" in page
+        assert "<img" not in page
+
+
+@pytest.mark.parametrize("path", ["/", "/events", "/clusters/office"])
+def test_arbitrator_problems_are_on_every_page(tmp_path, path):
+    dashboard = create_dashboard(tmp_path)
+    status = replace(STATUS, history=KeptHistory(problem="the disk is full"))
+    dashboard.context.live_state.set_status(status)
+
+    page = TestClient(make_app(dashboard.context)).get(path).text
+
+    assert "history cannot be written.<br>The disk is full." in page
+
+
+def test_overview_shows_certificate_warnings(tmp_path):
+    dashboard = create_dashboard(tmp_path)
+    damaged = Ending(text="the list was damaged: mend it")
+    key = Ending(text="no cluster can be connected: ca.key is open")
+    ending = Ending(
+        text="the certificate of 'web' expires on 2026-02-01", cluster="web", until="2026-02-01"
+    )
+
+    def visible_warnings(*warnings):
+        dashboard.context.live_state.set_status(
+            replace(STATUS, certificates=Certificates(warnings=warnings))
+        )
+        page = TestClient(make_app(dashboard.context)).get("/").text
+        phrases = (
+            "The list was damaged",
+            "No cluster can be connected",
+            "expires on 2026-02-01",
+            "2 certificates have to be renewed",
+        )
+        return [text for text in phrases if text in page]
+
+    assert visible_warnings(damaged, key) == ["The list was damaged", "No cluster can be connected"]
+    assert visible_warnings(damaged, ending) == ["The list was damaged", "expires on 2026-02-01"]
+    assert visible_warnings(ending, damaged, ending) == [
+        "The list was damaged",
+        "2 certificates have to be renewed",
+    ]
+
+
+class FakeContainerEnrolment:
+    """An enrolment service that does not know the address of its host."""
+
+    async def request(self, message):
+        if message["command"] == "status":
+            return {"status": {}}
+        if message["command"] == "token":
+            url = f"https://{ADDRESS_PLACEHOLDER}:5443/join/x"
+            return {
+                "url": url,
+                "cluster": "office",
+                "until": NOW,
+                "replace": False,
+                "address_guessed": True,
+            }
+        window = {
+            "window": 1,
+            "cluster": None,
+            "taken_by": None,
+            "done": False,
+            "replace": False,
+            "lasting": False,
+            "until": NOW,
+        }
+        return {
+            "window": window | {"signed": 0, "keys": 0},
+            "password": "a password",
+            "address": ADDRESS_PLACEHOLDER,
+            "port": 2222,
+            "host_keys": {"ED25519": "SHA256:x"},
+            "join_command": f"curl https://{ADDRESS_PLACEHOLDER}:5443/join/x | python3 -",
+            "join_command_without_curl": f"python3 -c '\"{ADDRESS_PLACEHOLDER}\"'",
+            "address_guessed": True,
+        }
+
+
+@pytest.mark.parametrize(
+    ("host", "is_usable"),
+    [("192.0.2.20:5480", True), ("localhost:5480", False), ("[::1]:5480", False)],
+)
+def test_join_command_uses_address_from_host_header(tmp_path, monkeypatch, host, is_usable):
+    monkeypatch.setattr(DashboardContext, "enrolment", FakeContainerEnrolment())
+    dashboard = create_dashboard(tmp_path)
+    browser = TestClient(make_app(dashboard.context), headers={"Host": host})
+    browser.post("/act/open-window", data={"csrf": log_in(browser, dashboard), "next": "/enrol"})
+    page = browser.get("/enrol", headers={"Accept": "text/html"}).text
+    address = "192.0.2.20" if is_usable else ADDRESS_PLACEHOLDER
+    for line in (
+        f"curl https://{address}:5443/join/x | python3 -",
+        f"pvecm qdevice setup {address}",
+    ):
+        assert line in page
+
+    assert ("If nodes reach this host at another address" in page) is is_usable
+    assert (f"Replace {ADDRESS_PLACEHOLDER} with the address of this host" in page) is not is_usable
+
+
+def test_command_with_a_local_name_has_a_warning(tmp_path, monkeypatch):
+    monkeypatch.setattr(DashboardContext, "enrolment", FakeContainerEnrolment())
+    dashboard = create_dashboard(tmp_path)
+    browser = TestClient(make_app(dashboard.context), headers={"Host": "nas.local:5480"})
+    browser.post("/act/open-window", data={"csrf": log_in(browser, dashboard), "next": "/enrol"})
+    page = browser.get("/enrol", headers={"Accept": "text/html"}).text
+
+    assert "<strong>Warning: nodes often cannot resolve a name like nas.local" in page
+
+
+def test_token_with_a_local_name_has_a_warning(tmp_path, monkeypatch):
+    monkeypatch.setattr(DashboardContext, "enrolment", FakeContainerEnrolment())
+    dashboard = create_dashboard(tmp_path)
+    browser = TestClient(make_app(dashboard.context), headers={"Host": "nas.local:5480"})
+    form = {"csrf": log_in(browser, dashboard), "next": "/enrol", "cluster": "office"}
+    browser.post("/act/make-token", data=form)
+    page = browser.get("/enrol", headers={"Accept": "text/html"}).text
+
+    assert "<strong>Warning: nodes often cannot resolve a name like nas.local" in page
+
+
+def test_overview_lists_the_arbitrators_of_a_group(tmp_path):
+    dashboard = create_dashboard(tmp_path)
+    dashboard.context.live_state.set_status(
+        replace(STATUS, group=with_third_arbitrator(name=HOSTILE_NAME))
+    )
+    page = TestClient(make_app(dashboard.context)).get("/").text
+
+    assert '<a href="https://192.0.2.2:5480">arbiter-b</a>' in page
+    assert "is down, or cannot reach etcd." in page
+    assert "&lt;img src=x" in page
+    assert "<img" not in page
+
+
+def test_failed_group_member_has_remove_button(tmp_path):
+    dashboard = create_dashboard(tmp_path)
+    dashboard.context.live_state.set_status(replace(STATUS, group=with_third_arbitrator()))
+    browser = TestClient(make_app(dashboard.context))
+    assert "/act/forget-arbitrator" not in browser.get("/").text
+
+    log_in(browser, dashboard)
+    page = browser.get("/").text
+    assert page.count("/act/forget-arbitrator") == 1
+    assert 'name="arbitrator" value="c3"' in page
+
+
+def test_single_cluster_has_wide_card_with_incident(tmp_path):
+    history = FakeHistoryStore(happened=make_sample_log_events(datetime.now(UTC)))
+    browser = make_client(tmp_path, build_split_cluster(name=HOSTILE_NAME), history=history)
+
+    page = browser.get("/").text
+
+    assert 'class="cards one"' in page
+    assert "lost contact." in page
+    assert 'role="search"' not in page
+    assert "was shut down" not in page, "the card must show only the latest incident"
+
+
+def test_cluster_page_shows_incidents_before_event_log(tmp_path):
+    now = datetime.now(UTC)
+    history = FakeHistoryStore(
+        make_sample_api_events(HOSTILE_NAME, now), happened=make_sample_log_events(now)
+    )
+    browser = make_client(tmp_path, build_split_cluster(name=HOSTILE_NAME), history=history)
+
+    page = browser.get(cluster_path(HOSTILE_NAME)).text
+
+    sections = (
+        "What to do now",
+        "was shut down.",
+        "What happens at the next failure",
+        '<details id="protocol">',
+    )
+    positions = [page.index(section) for section in sections]
+    assert positions == sorted(positions)
+
+
+def test_availability_bar_on_overview_and_cluster_page(tmp_path, monkeypatch):
+    monkeypatch.setattr(routes, "AVAILABILITY_TIMEOUT_S", WAIT_TIMEOUT_S)
+    old = [
+        replace(occurrence, at=occurrence.at - 20 * 86_400)
+        for occurrence in make_sample_log_events(datetime.now(UTC))
+    ]
+    browser = make_client(tmp_path, build_split_cluster(), history=FakeHistoryStore(happened=old))
+    assert all('<svg class="days"' in browser.get(path).text for path in ("/", "/clusters/office"))

@@ -1,0 +1,14 @@
+import pytest
+
+from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
+from thirdvote.extras.group import etcd_check, leader_client, roster, shared_files, shared_history
+
+
+@pytest.fixture(autouse=True)
+def long_etcd_timeouts(monkeypatch):
+    """Raise the timeouts, which a real etcd may exceed on a busy machine."""
+    for module in (etcd_check, leader_client, roster, shared_files, shared_history):
+        monkeypatch.setattr(module, "REQUEST_TIMEOUT_S", WAIT_TIMEOUT_S)
+    monkeypatch.setattr(roster, "ELIGIBILITY_TIMEOUT_S", 0.0)  # no eligibility check runs here
+    for name in ("FETCH_TIMEOUT_S", "SHUTDOWN_FLUSH_TIMEOUT_S"):
+        monkeypatch.setattr(shared_history, name, WAIT_TIMEOUT_S)

@@ -1,0 +1,62 @@
+"""Home Assistant shows the same condition as the dashboard and the commands."""
+
+import json
+from datetime import UTC, datetime
+
+import pytest
+from hypothesis import given
+
+from tests.properties.test_health_consistency import (
+    CLI_ONLY_FINDINGS,
+    TIMESTAMP,
+    connected_clusters,
+    offline_clusters,
+)
+from tests.support.samples.problems import STATUS_BY_FINDING
+from thirdvote.api.codec import from_json
+from thirdvote.api.shapes import Cluster, ClusterView, Status
+from thirdvote.common.explain.arbitrator_health import find_problems
+from thirdvote.common.explain.cluster_health import (
+    assess_cluster,
+    assess_offline_cluster,
+    needs_attention,
+)
+from thirdvote.extras.mqtt.publisher import (
+    build_arbitrator_state,
+    build_cluster_state,
+    truncate_state,
+)
+
+
+@given(connected_clusters() | offline_clusters)
+def test_cluster_values_match_its_condition(cluster):
+    is_connected = isinstance(cluster, Cluster)
+    health = assess_cluster(cluster) if is_connected else assess_offline_cluster(cluster)
+    view = ClusterView(
+        name="office",
+        condition=health,
+        seen_at=TIMESTAMP,
+        cluster=cluster if is_connected else None,
+    )
+    has_problem = needs_attention(health)
+
+    values = json.loads(build_cluster_state(view))
+    assert values["condition"] == truncate_state(health.sentence)
+    assert values["to-do"] == (truncate_state(health.to_do) or "nothing")
+    assert values["problem"] == ("ON" if has_problem else "OFF")
+
+
+@pytest.mark.parametrize("kind", STATUS_BY_FINDING)
+def test_arbitrator_values_match_its_problem(kind):
+    status = STATUS_BY_FINDING[kind]
+    (problem,) = find_problems(status)
+    parsed_status = from_json(Status, status)
+
+    values = json.loads(build_arbitrator_state(parsed_status, datetime(2026, 12, 20, tzinfo=UTC)))
+    expected = {
+        "problem": "ON",
+        "condition": truncate_state(problem.sentence),
+        "to-do": truncate_state(problem.hint) or "nothing",
+    }
+    is_published = expected.items() <= values.items()
+    assert is_published == (kind not in CLI_ONLY_FINDINGS)

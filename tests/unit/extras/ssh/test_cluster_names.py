@@ -1,0 +1,32 @@
+"""Enrolment over SSH under a cluster name that is already taken."""
+
+from __future__ import annotations
+
+from tests.support.samples.certificate_requests import make_csr
+from tests.support.servers.enrolment_ssh import run_ssh_service
+from tests.unit.enrolment import test_name_conflicts
+from tests.unit.extras.ssh.test_service import assert_enrolls, request_certificate
+from thirdvote.common.certificates import cluster_certificates
+
+# Fixtures are shared by assignment.
+data = test_name_conflicts.data
+
+
+async def test_window_needs_replace_for_a_taken_name(data):
+    """The request comes from an address of this host, as it does through a forwarder."""
+    cluster_certificates.sign(data, make_csr("story"), "story")
+    async with run_ssh_service(data.parent) as server:
+        async with server.connect(await server.open()) as connection:
+            rejected = await request_certificate(connection, "story")
+            assert rejected.exit_status == 1
+            assert (
+                "the cluster name 'story' is taken: it has a valid certificate" in rejected.stderr
+            )
+            assert "hint: every cluster needs a name of its own" in rejected.stderr
+
+            for _ in range(2):  # a failed setup is retried
+                await assert_enrolls(connection, "new")
+
+        password = await server.open(cluster="story", replace=True)
+        async with server.connect(password) as connection:
+            await assert_enrolls(connection, "story")

@@ -1,0 +1,10 @@
+"""Tests for the help text of the simulator's commands."""
+
+import pytest
+
+from tests.unit.cli.test_main import assert_has_help, commands_in
+
+
+@pytest.mark.parametrize("name", commands_in("sim"))
+def test_every_command_has_help(name, capsys):
+    assert_has_help(name, capsys)
