@@ -20,7 +20,7 @@ from thirdvote.api.shapes import ProblemKind
 from thirdvote.dashboard.notify import delivery
 from thirdvote.dashboard.notify import outbox as outbox_module
 from thirdvote.dashboard.notify.delivery import deliver
-from thirdvote.dashboard.notify.messages import MessageItem
+from thirdvote.dashboard.notify.messages import MessageItem, build_test_message
 from thirdvote.dashboard.notify.outbox import (
     MAX_RETRY_S,
     MIN_RETRY_S,
@@ -270,10 +270,7 @@ def test_other_messages_wait_after_a_failure(outbox):
 def test_email_login_is_default_sender(query, sender):
     with FakeSmtpServer() as smtp:
         url = f"mailto://me%40home.example@127.0.0.1:{smtp.port}?to=admin@home.example{query}"
-        error = delivery.send(
-            url,
-            delivery.TEST_MESSAGE,
-        )
+        error = delivery.send(url, build_test_message(""))
         assert error is None
 
         (mail,) = smtp.wait(1)

@@ -16,10 +16,11 @@ OLD_APPRISE = "apprise==1.2.0"
 
 SEND_SCRIPT = """
 import sys
-from thirdvote.dashboard.notify.delivery import TEST_MESSAGE, AppriseLogCapture, send
+from thirdvote.dashboard.notify.delivery import AppriseLogCapture, send
+from thirdvote.dashboard.notify.messages import build_test_message
 AppriseLogCapture()
 for url in sys.argv[1:]:
-    print(send(url, TEST_MESSAGE))
+    print(send(url, build_test_message("")))
 """
 
 
