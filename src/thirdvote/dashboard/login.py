@@ -1,0 +1,252 @@
+"""Handle login, logout and setting the first password."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from http import HTTPStatus
+from urllib.parse import parse_qsl, urlencode
+
+from starlette.requests import Request
+from starlette.responses import RedirectResponse, Response
+from starlette.routing import Route
+
+from thirdvote.common.system.deployment import format_host_command
+from thirdvote.common.system.rate_limit import RateLimiter, get_source_key
+from thirdvote.core.settings.options import MIN_SECRET_LENGTH, parse_secret
+from thirdvote.dashboard.actions import FormResult
+from thirdvote.dashboard.auth import OPERATOR_PRINCIPAL_NAME, Authenticator
+from thirdvote.dashboard.context import (
+    DashboardContext,
+    get_principal,
+    safe_redirect_path,
+)
+from thirdvote.dashboard.cookies import READ_COOKIE, SESSION_COOKIE
+from thirdvote.dashboard.credentials import SETUP_PATH
+from thirdvote.dashboard.pages.rendering import render_public
+from thirdvote.errors import UserError
+
+LOGIN_PATH = "/login"
+LOGOUT_PATH = "/logout"
+
+# Pages that do not require read access.
+PUBLIC_PATHS = frozenset({LOGIN_PATH, SETUP_PATH})
+
+# Where the browser goes after the first password is set: connecting a cluster is the next step.
+ENROLL_PATH = "/enrol"
+
+# Login attempts per address: five at once, then one a minute.
+AUTH_BURST = 5
+AUTH_RATE_PER_S = 1 / 60
+
+# Login attempts from all addresses together, set so that a few addresses cannot exhaust them.
+# Clients that already have read access are counted separately.
+GLOBAL_AUTH_BURST = 100
+GLOBAL_AUTH_RATE_PER_S = 1 / 10
+
+MAX_PASSWORD_LENGTH = 1_000
+
+# The command as it is typed on the host, even if thirdvote runs in a container.
+DASHBOARD_COMMAND = format_host_command("thirdvote dashboard", "thirdvote")
+
+
+# Explanations for a redirect to the login page, keyed by query parameter.
+LOGIN_REASONS = {
+    "old": (
+        "this link is no longer valid. For the current link, "
+        "run `thirdvote dashboard` on the arbitrator's host"
+    ),
+    "used": "the link for the first password was used, or is older than an hour",
+    "ended": "nothing was changed, because you are no longer logged in. Log in, and try again",
+}
+
+
+class LoginViews:
+    """The request handlers for login, logout and setting the first password."""
+
+    def __init__(self, context: DashboardContext, authenticator: Authenticator) -> None:
+        self._report = context.report
+        self._auth = authenticator
+        self._address_limiter = RateLimiter(AUTH_BURST, AUTH_RATE_PER_S)
+        self._global_limiter = RateLimiter(GLOBAL_AUTH_BURST, GLOBAL_AUTH_RATE_PER_S)
+        # Hashing a password takes 12 MiB, so only one is hashed at a time.
+        self._hash_lock = asyncio.Lock()
+
+    async def show_login(self, request: Request) -> Response:
+        next_path = safe_redirect_path(request.query_params.get("next", "/"))
+        if get_principal(request).may_act:
+            return RedirectResponse(next_path, HTTPStatus.SEE_OTHER)
+        messages = (text for key, text in LOGIN_REASONS.items() if key in request.query_params)
+        return self._login_page(request, next_path, next(messages, ""))
+
+    async def log_in(self, request: Request) -> Response:
+        fields = await _read_form(request)
+        next_path = safe_redirect_path(fields.get("next", "/"))
+        principal = get_principal(request)
+        if not self._acquire_attempt(request):
+            message = "too many attempts. Wait a minute, then try again"
+            response = self._login_page(request, next_path, message, HTTPStatus.TOO_MANY_REQUESTS)
+            response.headers["Retry-After"] = "60"
+            return response
+
+        credentials = self._auth.credentials
+        password = fields.get("password", "")[:MAX_PASSWORD_LENGTH]
+        try:
+            async with self._hash_lock:
+                password_id = credentials.password_id
+                is_correct = await asyncio.to_thread(credentials.check_password, password)
+        except UserError as error:
+            self._auth.warn_once("nobody can log in to the page", error)
+            message = "the password cannot be checked. The arbitrator's log says why"
+            return self._login_page(request, next_path, message, HTTPStatus.SERVICE_UNAVAILABLE)
+
+        if not is_correct:
+            self._report.warning(
+                "a login to the page was refused: wrong password", address=principal.address
+            )
+            return self._login_page(request, next_path, "wrong password", HTTPStatus.FORBIDDEN)
+        return self._start_session(request, next_path, password_id)
+
+    async def show_setup(self, request: Request) -> Response:
+        """Show the form for the first password.
+
+        This does not use up the setup link, because chat apps and mail scanners open links.
+        """
+        return self._setup_page(request.query_params.get("key", ""))
+
+    async def set_first_password(self, request: Request) -> Response:
+        fields = await _read_form(request)
+        secret = fields.get("key", "")
+        password = fields.get("password", "")
+        try:
+            parse_secret(password)
+        except ValueError as error:
+            return self._setup_page(secret, f"this is not {error}", HTTPStatus.BAD_REQUEST)
+        if fields.get("again") != password:
+            return self._setup_page(secret, "the two entries differ", HTTPStatus.BAD_REQUEST)
+
+        credentials = self._auth.credentials
+        try:
+            # The lock also ensures that only the first of two concurrent submissions succeeds.
+            async with self._hash_lock:
+                was_set = await asyncio.to_thread(
+                    credentials.set_first_password, secret, password, time.time()
+                )
+                password_id = credentials.password_id
+        except UserError as error:
+            self._auth.warn_once("the password of the page cannot be set", error)
+            message = "the password cannot be saved. The arbitrator's log says why"
+            return self._setup_page(secret, message, HTTPStatus.SERVICE_UNAVAILABLE)
+        if not was_set:
+            # The link is not valid, so this redirects to the login page.
+            return self._setup_page(secret)
+
+        self._report.info(
+            "the first password of the page was set", address=get_principal(request).address
+        )
+        notice = FormResult("the password is saved, and you are logged in")
+        return self._start_session(request, ENROLL_PATH, password_id, notice)
+
+    async def show_logout(self, request: Request) -> Response:
+        """Show the logout form, so that the other pages need only a link."""
+        csrf = get_principal(request).csrf
+        if not csrf:
+            return RedirectResponse("/", HTTPStatus.SEE_OTHER)
+        return render_public("logout.html", csrf=csrf)
+
+    async def log_out(self, request: Request) -> Response:
+        host = request.state.caller.host
+        cookies = self._auth.cookies
+        response = RedirectResponse("/", HTTPStatus.SEE_OTHER)
+        self._auth.sessions.end(cookies.read(request.headers, SESSION_COOKIE, host))
+        cookies.delete(response, SESSION_COOKIE, host)
+
+        read_cookie = cookies.read(request.headers, READ_COOKIE, host)
+        with suppress(UserError):
+            # Read access that came from the link does not depend on the login.
+            if self._auth.is_read_token(read_cookie):
+                return response
+            self._auth.credentials.revoke_read_cookie(read_cookie)
+        cookies.delete(response, READ_COOKIE, host)
+        return response
+
+    def _acquire_attempt(self, request: Request) -> bool:
+        """Count a login attempt, and return whether the rate limits allow it."""
+        now = self._auth.now()
+        source = get_source_key(request.state.caller.address)
+        if not self._address_limiter.try_acquire(source, now):
+            return False
+        # Clients with and without read access have separate allowances, so that anonymous guessing
+        # cannot lock out an administrator who has the link.
+        allowance_key = get_principal(request).may_read
+        return self._global_limiter.try_acquire(allowance_key, now)
+
+    def _start_session(
+        self, request: Request, next_path: str, password_id: str, *notices: FormResult
+    ) -> Response:
+        """Replace the sender's session, and return a redirect that sets the cookies."""
+        principal = get_principal(request)
+        caller = request.state.caller
+        cookies = self._auth.cookies
+        name = principal.name or OPERATOR_PRINCIPAL_NAME
+        self._report.info(f"{name} has logged in to the page", address=principal.address)
+
+        self._auth.sessions.end(cookies.read(request.headers, SESSION_COOKIE, caller.host))
+        response = RedirectResponse(next_path, HTTPStatus.SEE_OTHER)
+        secret = self._auth.sessions.start(name, password_id, self._auth.now(), *notices)
+        cookies.set(response, SESSION_COOKIE, caller.host, secret, None, secure=caller.secure)
+        if not principal.may_read:
+            # Let the user keep reading after the session expires, until they log out.
+            # The login succeeds without this cookie, because the disk may be full.
+            with suppress(UserError):
+                cookie = self._auth.credentials.issue_read_cookie(password_id)
+                cookies.set(response, READ_COOKIE, caller.host, cookie, None, secure=caller.secure)
+        return response
+
+    def _login_page(
+        self, request: Request, next_path: str, message: str, status: HTTPStatus = HTTPStatus.OK
+    ) -> Response:
+        principal = get_principal(request)
+        had_password = True
+        with suppress(UserError):
+            had_password = self._auth.credentials.had_password
+        return render_public(
+            "login.html",
+            status,
+            next=next_path,
+            message=message,
+            may_read=principal.may_read,
+            can_log_in=principal.can_log_in,
+            had_password=had_password,
+            command=DASHBOARD_COMMAND,
+        )
+
+    def _setup_page(
+        self, secret: str, message: str = "", status: HTTPStatus = HTTPStatus.OK
+    ) -> Response:
+        """Render the first-password form, or redirect to the login if the link is not valid."""
+        if not self._auth.is_valid_setup_link(secret):
+            query = urlencode({"next": ENROLL_PATH, "used": "1"})
+            return RedirectResponse(f"{LOGIN_PATH}?{query}", HTTPStatus.SEE_OTHER)
+        return render_public(
+            "password.html", status, key=secret, message=message, min_length=MIN_SECRET_LENGTH
+        )
+
+
+async def _read_form(request: Request) -> dict[str, str]:
+    body = await request.body()
+    return dict(parse_qsl(body.decode("latin-1"), keep_blank_values=True))
+
+
+def login_routes(context: DashboardContext, authenticator: Authenticator) -> list[Route]:
+    """Return the routes for login, logout and setting the first password."""
+    views = LoginViews(context, authenticator)
+    return [
+        Route(LOGIN_PATH, views.show_login, methods=["GET"]),
+        Route(LOGIN_PATH, views.log_in, methods=["POST"]),
+        Route(SETUP_PATH, views.show_setup, methods=["GET"]),
+        Route(SETUP_PATH, views.set_first_password, methods=["POST"]),
+        Route(LOGOUT_PATH, views.show_logout, methods=["GET"]),
+        Route(LOGOUT_PATH, views.log_out, methods=["POST"]),
+    ]
