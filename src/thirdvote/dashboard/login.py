@@ -24,6 +24,7 @@ from thirdvote.dashboard.context import (
 )
 from thirdvote.dashboard.cookies import READ_COOKIE, SESSION_COOKIE
 from thirdvote.dashboard.credentials import SETUP_PATH
+from thirdvote.dashboard.login_address import record_login_origin
 from thirdvote.dashboard.pages.rendering import render_public
 from thirdvote.errors import UserError
 
@@ -66,6 +67,7 @@ class LoginViews:
     """The request handlers for login, logout and setting the first password."""
 
     def __init__(self, context: DashboardContext, authenticator: Authenticator) -> None:
+        self._data = context.data
         self._report = context.report
         self._auth = authenticator
         self._address_limiter = RateLimiter(AUTH_BURST, AUTH_RATE_PER_S)
@@ -191,6 +193,7 @@ class LoginViews:
         cookies = self._auth.cookies
         name = principal.name or OPERATOR_PRINCIPAL_NAME
         self._report.info(f"{name} has logged in to the page", address=principal.address)
+        record_login_origin(self._data, caller.host, secure=caller.secure)
 
         self._auth.sessions.end(cookies.read(request.headers, SESSION_COOKIE, caller.host))
         response = RedirectResponse(next_path, HTTPStatus.SEE_OTHER)

@@ -71,7 +71,7 @@ def test_backup_contains_only_persistent_files(tmp_path):
         "names.jsonl",
         "group.files",
     }
-    for name in (*persistent, "ledger.db", "control.sock", "pki/.new-x"):
+    for name in (*persistent, "ledger.db", "control.sock", "dashboard.origin", "pki/.new-x"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_text("x")
     members = {member.name: (member.mode, member.content) for member in collect_members(tmp_path)}

@@ -32,6 +32,7 @@ from thirdvote.common.certificates import (
 )
 from thirdvote.common.certificates.x509_utils import valid_from
 from thirdvote.core.settings import Settings
+from thirdvote.dashboard.login_address import ORIGIN_FILE
 from thirdvote.errors import TransientError, UserError
 
 NOW = datetime(2026, 11, 25, 16, 0, tzinfo=UTC)
@@ -137,6 +138,10 @@ def test_documented_data_files_are_moved_aside():
     dashboard_files = {"act-token", "logins", "first-link"}
     assert left_in_place <= dashboard_files
     assert "ledger.db" in file_names
+
+
+def test_login_address_is_moved_aside():
+    assert _OWN_FILE_RE.fullmatch(ORIGIN_FILE)
 
 
 @pytest.mark.parametrize("fails_at", [1, 2, 3])

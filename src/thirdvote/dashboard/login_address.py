@@ -1,0 +1,60 @@
+"""Remember the address at which people open the dashboard, for the links in notifications.
+
+A container does not know its host's address, but a browser sends it with each request. Only a login
+with the password is recorded, so that a stranger cannot choose where the links lead.
+
+The idle dashboard and the sending process import this module, so it must not import Starlette.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from pathlib import Path
+
+from thirdvote.common.certificates import files
+from thirdvote.core.settings import Settings
+from thirdvote.errors import UserError
+
+# The address belongs to this host. The file is therefore not in the subdirectory `dashboard`, which
+# backups and groups copy.
+ORIGIN_FILE = "dashboard.origin"
+
+MAX_PORT = 65_535
+
+_ORIGIN_RE = re.compile(
+    r"https?://(?:[a-z0-9_][a-z0-9_.-]{0,253}|\[[0-9a-f:.]{2,45}\])(?::(?P<port>[0-9]{1,5}))?"
+)
+
+_FILE_LABEL = "address of the last login"
+
+
+def find_dashboard_url(settings: Settings) -> str:
+    """Return `dashboard-url`, or else the origin of the last login, or "" if neither is known."""
+    return settings.dashboard_url or _read_origin(Path(settings.data))
+
+
+def record_login_origin(data: Path, host: str, *, secure: bool) -> None:
+    """Store the origin of a login, given the host and port in the browser's address bar.
+
+    An invalid host is ignored. So is an error such as a full disk, which must not fail the login.
+    """
+    scheme = "https" if secure else "http"
+    origin = f"{scheme}://{host.lower()}"
+    if _is_valid_origin(origin) and origin != _read_origin(data):
+        with suppress(UserError):
+            files.write(data / ORIGIN_FILE, f"{origin}\n".encode(), files.KEY_MODE, _FILE_LABEL)
+
+
+def _read_origin(data: Path) -> str:
+    """Return the stored origin, or "" if the file is missing, unreadable or corrupt."""
+    try:
+        origin = files.read(data / ORIGIN_FILE, _FILE_LABEL).decode("ascii", "replace").strip()
+    except UserError:
+        return ""
+    return origin if _is_valid_origin(origin) else ""
+
+
+def _is_valid_origin(origin: str) -> bool:
+    match = _ORIGIN_RE.fullmatch(origin)
+    return match is not None and int(match["port"] or 0) <= MAX_PORT
