@@ -3,6 +3,7 @@
 # Put your own changes in compose.override.yaml, which updates do not overwrite.
 services:
   thirdvote:
+    # The fixed name keeps a copy of this file in another folder from starting a second, empty arbitrator.
     container_name: &name thirdvote
     # To use a published image, set THIRDVOTE_IMAGE=registry.example/thirdvote:0.4.1 in the file .env.
     image: ${THIRDVOTE_IMAGE:-thirdvote}
@@ -17,10 +18,10 @@ services:
       - "5403:5403"  # the vote
       - "2222:2222"  # enrolment over SSH: `pvecm qdevice setup`, after `thirdvote enroll open`
       - "5443:5443"  # enrolment over HTTPS: the pasted command, `thirdvote join`
-      - "5480:5480"  # the web page, over TLS: `thirdvote dashboard` prints the link. With "127.0.0.1:5480:5480", only this host can open it
+      - "5480:5480"  # the dashboard, at https://IP-ADDRESS:5480. With "127.0.0.1:5480:5480", only this host can open it
     environment:
       ARBITRATOR_CONTAINER: *name  # used in the commands that it prints
-      # The address at which nodes reach this host. The commands that you paste on the nodes contain it.
+      # Optional: the address at which nodes reach this host. By default, the dashboard uses the address in your browser.
       THIRDVOTE_ADDRESS: ${THIRDVOTE_ADDRESS:-}
       THIRDVOTE_ENROLL_ADDRESS: ${THIRDVOTE_ENROLL_ADDRESS:-}  # the same setting; takes precedence
       # Set any setting from docs/reference.md in the file .env, for example TZ=Europe/Berlin. Only limits must be added here.
@@ -57,6 +58,7 @@ services:
       THIRDVOTE_DASHBOARD_PROXY_ADDRESS:
       THIRDVOTE_DASHBOARD_PROXY_HEADER:
       THIRDVOTE_NOTIFY_DELAY:
+      THIRDVOTE_HEARTBEAT_URL:
       THIRDVOTE_MQTT_CA_FILE:
       THIRDVOTE_MQTT_PREFIX:
       THIRDVOTE_HISTORY_DAYS:

@@ -40,9 +40,8 @@ FILES_TEXT = """\
 | you have | take |
 |---|---|
 | Docker, a NAS | `thirdvote-VERSION-amd64.oci.tar` (`arm64` for ARM), and `compose.yaml`. \
-To update, put both into the folder that has your `.env`, and replace the old `compose.yaml`. \
-For a first start, write `.env` with the address of this host: \
-`(umask 077; printf '%s\\n' COMPOSE_PROJECT_NAME=thirdvote THIRDVOTE_ADDRESS=192.0.2.20 >> .env)`. \
+For a first start, put both into a new folder named `thirdvote`. \
+To update, put both into the folder that you used before, and replace the old `compose.yaml`. \
 Then `docker load -i thirdvote-VERSION-$(docker version -f '{{.Server.Arch}}').oci.tar \
 && docker compose up -d` |
 | Podman | the same image. Run it with the quadlet, as `docs/install.md` describes |
@@ -51,8 +50,10 @@ Then `docker load -i thirdvote-VERSION-$(docker version -f '{{.Server.Arch}}').o
 `pipx install --force thirdvote-VERSION-py3-none-any.whl` |
 | Home Assistant | `thirdvote-VERSION-home-assistant.tar.gz`, to unpack in `/addons` |
 
-Then `thirdvote enroll open` prints a command that connects a cluster. \
-In a container, put `docker exec -it thirdvote` before it.
+After the first start of a container, open `https://IP-ADDRESS:5480`. \
+The dashboard asks for a setup code from the container's log, \
+and then shows a command that connects a cluster. \
+Without a container, `thirdvote enroll open` prints this command.
 On Proxmox VE, that command also installs `wait-for-sync.conf` and `thirdvote-take-over`. \
 Download these two only to install them by hand, as `docs/connect.md` describes.
 

@@ -23,7 +23,7 @@ from tests.e2e.lab.docker_host import get_docker_skip_reason
 from tests.e2e.lab.group import wait
 from tests.e2e.lab.joining import CLUSTER_NAME, joining_lab
 from tests.e2e.test_docker import paste_join_command
-from tests.support.doc_commands import read_doc_commands, read_marked_blocks
+from tests.support.doc_commands import read_marked_blocks
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_800)]
 
@@ -86,8 +86,8 @@ def set_up_group(lab, directory):
 
     # The cluster joins the first arbitrator while that is still alone.
     host1.type("docker compose up -d")
-    *_, enroll_open = read_doc_commands("readme")
-    paste_join_command(lab, host1.type_when_started(enroll_open))
+    enroll_output = host1.type_when_started("docker exec -it thirdvote thirdvote enroll open")
+    paste_join_command(lab, enroll_output)
 
     # `GroupHost.join` takes the place of the last command.
     *lines, _enroll_arbitrator = get_doc_commands("group-in-docker", "one")

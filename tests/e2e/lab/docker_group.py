@@ -12,7 +12,7 @@ from tests.e2e.lab.group import GROUP_DNS_NAME, NAME_SERVER_PATH, wait
 from tests.e2e.lab.machine import Machine
 from tests.e2e.lab.namespaces import LabCommandError
 from tests.e2e.lab.terminal import Terminal
-from tests.support.doc_commands import read_doc_commands, read_marked_blocks
+from tests.support.doc_commands import read_marked_blocks
 from tests.support.servers.etcd import find_etcd_directory
 
 HOST_NAMES = ("one", "two", "three")
@@ -71,12 +71,10 @@ class GroupHost(DockerHost):
         use_name_server(self)
 
     def check_out(self):
-        """Clone the repository, build the image, and write `.env` as the README says."""
-        write_env, *_ = read_doc_commands("readme")
+        """Clone the repository, and build the image."""
         self.type(CLONE_COMMAND)
         (self.home / "thirdvote/compose.override.yaml").write_text(HOST_NETWORK_OVERRIDE)
         self.type("docker compose build")
-        self.type(write_env)
 
     def start_etcd(self, *extra_commands):
         """Configure and start etcd as the docs say. `extra_commands` run just before the start."""
