@@ -43,6 +43,7 @@ def prepare_data(data_dir: Path) -> ServerCredentials:
         stranded_clusters=frozenset(rollover.find_stranded_clusters(pki, now)),
         was_replaced=rollover.was_replaced(pki),
         last_use_by_cluster=_read_last_uses(pki.path, now),
+        is_ca_unused=_is_ca_unused(pki),
     )
 
 
@@ -61,6 +62,20 @@ def record_uses(data_dir: Path, control_socket: Path) -> None:
 def _read_server_serial(data_dir: Path) -> str:
     certificates = server_certificates.describe_certificates(data_dir)
     return next(info.serial_number for info in certificates if info.role == "server")
+
+
+def _is_ca_unused(pki: paths.PkiLayout) -> bool:
+    """Return whether the inventory proves that no cluster has ever been issued a certificate."""
+    # A new CA starts with a complete inventory, whatever was unknown about the previous CA.
+    if rollover.was_replaced(pki) or not files.exists(inventory.database_path(pki.path)):
+        return False
+    try:
+        if inventory.load_raw(pki.path):
+            return False
+        # The inventory of a restored or imported CA may lack certificates.
+        return inventory.is_complete(pki.path, rollover.read_ca_fingerprint(pki))
+    except UserError:
+        return False
 
 
 def _read_last_uses(pki_dir: Path, now: datetime) -> dict[str, float]:

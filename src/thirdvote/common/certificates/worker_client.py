@@ -41,6 +41,8 @@ class ServerCredentials:
     # For each cluster that has a valid certificate, by printable name: the Unix time at which one
     # was last used, or `-inf` for never.
     last_use_by_cluster: Mapping[str, float] = field(default_factory=dict)
+    # Whether it is certain that no cluster has ever been issued a certificate.
+    is_ca_unused: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -32,13 +32,16 @@ pytestmark = pytest.mark.slow
 def test_worker_creates_certificates_once(tmp_path):
     first = worker_client.prepare_data(tmp_path)
     assert first == worker_client.ServerCredentials(
-        server_paths(tmp_path), created=True, certificate_details=first.certificate_details
+        server_paths(tmp_path),
+        created=True,
+        certificate_details=first.certificate_details,
+        is_ca_unused=True,
     )
     assert first.certificate_details.keys() == {"authority", "server"}
 
     second = worker_client.prepare_data(tmp_path)
     assert second == worker_client.ServerCredentials(
-        first.paths, created=False, certificate_details=first.certificate_details
+        first.paths, created=False, certificate_details=first.certificate_details, is_ca_unused=True
     )
 
 
