@@ -1,10 +1,15 @@
-"""Handle login, logout and setting the first password."""
+"""Handle login, logout and setting the first password.
+
+The first password needs either the setup link that `thirdvote dashboard` prints, or the setup code
+from the log. While the arbitrator is unused, the login page asks for that code.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import time
 from contextlib import suppress
+from functools import partial
 from http import HTTPStatus
 from urllib.parse import parse_qsl, urlencode
 
@@ -12,7 +17,7 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
 
-from thirdvote.common.system.deployment import format_host_command
+from thirdvote.common.system.deployment import find_log_hint, format_host_command
 from thirdvote.common.system.rate_limit import RateLimiter, get_source_key
 from thirdvote.core.settings.options import MIN_SECRET_LENGTH, parse_secret
 from thirdvote.dashboard.actions import FormResult
@@ -23,9 +28,10 @@ from thirdvote.dashboard.context import (
     safe_redirect_path,
 )
 from thirdvote.dashboard.cookies import READ_COOKIE, SESSION_COOKIE
-from thirdvote.dashboard.credentials import SETUP_PATH
+from thirdvote.dashboard.credentials import SETUP_PATH, set_password
 from thirdvote.dashboard.login_address import record_login_origin
 from thirdvote.dashboard.pages.rendering import render_public
+from thirdvote.dashboard.setup_code import SetupCode
 from thirdvote.errors import UserError
 
 LOGIN_PATH = "/login"
@@ -62,6 +68,9 @@ LOGIN_REASONS = {
     "ended": "nothing was changed, because you are no longer logged in. Log in, and try again",
 }
 
+_RATE_LIMITED_TEXT = "too many attempts. Wait a minute, then try again"
+_NOT_SAVED_TEXT = "the password cannot be saved. The arbitrator's log says why"
+
 
 class LoginViews:
     """The request handlers for login, logout and setting the first password."""
@@ -70,6 +79,7 @@ class LoginViews:
         self._data = context.data
         self._report = context.report
         self._auth = authenticator
+        self._setup_code = SetupCode(context, authenticator.credentials, authenticator.now)
         self._address_limiter = RateLimiter(AUTH_BURST, AUTH_RATE_PER_S)
         self._global_limiter = RateLimiter(GLOBAL_AUTH_BURST, GLOBAL_AUTH_RATE_PER_S)
         # Hashing a password takes 12 MiB, so only one is hashed at a time.
@@ -80,17 +90,23 @@ class LoginViews:
         if get_principal(request).may_act:
             return RedirectResponse(next_path, HTTPStatus.SEE_OTHER)
         messages = (text for key, text in LOGIN_REASONS.items() if key in request.query_params)
-        return self._login_page(request, next_path, next(messages, ""))
+        message = next(messages, "")
+        if await self._setup_code.is_available():
+            return await self._setup_code_page(request, next_path, message)
+        return self._login_page(request, next_path, message)
 
     async def log_in(self, request: Request) -> Response:
         fields = await _read_form(request)
+        if "code" in fields:
+            return await self._redeem_setup_code(request, fields)
+
         next_path = safe_redirect_path(fields.get("next", "/"))
         principal = get_principal(request)
         if not self._acquire_attempt(request):
-            message = "too many attempts. Wait a minute, then try again"
-            response = self._login_page(request, next_path, message, HTTPStatus.TOO_MANY_REQUESTS)
-            response.headers["Retry-After"] = "60"
-            return response
+            status = HTTPStatus.TOO_MANY_REQUESTS
+            return _with_retry_after(
+                self._login_page(request, next_path, _RATE_LIMITED_TEXT, status)
+            )
 
         credentials = self._auth.credentials
         password = fields.get("password", "")[:MAX_PASSWORD_LENGTH]
@@ -121,12 +137,8 @@ class LoginViews:
         fields = await _read_form(request)
         secret = fields.get("key", "")
         password = fields.get("password", "")
-        try:
-            parse_secret(password)
-        except ValueError as error:
-            return self._setup_page(secret, f"this is not {error}", HTTPStatus.BAD_REQUEST)
-        if fields.get("again") != password:
-            return self._setup_page(secret, "the two entries differ", HTTPStatus.BAD_REQUEST)
+        if message := _find_password_error(fields):
+            return self._setup_page(secret, message, HTTPStatus.BAD_REQUEST)
 
         credentials = self._auth.credentials
         try:
@@ -138,17 +150,11 @@ class LoginViews:
                 password_id = credentials.password_id
         except UserError as error:
             self._auth.warn_once("the password of the page cannot be set", error)
-            message = "the password cannot be saved. The arbitrator's log says why"
-            return self._setup_page(secret, message, HTTPStatus.SERVICE_UNAVAILABLE)
+            return self._setup_page(secret, _NOT_SAVED_TEXT, HTTPStatus.SERVICE_UNAVAILABLE)
         if not was_set:
             # The link is not valid, so this redirects to the login page.
             return self._setup_page(secret)
-
-        self._report.info(
-            "the first password of the page was set", address=get_principal(request).address
-        )
-        notice = FormResult("the password is saved, and you are logged in")
-        return self._start_session(request, ENROLL_PATH, password_id, notice)
+        return self._start_first_session(request, password_id)
 
     async def show_logout(self, request: Request) -> Response:
         """Show the logout form, so that the other pages need only a link."""
@@ -173,6 +179,37 @@ class LoginViews:
         cookies.delete(response, READ_COOKIE, host)
         return response
 
+    async def _redeem_setup_code(self, request: Request, fields: dict[str, str]) -> Response:
+        """Set the first password if the form has the right setup code."""
+        if not await self._setup_code.is_available():
+            message = "the setup code works only on an arbitrator that has never been used"
+            return self._login_page(request, ENROLL_PATH, message, HTTPStatus.FORBIDDEN)
+
+        show_error = partial(self._setup_code_page, request, "/")
+        # This reveals nothing about the code, so a mistyped password does not count as an attempt.
+        if message := _find_password_error(fields):
+            return await show_error(message, HTTPStatus.BAD_REQUEST)
+        if not self._acquire_attempt(request):
+            response = await show_error(_RATE_LIMITED_TEXT, HTTPStatus.TOO_MANY_REQUESTS)
+            return _with_retry_after(response)
+
+        try:
+            # The lock also ensures that only the first of two concurrent submissions succeeds.
+            async with self._hash_lock:
+                if await self._setup_code.is_valid(fields["code"]):
+                    await asyncio.to_thread(set_password, self._data, fields["password"])
+                    return self._start_first_session(request, self._auth.credentials.password_id)
+        except UserError as error:
+            self._auth.warn_once("the password of the page cannot be set", error)
+            return await show_error(_NOT_SAVED_TEXT, HTTPStatus.SERVICE_UNAVAILABLE)
+
+        self._report.warning(
+            "a login to the dashboard was refused: wrong setup code",
+            address=get_principal(request).address,
+        )
+        message = "this setup code is wrong or has expired. Use the latest code in the log"
+        return await show_error(message, HTTPStatus.FORBIDDEN)
+
     def _acquire_attempt(self, request: Request) -> bool:
         """Count a login attempt, and return whether the rate limits allow it."""
         now = self._auth.now()
@@ -183,6 +220,14 @@ class LoginViews:
         # cannot lock out an administrator who has the link.
         allowance_key = get_principal(request).may_read
         return self._global_limiter.try_acquire(allowance_key, now)
+
+    def _start_first_session(self, request: Request, password_id: str) -> Response:
+        """Log in the user who has just set the first password."""
+        self._report.info(
+            "the first password of the page was set", address=get_principal(request).address
+        )
+        notice = FormResult("the password is saved, and you are logged in")
+        return self._start_session(request, ENROLL_PATH, password_id, notice)
 
     def _start_session(
         self, request: Request, next_path: str, password_id: str, *notices: FormResult
@@ -225,6 +270,22 @@ class LoginViews:
             command=DASHBOARD_COMMAND,
         )
 
+    async def _setup_code_page(
+        self, request: Request, next_path: str, message: str, status: HTTPStatus = HTTPStatus.OK
+    ) -> Response:
+        """Render the first-password form that asks for the setup code, and log a code if needed."""
+        await self._setup_code.issue()
+        return render_public(
+            "password.html",
+            status,
+            key="",
+            message=message,
+            min_length=MIN_SECRET_LENGTH,
+            log_hint=find_log_hint(),
+            next=next_path,
+            may_read=get_principal(request).may_read,
+        )
+
     def _setup_page(
         self, secret: str, message: str = "", status: HTTPStatus = HTTPStatus.OK
     ) -> Response:
@@ -235,6 +296,21 @@ class LoginViews:
         return render_public(
             "password.html", status, key=secret, message=message, min_length=MIN_SECRET_LENGTH
         )
+
+
+def _find_password_error(fields: dict[str, str]) -> str:
+    """Return what is wrong with the new password in a form, or "" if it is acceptable."""
+    password = fields.get("password", "")
+    try:
+        parse_secret(password)
+    except ValueError as error:
+        return f"this is not {error}"
+    return "" if fields.get("again") == password else "the two passwords differ"
+
+
+def _with_retry_after(response: Response) -> Response:
+    response.headers["Retry-After"] = "60"
+    return response
 
 
 async def _read_form(request: Request) -> dict[str, str]:
