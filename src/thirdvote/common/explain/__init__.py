@@ -1,6 +1,9 @@
 """Explain the state of clusters and arbitrators: what happened, why, and what to do.
 
 The terminal, the dashboard and notifications all use these texts. This package does no I/O.
+
+Hints are therefore the same for every deployment. They say "set `NAME` in the settings", and
+`deployment.rewrite_settings_for_host` fills in the place when they are displayed.
 """
 
 from __future__ import annotations

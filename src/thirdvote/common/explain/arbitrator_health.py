@@ -127,7 +127,8 @@ def _check_active_arbitrator(status: Mapping[str, Any]) -> Iterator[ArbitratorPr
             "connections are in use, the arbitrator refuses further nodes"
         )
         hint = (
-            "set LimitNOFILE=65536 in the systemd unit, or raise limits.connections in the settings"
+            "set LimitNOFILE=65536 in the systemd unit, or raise `limits.connections` in the "
+            "settings"
         )
         yield ArbitratorProblem(FindingKind.CONNECTIONS_NEARLY_USED, text, hint)
     yield from parse_certificate_warnings(certificates.get("warnings", ()))
@@ -256,8 +257,8 @@ def _no_leader_problem(group: Group) -> ArbitratorProblem:
     # An arbitrator has left the group to vote alone. The others cannot see whether it does.
     remove_command = format_command("thirdvote", "group", "remove", name)
     hint = (
-        f"if {name} votes alone now, stop this arbitrator. Otherwise, set `ledger` on {name} to "
-        f"the group's etcd again, and restart {name} (with Docker, create its container again). "
+        f"if {name} votes alone now, stop this arbitrator. Otherwise, {name} needs the group's "
+        "etcd again: on its host, correct `ledger` in the settings. "
         f"If {name} is lost, run `{remove_command}`"
     )
     reason = (
@@ -401,7 +402,7 @@ def advise_on_addresses(group: Group) -> ProblemText | None:
         "vote while another one leads"
     )
     hint = (
-        "set enroll-address on all of them to one shared name or address, and connect the "
-        "clusters with it"
+        "choose one shared name or address. On each arbitrator, set `enroll-address` in the "
+        "settings. Then connect the clusters with that address"
     )
     return ProblemText(text, hint)

@@ -44,7 +44,10 @@ def advise_on_timeouts(cluster: Cluster) -> str:
             f"{caveat}, so failover may take longer than shown. To report them again, {TUNE_HINT}"
         )
     if caveat := describe_contradicting_settings(cluster):
-        return f"{caveat}. The setting applies. To find out whether it is still needed, {TUNE_HINT}"
+        return (
+            f"{caveat}. The setting applies until you remove it from the settings file. To find "
+            f"out whether it is still needed, {TUNE_HINT}"
+        )
     if assumption := format_assumption(cluster):
         return (
             f"these times apply{assumption}. To get the times for the cluster's own token "

@@ -26,6 +26,8 @@ SSH_PORT = 22
 # Stands in for the arbitrator's address if that is unknown.
 ADDRESS_PLACEHOLDER = "ADDRESS-OF-THIS-HOST"
 
+PERMANENT_ADDRESS_HINT = "To change the address permanently, set `enroll-address` in the settings"
+
 # Removes the certificates that a failed setup has left on a node.
 CLEANUP_COMMAND = "rm -rf /etc/corosync/qdevice/net/nssdb"
 
@@ -107,16 +109,59 @@ def describe_join_command(
             f"replace {ADDRESS_PLACEHOLDER} with the address of this host, then paste this into a "
             "root shell on one node of the cluster:"
         )
-        permanent_fix = (
-            "To set the address permanently, use the setting `enroll-address`, or with Docker "
-            "Compose `THIRDVOTE_ADDRESS` in the file .env"
-        )
-        return title, rf"put an IPv6 address between \[ and \]. {permanent_fix}"
+        return title, rf"put an IPv6 address between \[ and \]. {PERMANENT_ADDRESS_HINT}"
 
-    escaped_address = line.partition("https://")[2].partition("/")[0]
-    host = parse_address(escaped_address.replace("\\", ""))
     title = "paste this into a root shell on one node of the cluster:"
-    return title, advise_on_address(host, guessed, others)
+    return title, advise_on_address(_parse_command_host(line), guessed, others)
+
+
+def _parse_command_host(line: str) -> str:
+    """Return the host of the HTTPS URL in a command."""
+    escaped_address = line.partition("https://")[2].partition("/")[0]
+    return parse_address(escaped_address.replace("\\", ""))
+
+
+def fill_in_address(line: str, host: str) -> str:
+    """Replace `ADDRESS_PLACEHOLDER` in a command with `host`, which may be an IPv6 address."""
+    url_host = rf"\[{host}\]" if ":" in host else host
+    line = line.replace(f"https://{ADDRESS_PLACEHOLDER}", f"https://{url_host}")
+    return line.replace(ADDRESS_PLACEHOLDER, host)
+
+
+def advise_on_dashboard_address(line: str, browser_host: str, guessed: bool) -> str:
+    """Return a note about the arbitrator's address in a command on the dashboard, or "".
+
+    `line` is a command with a URL, or only the address. If it has `ADDRESS_PLACEHOLDER`, the
+    dashboard fills in `browser_host`, which is the placeholder too if nodes cannot use it.
+    """
+    if ADDRESS_PLACEHOLDER not in line:
+        host = _parse_command_host(line) if "https://" in line else line
+        # The advice for a guessed address is too long for a command that is usually right.
+        if warning := advise_on_address(host, guessed=False):
+            return warning
+        return _reachability_hint(host) if guessed else ""
+
+    reopen = "open the dashboard at the IP address of the arbitrator's host"
+    if browser_host == ADDRESS_PLACEHOLDER:
+        return (
+            "warning: the command is incomplete, because nodes cannot use the address in your "
+            f"browser, such as localhost. Either {reopen}, or replace {ADDRESS_PLACEHOLDER} with "
+            r"that address. In a URL, put an IPv6 address between \[ and \]"
+        )
+    if _is_ip_address(browser_host):
+        return _reachability_hint(browser_host)
+    if _is_hard_to_resolve(browser_host):
+        risk = f"nodes often cannot resolve a name like {browser_host}"
+    else:
+        risk = f"if {browser_host} is a reverse proxy, nodes cannot get their vote through it"
+    return f"warning: {risk}. Either {reopen}, or replace the name in the command with that address"
+
+
+def _reachability_hint(host: str) -> str:
+    return (
+        f"the nodes will connect to {host}. If they reach the arbitrator at another address, "
+        "change it in the command"
+    )
 
 
 def advise_on_address(host: str, guessed: bool, others: Collection[str] = ()) -> str:
@@ -126,24 +171,25 @@ def advise_on_address(host: str, guessed: bool, others: Collection[str] = ()) ->
     """
     alternatives = f" ({' or '.join(others)})" if others else ""
     if is_loopback(host):
-        fix = (
-            f"replace it with another address of this host{alternatives}. The setting "
-            "`enroll-address` changes it permanently"
-        )
+        fix = f"replace it with another address of this host{alternatives}"
         return (
             f"warning: on another host, {host} is that host itself. Unless a tunnel leads from "
-            f"there to this one, {fix}"
+            f"there to this one, {fix}. {PERMANENT_ADDRESS_HINT}"
         )
     if _is_hard_to_resolve(host):
         return (
             f"warning: nodes often cannot resolve a name like {host}. Unless `getent hosts "
             f"{host}` finds it on every node, replace it with the IP address of this "
-            f"host{alternatives}. The setting `enroll-address` changes it permanently"
+            f"host{alternatives}. {PERMANENT_ADDRESS_HINT}"
         )
     if guessed:
-        fix = "change it in the command. The setting `enroll-address` changes it permanently"
+        fix = f"change it in the command. {PERMANENT_ADDRESS_HINT}"
         return f"if nodes reach this host at another address{alternatives}, {fix}"
     return ""
+
+
+def _is_ip_address(host: str) -> bool:
+    return ":" in host or re.fullmatch(r"[0-9.]+", host) is not None
 
 
 def _is_hard_to_resolve(host: str) -> bool:
@@ -162,7 +208,7 @@ def _is_hard_to_resolve(host: str) -> bool:
 def warn_about_foreign_address(host: str, local_addresses: Collection[str]) -> str:
     """Return the warning for a configured address that does not belong to this host."""
     alternatives = f" (it has {' and '.join(local_addresses)})" if local_addresses else ""
-    fix = "correct THIRDVOTE_ENROLL_ADDRESS, THIRDVOTE_ADDRESS or enroll-address, whichever is set"
+    fix = "correct `enroll-address` in the settings"
     return (
         f"warning: {host} is not an address of this host{alternatives}. Unless a router forwards "
         f"it to this host, {fix}"
@@ -229,8 +275,7 @@ def stock_setup_commands(
 
 
 def _pvecm_commands(address: str, port: int) -> list[str]:
-    is_ip_address = ":" in address or re.fullmatch(r"[0-9.]+", address)
-    if is_ip_address or address == ADDRESS_PLACEHOLDER:
+    if _is_ip_address(address) or address == ADDRESS_PLACEHOLDER:
         return [*_ssh_port_commands(address, port), f"pvecm qdevice setup {address}"]
 
     # pvecm accepts only an IP address, so the node has to resolve the name first.

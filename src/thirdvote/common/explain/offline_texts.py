@@ -52,9 +52,8 @@ FORGET_CLUSTER_HINT = (
 # For a cluster that may be off, unreachable or gone. `{check}` is what to check if it is running.
 UNKNOWN_CAUSE_HINT = (
     "if the nodes are off, start them. Otherwise, {check}. If the arbitrator has a new "
-    "address, set this address in THIRDVOTE_ENROLL_ADDRESS, THIRDVOTE_ADDRESS or "
-    "enroll-address, depending on which one you use, and start the arbitrator with the new "
-    "setting. Then run `thirdvote enroll open --cluster {cluster} --replace` on the "
+    "address and the old one is configured, correct `enroll-address` in the settings. To move the "
+    "nodes to a new address, run `thirdvote enroll open --cluster {cluster} --replace` on the "
     "arbitrator. For other causes, see the manual's page When something is wrong. Only if the "
     "cluster was renamed or no longer exists, run `thirdvote ca revoke {cluster}` on the "
     "arbitrator, to revoke its certificates"

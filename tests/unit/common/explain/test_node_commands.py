@@ -200,7 +200,7 @@ def test_non_local_address_has_a_warning():
     assert advice.startswith(
         "warning: 192.0.2.20 is not an address of this host (it has 10.8.0.2 and 172.17.0.1). "
     )
-    assert "correct THIRDVOTE_ENROLL_ADDRESS" in advice
+    assert "correct `enroll-address` in the settings" in advice
 
 
 def test_guessed_address_lists_alternatives():
