@@ -6,7 +6,8 @@ and log who asked, from where, and the outcome.
 
 A submitted form is parsed into the same arguments as the API call. The handler's result or error
 then becomes a `FormResult`, which waits in the user's session while the browser is redirected. The
-next page displays it once.
+next page displays it once. An opened enrolment window stays in the session instead, because the
+*Connect* page follows its progress.
 
 Permissions are not checked here. `AuthMiddleware` has already rejected unauthorized requests.
 """
@@ -14,7 +15,7 @@ Permissions are not checked here. `AuthMiddleware` has already rejected unauthor
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import MISSING, dataclass, field, replace
 from http import HTTPStatus
 from typing import Any
@@ -27,6 +28,7 @@ from starlette.routing import Route
 from thirdvote.api import acts, shapes
 from thirdvote.api.codec import fields_of, from_json
 from thirdvote.api.operations import AnyOperation
+from thirdvote.common.children.child_process import EventReporter
 from thirdvote.common.explain.cluster_health import list_nodes_by_id
 from thirdvote.common.explain.pmxcfs_divergence import advise_after_release
 from thirdvote.core.model.node_names import (
@@ -44,6 +46,7 @@ from thirdvote.dashboard.context import (
     get_session,
     safe_redirect_path,
 )
+from thirdvote.dashboard.enrolment_progress import EnrolmentProgress
 from thirdvote.dashboard.notify import service as notifications
 from thirdvote.errors import NotFound, UsageError, UserError
 
@@ -192,6 +195,9 @@ class ActionHandlers:
         async with self._audit(principal, "send a test notification"):
             return await notifications.send_test(self._context)
 
+    def follow_enrolment(self, opened: shapes.OpenedWindow) -> EnrolmentProgress:
+        return EnrolmentProgress(opened, frozenset(self._context.live_state.all_clusters))
+
     def node_names(self, cluster: str) -> NodeNames:
         view = self._context.live_state.clusters.get(cluster)
         return {} if view is None else authoritative_names(view.names)
@@ -202,27 +208,33 @@ class ActionHandlers:
             raise NotFound("there is no such cluster", "the page lists all clusters")
         return view
 
-    @asynccontextmanager
-    async def _audit(
+    def _audit(
         self, principal: Principal, description: str, cluster: str | None = None
-    ) -> AsyncIterator[None]:
-        """Write an audit entry with the outcome of the block."""
+    ) -> AbstractAsyncContextManager[None]:
+        return audit(self._context.report, principal, description, cluster)
 
-        def log(result: str) -> None:
-            self._context.report.audit(
-                f"{principal.name} asked to {description}: {result}", cluster, principal.address
-            )
 
-        try:
-            yield
-        except UserError as error:
-            log(f"not done, {error}")
-            raise
-        except BaseException:
-            # This includes cancellation, when the client disconnects midway.
-            log("it is not known whether this was done")
-            raise
-        log("done")
+@asynccontextmanager
+async def audit(
+    report: EventReporter, principal: Principal, description: str, cluster: str | None = None
+) -> AsyncIterator[None]:
+    """Write an audit entry with the outcome of the block."""
+
+    def log(result: str) -> None:
+        report.audit(
+            f"{principal.name} asked to {description}: {result}", cluster, principal.address
+        )
+
+    try:
+        yield
+    except UserError as error:
+        log(f"not done, {error}")
+        raise
+    except BaseException:
+        # This includes cancellation, when the client disconnects midway.
+        log("it is not known whether this was done")
+        raise
+    log("done")
 
 
 @dataclass(frozen=True, slots=True)
@@ -234,8 +246,7 @@ class FormResult:
     nodes: tuple[int, ...] = ()
     hint: str = ""
     failed: bool = False
-    # A newly created window or token. Its password or URL is never displayed again.
-    window: shapes.OpenedWindow | None = None
+    # A newly created token. Its URL is never displayed again.
     token: shapes.JoinToken | None = None
     # The node names that may occur in `text`.
     names: NodeNames = field(default_factory=dict)
@@ -250,14 +261,14 @@ class Action:
     form: str
     # An unbound method of `ActionHandlers`.
     handler: Callable[..., Awaitable[Any]]
-    # Converts the handler's result to the notice for the page.
-    notice: Callable[[Any], FormResult]
+    # Converts the handler's result to the notice for the page, or to None if it needs no notice.
+    notice: Callable[[Any], FormResult | None]
 
 
 def _closed_notice(result: shapes.ClosedWindows) -> FormResult:
     if len(result.windows) == 1:
-        return FormResult("the window is closed")
-    return FormResult(f"{len(result.windows)} windows are closed")
+        return FormResult("enrolment is closed")
+    return FormResult(f"{len(result.windows)} enrolments are closed")
 
 
 def _released_notice(result: shapes.Released) -> FormResult:
@@ -282,12 +293,7 @@ def _test_notice(targets: tuple[shapes.Notified, ...]) -> FormResult:
 
 
 ACTIONS = (
-    Action(
-        acts.OPEN_WINDOW,
-        "/act/open-window",
-        ActionHandlers.open_window,
-        lambda opened: FormResult("the window is open", window=opened),
-    ),
+    Action(acts.OPEN_WINDOW, "/act/open-window", ActionHandlers.open_window, lambda _: None),
     Action(acts.CLOSE_WINDOWS, "/act/close-window", ActionHandlers.close_windows, _closed_notice),
     Action(
         acts.MAKE_TOKEN,
@@ -341,15 +347,17 @@ def form_routes(context: DashboardContext) -> list[Route]:
 def _form_route(handlers: ActionHandlers, action: Action) -> Route:
     async def submit(request: Request) -> Response:
         form = parse_qs((await request.body()).decode("latin-1"), keep_blank_values=True)
+        session = get_session(request)
         try:
             arguments = parse_form(action.operation, form)
             result = await action.handler(handlers, get_principal(request), **arguments)
             notice = action.notice(result)
+            if session is not None and isinstance(result, shapes.OpenedWindow):
+                session.enrolment = handlers.follow_enrolment(result)
         except UserError as error:
             notice = FormResult(str(error), hint=error.hint or "", failed=True)
 
-        session = get_session(request)
-        if session is not None:
+        if session is not None and notice is not None:
             names = handlers.node_names(form.get("cluster", [""])[0])
             text = notice.text
             if notice.nodes:

@@ -30,6 +30,7 @@ from thirdvote.common.certificates import files
 from thirdvote.common.system.deployment import format_host_command
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings.text import decode_text_file
+from thirdvote.dashboard.enrolment_progress import EnrolmentProgress
 from thirdvote.errors import UserError
 
 DIRECTORY_NAME = "dashboard"
@@ -335,6 +336,7 @@ class Session:
     last_active_at: float
     # Form results that have not been displayed yet.
     notices: list[Any] = field(default_factory=list)
+    enrolment: EnrolmentProgress | None = None
 
     def has_expired(self, now: float) -> bool:
         is_idle = now - self.last_active_at >= SESSION_IDLE_TIMEOUT_S

@@ -49,7 +49,7 @@ SCREENSHOTS = (
     Screenshot("overview", "/"),
     Screenshot("phone", "/clusters/shop-porto", PHONE_SIZE, color_scheme="dark"),
     Screenshot("cluster", "/clusters/branch-lyon", (1120, 1270)),
-    Screenshot("enrol", "/enrol", (1120, 510), submits_form=True),
+    Screenshot("enrol", "/enrol", (1120, 700), submits_form=True),
 )
 
 

@@ -232,9 +232,10 @@ def _make_control_responses(now):
 
 def _make_enrolment_responses(now):
     keys = {"ED25519": "SHA256:uNiVztksCsDhcc0u9e8BgrJXVGDOvPy0ePSZeeUhk1E"}
-    ssh = {"listen": "[::]:2222", "problem": None, "windows": [_make_window(now, 1, "garage")]}
+    windows = [_make_window(now, 1, "garage"), _make_window(now, 2, None)]
+    ssh = {"listen": "[::]:2222", "problem": None, "windows": windows}
     opened = {
-        "window": _make_window(now, 2, None),
+        "window": windows[1],
         "password": "otter-maple-copper-42",
         "address": "192.0.2.20",
         "port": 22,

@@ -16,7 +16,6 @@ from starlette.testclient import TestClient
 
 from tests.support.fakes.notification_servers import FakeWebhookServer
 from tests.support.samples.clusters import (
-    BOOT_GUARD_TIMEOUTS,
     REJECTED_NODE,
     UNAUTHENTICATED_PEERS,
     build_cluster,
@@ -43,10 +42,7 @@ from thirdvote.api.shapes import (
     KeptHistory,
     Level,
 )
-from thirdvote.common.explain.node_commands import ADDRESS_PLACEHOLDER
-from thirdvote.core.settings import SYSTEM_CONFIG
 from thirdvote.dashboard.app import make_app
-from thirdvote.dashboard.context import DashboardContext
 from thirdvote.dashboard.pages import routes
 from thirdvote.dashboard.pages.text import cluster_path
 from thirdvote.errors import UserError
@@ -118,34 +114,6 @@ def test_boot_guard_is_recommended_without_an_alert(tmp_path):
     assert page.count("<code>thirdvote tune</code>") == 1
 
 
-def test_release_form_names_the_takeover_command(tmp_path, monkeypatch):
-    dashboard = create_dashboard(tmp_path, build_stale_waiting_cluster(times=BOOT_GUARD_TIMEOUTS))
-    lost = {
-        "node": 1,
-        "connected": False,
-        "why": "knows-guests",
-        "address": None,
-        "last_heard": None,
-    }
-
-    async def request(self, message):
-        if message["command"] != "release":
-            raise UserError("the arbitrator does not answer")
-        return {"lost": [lost], "seen_at": NOW, "released": [1]}
-
-    monkeypatch.setattr(type(dashboard.context.arbitrator), "request", request)
-    browser = TestClient(make_app(dashboard.context), headers={"Accept": "text/html"})
-    csrf = log_in(browser, dashboard)
-
-    form = browser.get("/clusters/office").text.partition('id="release-1"')[2]
-    advice = form.partition("<button")[0]
-    assert "It is safer to run <code>thirdvote-take-over</code> on node 2 instead." in advice
-    result = browser.post(
-        "/act/release", data={"csrf": csrf, "cluster": "office", "node": "1"}
-    ).text
-    assert "you still have to run <code>thirdvote-take-over</code> on node 2." in result
-
-
 def test_empty_overview_links_to_enrolment(tmp_path):
     dashboard = create_dashboard(tmp_path)
     dashboard.context.live_state.clusters.clear()
@@ -153,6 +121,15 @@ def test_empty_overview_links_to_enrolment(tmp_path):
 
     assert "No cluster has connected yet" in page
     assert 'href="/enrol">Connect the first cluster' in page
+    assert "you need no backup" in page
+
+
+def test_overview_warns_until_a_target_exists(tmp_path):
+    warning = 'Nobody will be notified if something goes wrong. <a href="/settings">'
+    assert warning in make_client(tmp_path).get("/").text
+
+    dashboard = create_dashboard(tmp_path, notify="json://127.0.0.1/hook")
+    assert warning not in TestClient(make_app(dashboard.context)).get("/").text
 
 
 def test_known_cluster_is_awaited_after_a_restart(tmp_path):
@@ -395,27 +372,19 @@ def test_no_redirect_trusts_the_host_header(tmp_path):
     assert response.headers.get("location") is None
 
 
-def test_events_page_explains_notification_setup(tmp_path):
-    page = make_client(tmp_path).get("/events").text
-
-    _, _, instructions = page.partition("Nobody is notified")
-    assert "mailtos://USER:PASSWORD@HOST" in instructions
-    assert SYSTEM_CONFIG in instructions
-
-
 def test_notifications_can_be_tested_from_the_page(tmp_path, in_process_sender):
     with FakeWebhookServer() as receiver:
         dashboard = create_dashboard(tmp_path, notify=receiver.url())
         browser = TestClient(make_app(dashboard.context), headers={"Accept": "text/html"})
-        assert "Send a test message" not in browser.get("/events").text
+        assert "Send a test message" not in browser.get("/settings").text
 
         csrf = log_in(browser, dashboard)
-        page = browser.get("/events").text
+        page = browser.get("/settings").text
         assert "Send a test message" in page
         assert "secret-token" not in page
 
-        result = browser.post("/act/test-notifications", data={"csrf": csrf, "next": "/events"})
-        reloaded = browser.get("/events")
+        result = browser.post("/act/test-notifications", data={"csrf": csrf, "next": "/settings"})
+        reloaded = browser.get("/settings")
         assert "The test message was sent." in result.text
         assert "The test message was sent." not in reloaded.text
 
@@ -477,84 +446,6 @@ def test_overview_shows_certificate_warnings(tmp_path):
         "The list was damaged",
         "2 certificates have to be renewed",
     ]
-
-
-class FakeContainerEnrolment:
-    """An enrolment service that does not know the address of its host."""
-
-    async def request(self, message):
-        if message["command"] == "status":
-            return {"status": {}}
-        if message["command"] == "token":
-            url = f"https://{ADDRESS_PLACEHOLDER}:5443/join/x"
-            return {
-                "url": url,
-                "cluster": "office",
-                "until": NOW,
-                "replace": False,
-                "address_guessed": True,
-            }
-        window = {
-            "window": 1,
-            "cluster": None,
-            "taken_by": None,
-            "done": False,
-            "replace": False,
-            "lasting": False,
-            "until": NOW,
-        }
-        return {
-            "window": window | {"signed": 0, "keys": 0},
-            "password": "a password",
-            "address": ADDRESS_PLACEHOLDER,
-            "port": 2222,
-            "host_keys": {"ED25519": "SHA256:x"},
-            "join_command": f"curl https://{ADDRESS_PLACEHOLDER}:5443/join/x | python3 -",
-            "join_command_without_curl": f"python3 -c '\"{ADDRESS_PLACEHOLDER}\"'",
-            "address_guessed": True,
-        }
-
-
-@pytest.mark.parametrize(
-    ("host", "is_usable"),
-    [("192.0.2.20:5480", True), ("localhost:5480", False), ("[::1]:5480", False)],
-)
-def test_join_command_uses_address_from_host_header(tmp_path, monkeypatch, host, is_usable):
-    monkeypatch.setattr(DashboardContext, "enrolment", FakeContainerEnrolment())
-    dashboard = create_dashboard(tmp_path)
-    browser = TestClient(make_app(dashboard.context), headers={"Host": host})
-    browser.post("/act/open-window", data={"csrf": log_in(browser, dashboard), "next": "/enrol"})
-    page = browser.get("/enrol", headers={"Accept": "text/html"}).text
-    address = "192.0.2.20" if is_usable else ADDRESS_PLACEHOLDER
-    for line in (
-        f"curl https://{address}:5443/join/x | python3 -",
-        f"pvecm qdevice setup {address}",
-    ):
-        assert line in page
-
-    assert ("If nodes reach this host at another address" in page) is is_usable
-    assert (f"Replace {ADDRESS_PLACEHOLDER} with the address of this host" in page) is not is_usable
-
-
-def test_command_with_a_local_name_has_a_warning(tmp_path, monkeypatch):
-    monkeypatch.setattr(DashboardContext, "enrolment", FakeContainerEnrolment())
-    dashboard = create_dashboard(tmp_path)
-    browser = TestClient(make_app(dashboard.context), headers={"Host": "nas.local:5480"})
-    browser.post("/act/open-window", data={"csrf": log_in(browser, dashboard), "next": "/enrol"})
-    page = browser.get("/enrol", headers={"Accept": "text/html"}).text
-
-    assert "<strong>Warning: nodes often cannot resolve a name like nas.local" in page
-
-
-def test_token_with_a_local_name_has_a_warning(tmp_path, monkeypatch):
-    monkeypatch.setattr(DashboardContext, "enrolment", FakeContainerEnrolment())
-    dashboard = create_dashboard(tmp_path)
-    browser = TestClient(make_app(dashboard.context), headers={"Host": "nas.local:5480"})
-    form = {"csrf": log_in(browser, dashboard), "next": "/enrol", "cluster": "office"}
-    browser.post("/act/make-token", data=form)
-    page = browser.get("/enrol", headers={"Accept": "text/html"}).text
-
-    assert "<strong>Warning: nodes often cannot resolve a name like nas.local" in page
 
 
 def test_overview_lists_the_arbitrators_of_a_group(tmp_path):

@@ -1,0 +1,51 @@
+"""Follow an enrolment that a user has opened in the dashboard, until the cluster has its vote."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+
+from thirdvote.api.shapes import ClusterView, OpenedWindow, Window
+
+
+@dataclass(slots=True)
+class EnrolmentProgress:
+    """The latest enrolment window of a login session.
+
+    The enrolment service reveals a window's command only once. It is kept here, in memory, so that
+    the user who asked for it still sees it after a refresh or a reload.
+    """
+
+    opened: OpenedWindow
+    # The names of the clusters that were listed when the window was opened.
+    previous_clusters: frozenset[str]
+    # The cluster that has received its certificate through this window.
+    cluster: str | None = None
+    is_open: bool = True
+
+    def update(self, open_windows: Iterable[Window]) -> None:
+        """Record the window's current state, given all windows that are still open."""
+        # The numbers start again when the enrolment process restarts, so compare the expiry too.
+        key = (self.opened.window.window, self.opened.window.until)
+        window = next((item for item in open_windows if (item.window, item.until) == key), None)
+        self.is_open = window is not None
+        if window is not None and window.done:
+            self.cluster = window.taken_by or window.cluster
+
+    def find_connected(self, views: Mapping[str, ClusterView]) -> ClusterView | None:
+        """Return the enrolled cluster once all its nodes have the vote, or else None."""
+        if self.cluster is not None:
+            names = {self.cluster}
+        elif self.is_open:
+            return None
+        else:
+            # A hidden tab is not refreshed, so it may have missed which cluster used the window.
+            names = views.keys() - self.previous_clusters
+        candidates = (views[name] for name in sorted(names) if name in views)
+        return next(filter(_has_vote, candidates), None)
+
+
+def _has_vote(view: ClusterView) -> bool:
+    if view.cluster is None or view.cluster.missing:
+        return False
+    return all(node.has_vote for node in view.cluster.nodes)
