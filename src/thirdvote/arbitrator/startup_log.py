@@ -15,6 +15,8 @@ from thirdvote.common.system.deployment import format_host_command
 from thirdvote.core.model.event_details import EventDetails
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.portable.parsing import is_loopback
+from thirdvote.core.settings import OFF
+from thirdvote.core.settings.options import parse_listen
 from thirdvote.types import TLS_NAMES, LogLevel
 
 
@@ -90,7 +92,11 @@ def log_next_steps(resources: Resources, enroll_address: str | None) -> None:
             port = resources.settings.vote_port
             steps.append(f"Nodes reach the arbitrator at {enroll_address}, port {port}")
         steps.append(f"To connect a cluster, run `{program} enroll open`")
-    if resources.dashboard_settings.is_enabled:
-        steps.append(f"For the link to the web page, run `{program} dashboard`")
+    if resources.settings.dashboard != OFF:
+        _, dashboard_port = parse_listen(resources.settings.dashboard)
+        steps.append(
+            "You can also set up everything in a browser: open the dashboard on port "
+            f"{dashboard_port}. If it asks for a setup code, reload this log to see the code"
+        )
     if steps:
         resources.log.info("first-start", f"this is the first start. {'. '.join(steps)}")

@@ -30,6 +30,17 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
+class HeartbeatResult:
+    """The outcome of the latest request to a heartbeat URL."""
+
+    # A Unix time.
+    requested_at: float
+    # Empty if the request succeeded.
+    error: str
+    consecutive_failures: int
+
+
+@dataclass(frozen=True, slots=True)
 class DashboardContext:
     """The settings, shared state and control clients of the dashboard process."""
 
@@ -39,6 +50,8 @@ class DashboardContext:
     report: EventReporter
     counters: EventCounters
     certificates: CertificateCache = field(default_factory=CertificateCache)
+    # The latest result for each heartbeat URL. It is not stored, to spare the disk.
+    heartbeat_results: dict[str, HeartbeatResult] = field(default_factory=dict)
 
     @property
     def data(self) -> Path:

@@ -72,6 +72,8 @@ class Change:
     # Whether the status or the group was updated, possibly to None.
     status: bool = False
     event: Event | None = None
+    # Whether a notification target was saved or removed.
+    targets: bool = False
 
 
 # A listener must neither block nor raise.
@@ -112,6 +114,16 @@ class LiveState:
         return self.status if self.now() < self._answered_at_s + STATUS_TTL_S else None
 
     @property
+    def not_ready_reason(self) -> str | None:
+        """Why the arbitrator cannot grant new votes, or None if it can."""
+        status = self.fresh_status
+        if status is None:
+            return "the arbitrator does not answer"
+        if status.ledger.state != "ok":
+            return "the arbitrator cannot give its vote to nodes that do not have it yet"
+        return None
+
+    @property
     def all_clusters(self) -> Mapping[str, ClusterView]:
         """All clusters including the awaited ones, sorted by name."""
         if not self.awaited:
@@ -129,6 +141,10 @@ class LiveState:
         if status is not None or self.status is not None:
             self.status = status
             self._publish(Change(status=True))
+
+    def publish_targets_change(self) -> None:
+        """Tell the subscribers that a notification target was saved or removed."""
+        self._publish(Change(targets=True))
 
     def set_group(self, group: Group | None) -> None:
         self.group = group

@@ -217,6 +217,7 @@ GET_PATHS = (
     *(
         "/certificates?q=a",
         "/enrol",
+        "/settings",
         "/login?next=/events",
         "/logout",
         "/static/page.css",

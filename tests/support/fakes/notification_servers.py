@@ -7,8 +7,10 @@ import socketserver
 import ssl
 import threading
 import time
+from base64 import b64decode
+from contextlib import suppress
 from email import message_from_bytes, policy
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from http.server import BaseHTTPRequestHandler, HTTPServer, ThreadingHTTPServer
 from typing import Any
 
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
@@ -102,18 +104,51 @@ class FakeWebhookServer(FakeNotificationServer):
         return f"json://127.0.0.1:{self.port}/{secret}"
 
 
+class FakeHeartbeatServer(FakeNotificationServer):
+    """Records the path of each GET request. While `gate` is cleared, it does not respond."""
+
+    def _create_server(self):
+        receiver = self
+        self.gate = threading.Event()
+        self.gate.set()
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_GET(self):
+                receiver.on_message({"path": self.path})
+                receiver.gate.wait()
+                with suppress(OSError):  # The client may have given up.
+                    self.send_response(503 if receiver.is_failing else 200)
+                    self.end_headers()
+
+            def log_message(self, *_):
+                pass
+
+        return ThreadingHTTPServer(self._address, Handler)
+
+    def __exit__(self, *_):
+        self.gate.set()
+        super().__exit__()
+
+    def url(self):
+        return f"http://127.0.0.1:{self.port}/secret-token?status=up"
+
+
 class FakeSmtpServer(FakeNotificationServer):
     """Speaks just enough SMTP to accept mail.
 
     `replies` overrides the reply to a command, such as RCPT, or with END the reply to the mail's
-    content. If `certificate` is the path of a PEM file, the server offers STARTTLS.
+    content. If `certificate` is the path of a PEM file, the server offers STARTTLS. If `login` is a
+    user name and a password, it requires AUTH PLAIN.
     """
 
-    def __init__(self, *address, certificate=None, **replies):
+    def __init__(self, *address, certificate=None, login=None, **replies):
         self.certificate = certificate
+        self.login = login
         self.replies = {"QUIT": "221 bye", **replies}
+        if login:
+            self.replies["EHLO"] = "250-mail.example.org\r\n250 AUTH PLAIN"
         if certificate:
-            self.replies["EHLO"] = "250-mail.example.org\r\n250 STARTTLS"
+            self.replies["EHLO"] = "250-mail.example.org\r\n250-AUTH PLAIN\r\n250 STARTTLS"
             self.replies["STARTTLS"] = "220 go ahead"
         super().__init__(*address)
 
@@ -130,15 +165,29 @@ class FakeSmtpServer(FakeNotificationServer):
 
 class _SmtpHandler(socketserver.StreamRequestHandler):
     def handle(self):
+        self._needs_login = bool(self.server.receiver.login)
         self._reply("220 mail.example.org")
         while line := self.rfile.readline():
             verb = line.split()[0].upper().decode()
-            if verb == "DATA":
+            if verb in ("MAIL", "DATA") and self._needs_login:
+                self._reply("530 5.7.0 authentication required")
+            elif verb == "DATA":
                 self._receive_mail()
+            elif verb == "AUTH" and self.server.receiver.login:
+                self._check_login(line)
             else:
                 self._reply(self.server.receiver.replies.get(verb, "250 ok"))
             if verb == "STARTTLS" and not self._start_tls():
                 return
+
+    def _check_login(self, line):
+        _, user, password = b64decode(line.split()[2]).decode().split("\0")
+        if (user, password) == self.server.receiver.login:
+            self._needs_login = False
+            self._reply("235 welcome")
+        else:
+            # A careless server repeats the password.
+            self._reply(f"535 5.7.8 wrong password {password} here")
 
     def _receive_mail(self):
         receiver = self.server.receiver

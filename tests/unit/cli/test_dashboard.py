@@ -255,20 +255,13 @@ def test_status_counts_the_test_message_as_sent(tmp_path, capsys):
     assert "last message" in capsys.readouterr().out
 
 
-@pytest.mark.parametrize(
-    ("container", "settings_file"), [("", "/etc/thirdvote/thirdvote.toml"), ("oci", ".env")]
-)
-def test_missing_url_hint_names_settings_file(
-    tmp_path, capsys, monkeypatch, container, settings_file
-):
-    monkeypatch.setenv("container", container)
+def test_missing_target_hint_names_settings_page(tmp_path, capsys):
     run_thirdvote("notify", "status", "--data", tmp_path)
     assert "nobody gets notifications" in capsys.readouterr().out
 
-    with pytest.raises(UserError, match="the settings have no URL") as caught:
+    with pytest.raises(UserError, match="none are set up") as caught:
         run_thirdvote("notify", "test", "--data", tmp_path)
-    assert "mailtos://USER:PASSWORD@HOST" in caught.value.hint
-    assert settings_file in caught.value.hint
+    assert "under Settings" in caught.value.hint
 
 
 def test_notify_test_warns_if_only_arbitrator_has_urls(tmp_path, capsys):
@@ -277,7 +270,7 @@ def test_notify_test_warns_if_only_arbitrator_has_urls(tmp_path, capsys):
             tmp_path / "control.sock",
             status={"settings": {"notify": "set, not shown", "notify-file": ""}},
         ),
-        pytest.raises(UserError, match="the settings have no URL"),
+        pytest.raises(UserError, match="none are set up"),
     ):
         run_thirdvote("notify", "test", "--data", tmp_path)
 

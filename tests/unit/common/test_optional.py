@@ -106,7 +106,8 @@ def test_dashboard_continues_without_mqtt(tmp_path):
         data=str(tmp_path), control="", dashboard=OFF, mqtt="mqtt://127.0.0.1"
     )
     context = Mock(settings=settings, data=tmp_path)
-    assert len(list(enabled_services(context))) == 1
+    # The poller, the heartbeat and notifications.
+    assert len(list(enabled_services(context))) == 3
 
     (message,) = context.report.warning.call_args.args
     assert message.startswith("MQTT cannot be used: this needs thirdvote.extras.mqtt")

@@ -72,7 +72,7 @@ def test_web_server_is_imported_lazily():
     )
     service_count, *modules = result.stdout.split()
 
-    assert service_count == "2"
+    assert service_count == "4"
     assert HEAVY_MODULES & set(modules) == set()
 
 

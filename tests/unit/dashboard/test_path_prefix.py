@@ -30,7 +30,7 @@ def browser(tmp_path):
     "forwarded_prefix", [PREFIX, ""], ids=["the proxy keeps the path", "the proxy removes it"]
 )
 def test_every_link_has_the_prefix(browser, forwarded_prefix):
-    for page in ("/", "/clusters/office", "/events", "/enrol", "/nowhere", "/logout"):
+    for page in ("/", "/clusters/office", "/events", "/enrol", "/settings", "/nowhere", "/logout"):
         response = browser.get(f"{forwarded_prefix}{page}", headers={"Accept": "text/html"})
         links = re.findall(r' (?:href|src|action)="([^"]*)"', response.text)
         assert len(links) > 3

@@ -13,8 +13,19 @@ from thirdvote.core.settings.options import parse_listen
 
 
 def test_dashboard_runs_unless_everything_is_off():
-    assert DashboardSettings.from_settings(Settings(dashboard=OFF, notify="json://h")).is_enabled
-    assert not DashboardSettings.from_settings(Settings(dashboard=OFF)).is_enabled
+    assert DashboardSettings.from_settings(Settings(dashboard=OFF, notify="json://h")).is_needed()
+    assert not DashboardSettings.from_settings(Settings(dashboard=OFF)).is_needed()
+
+
+@pytest.mark.parametrize("name", ["notify", "heartbeat"])
+def test_saved_url_keeps_process_running_without_web_ui(tmp_path, name):
+    settings = DashboardSettings(str(tmp_path), dashboard=OFF)
+    (tmp_path / "dashboard").mkdir()
+    (tmp_path / "dashboard" / name).write_text("")
+    assert not settings.is_needed()
+
+    (tmp_path / "dashboard" / name).write_text("https://h/secret\n")
+    assert settings.is_needed()
 
 
 @pytest.mark.parametrize(

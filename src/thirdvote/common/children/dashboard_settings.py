@@ -16,7 +16,7 @@ from pathlib import Path
 from thirdvote.common.children.child_process import ChildProblem, SpawnOptions
 from thirdvote.common.net.tcp import listen_tcp
 from thirdvote.core.portable.parsing import is_loopback
-from thirdvote.core.settings import OFF, Settings
+from thirdvote.core.settings import OFF, SAVED_HEARTBEAT_FILE, SAVED_TARGETS_FILE, Settings
 from thirdvote.core.settings.options import parse_listen
 from thirdvote.core.settings.text import decode_text_file
 from thirdvote.errors import UserError, describe_error
@@ -62,10 +62,11 @@ class DashboardSettings(Settings):
         """Copy the arbitrator's settings, except for the enrolment password."""
         return settings.for_child(cls, enroll_password="")
 
-    @property
-    def is_enabled(self) -> bool:
-        """Whether the process has to run: for the web interface, notifications or MQTT."""
-        return self.dashboard != OFF or self.notifies or bool(self.mqtt)
+    def is_needed(self) -> bool:
+        """Return whether the process has any work. This may block on the disk."""
+        if self.dashboard != OFF or self.mqtt or self.heartbeat_url:
+            return True
+        return has_notification_targets(self) or has_content(Path(self.data, SAVED_HEARTBEAT_FILE))
 
     @property
     def uses_tls(self) -> bool:
@@ -77,6 +78,21 @@ class DashboardSettings(Settings):
         # Passwords must not cross a network unencrypted, so only loopback defaults to plain HTTP.
         host, _ = parse_listen(self.dashboard)
         return bool(self.dashboard_certificate) or host is None or not is_loopback(host)
+
+
+def has_notification_targets(settings: Settings) -> bool:
+    """Return whether any target is configured or saved. This may block on the disk."""
+    if settings.notify or settings.notify_file:
+        return True
+    return has_content(Path(settings.data, SAVED_TARGETS_FILE))
+
+
+def has_content(path: Path) -> bool:
+    """Return whether a file exists and is not empty."""
+    try:
+        return path.stat().st_size > 0
+    except OSError:
+        return False
 
 
 def read_setting_file(path: str, setting: str) -> str:

@@ -44,8 +44,8 @@ class EnrolmentSettings(Settings):
 
     @classmethod
     def from_settings(cls, settings: Settings) -> EnrolmentSettings:
-        """Copy the arbitrator's settings, except for the notification and MQTT URLs."""
-        return settings.for_child(cls, notify="", mqtt="")
+        """Copy the arbitrator's settings, except for the URLs that only the dashboard uses."""
+        return settings.for_child(cls, notify="", heartbeat_url="", mqtt="")
 
     @property
     def is_enabled(self) -> bool:

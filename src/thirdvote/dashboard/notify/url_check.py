@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
+from thirdvote.common.system.tasks import wait_with_timeout
 from thirdvote.dashboard.context import DashboardContext
+from thirdvote.dashboard.live_state import Change
 from thirdvote.dashboard.notify.outbox import Outbox, run_sender
 from thirdvote.dashboard.notify.targets import Target, load_targets
 from thirdvote.errors import UserError
@@ -18,10 +20,25 @@ POLL_INTERVAL_S = 60.0
 
 async def run(context: DashboardContext) -> None:
     """Keep any problems with the URLs in the arbitrator's status, until cancelled."""
+    targets_changed = asyncio.Event()
+
+    def on_change(change: Change) -> None:
+        if change.targets:
+            targets_changed.set()
+
+    unsubscribe = context.live_state.subscribe(on_change)
+    try:
+        await _check_forever(context, targets_changed)
+    finally:
+        unsubscribe()
+
+
+async def _check_forever(context: DashboardContext, targets_changed: asyncio.Event) -> None:
     checked_targets: tuple[Target, ...] | None = None
     errors = ""
     hint = ""
     while True:
+        targets_changed.clear()
         try:
             targets = await asyncio.to_thread(load_targets, context.settings)
             if targets != checked_targets:
@@ -41,4 +58,4 @@ async def run(context: DashboardContext) -> None:
             hint = error.hint or ""
             checked_targets = None
         context.report.set_invalid_setting(FAILURE_IMPACT_TEXT, errors, hint)
-        await asyncio.sleep(POLL_INTERVAL_S)
+        await wait_with_timeout(targets_changed.wait(), POLL_INTERVAL_S)

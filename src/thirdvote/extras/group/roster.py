@@ -30,7 +30,7 @@ from typing import Any
 from thirdvote import __version__
 from thirdvote.api.group import RUNNING, ArbitratorState
 from thirdvote.common.certificates import paths
-from thirdvote.common.children.dashboard_settings import DashboardSettings
+from thirdvote.common.children.dashboard_settings import DashboardSettings, has_notification_targets
 from thirdvote.common.net.tcp import format_listen_address
 from thirdvote.common.system.deployment import has_isolated_network
 from thirdvote.common.system.formatting import format_iso
@@ -472,7 +472,6 @@ class Roster:
             page="",
             started_at=format_iso(time.time()),
             at=0.0,
-            notifies=settings.notifies,
             process=secrets.token_hex(8),
         )
         self._last_written: KeyValue | None = None
@@ -692,6 +691,7 @@ class Roster:
             page=_dashboard_url(self._settings, dashboard_host),
             authority=_authority_hash(Path(self._settings.data)),
             obstacle=escape_unprintable(self._get_obstacle())[:MAX_OBSTACLE_LENGTH],
+            notifies=has_notification_targets(self._settings),
             at=time.time(),
             term=self._get_term(),
             reached=self._last_contact_at,

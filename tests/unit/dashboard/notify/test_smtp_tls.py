@@ -11,6 +11,7 @@ import pytest
 from tests.support.fakes.notification_servers import FakeSmtpServer
 from tests.support.samples.tls_material import make_authority
 from thirdvote.dashboard.notify import smtp_tls
+from thirdvote.dashboard.notify.email_form import build_email_url
 
 OLD_APPRISE = "apprise==1.2.0"
 
@@ -56,8 +57,13 @@ def test_old_apprise_rejects_untrusted_certificate(mail_server, tmp_path):
         [uv, "pip", "install", "--quiet", "--target", tmp_path / "old", OLD_APPRISE], check=True
     )
     url = f"mailtos://127.0.0.1:{mail_server.port}?to=you@example.org&from=me@example.org"
+    form = {"server": "127.0.0.1", "port": str(mail_server.port), "recipients": "you@example.org"}
+    form_urls = [
+        build_email_url(form | {"encryption": "starttls", "accept_any_certificate": "on"}),
+        build_email_url(form | {"encryption": "none"}),
+    ]
     python_path = os.pathsep.join([str(tmp_path / "old"), *sys.path])
-    command = [sys.executable, "-W", "ignore", "-c", SEND_SCRIPT, url, f"{url}&verify=no"]
+    command = [sys.executable, "-W", "ignore", "-c", SEND_SCRIPT, url, *form_urls]
     result = subprocess.run(
         command,
         env={**os.environ, "PYTHONPATH": python_path},
@@ -65,9 +71,9 @@ def test_old_apprise_rejects_untrusted_certificate(mail_server, tmp_path):
         text=True,
         check=True,
     )
-    verified_error, unverified_error = result.stdout.splitlines()
+    verified_error, *form_errors = result.stdout.splitlines()
 
     assert "certificate verify failed" in verified_error
     assert "&verify=no" in verified_error
-    assert unverified_error == "None"
-    assert len(mail_server.messages) == 1
+    assert form_errors == ["None", "None"]
+    assert len(mail_server.messages) == 2

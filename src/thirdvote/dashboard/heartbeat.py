@@ -1,0 +1,87 @@
+"""Request a monitoring service's URL once a minute, for as long as the arbitrator is ready.
+
+An arbitrator cannot report that its own host is down. A service such as Healthchecks or Uptime Kuma
+can, because it notices when the requests stop.
+
+Each request is made by a short-lived process (`heartbeat_request.py`). That keeps an HTTP client
+out of the dashboard's memory, and lets us kill a request that hangs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+
+from thirdvote.common.children import child_process
+from thirdvote.core.settings import SAVED_HEARTBEAT_FILE, Settings
+from thirdvote.core.settings.options import parse_heartbeat_url
+from thirdvote.dashboard.context import DashboardContext, HeartbeatResult
+from thirdvote.dashboard.saved_urls import read_saved
+from thirdvote.errors import UserError
+
+INTERVAL_S = 60.0
+
+# How often to check whether the arbitrator has become ready, or a URL has been saved.
+POLL_INTERVAL_S = 5.0
+
+# The time limit for the requesting process. It is below `INTERVAL_S`, so requests never overlap.
+PROCESS_TIMEOUT_S = 45.0
+
+# A brief internet outage is not worth a warning, and the monitoring service reports it anyway.
+FAILURES_BEFORE_WARNING = 3
+
+FAILURE_EFFECT_TEXT = "the heartbeat cannot be sent"
+FAILURE_HINT = "check the monitoring service, and the heartbeat URL under Settings in the dashboard"
+
+
+async def run(context: DashboardContext) -> None:
+    """Request the URL from the settings and the one from the Settings page, until cancelled."""
+    while True:
+        urls = {context.settings.heartbeat_url}
+        errors = []
+        try:
+            urls.add(load_saved_url(context.settings))
+        except UserError as error:
+            errors.append(str(error))
+        urls.discard("")
+
+        errors += [
+            result.error
+            for url, result in context.heartbeat_results.items()
+            if url in urls and result.consecutive_failures >= FAILURES_BEFORE_WARNING
+        ]
+        context.report.set_invalid_setting(FAILURE_EFFECT_TEXT, "; ".join(errors), FAILURE_HINT)
+
+        if urls and context.live_state.not_ready_reason is None:
+            # Sleep during the requests, so that a slow server does not stretch the interval.
+            await asyncio.gather(asyncio.sleep(INTERVAL_S), *(send(context, url) for url in urls))
+        else:
+            await asyncio.sleep(POLL_INTERVAL_S)
+
+
+async def send(context: DashboardContext, url: str) -> str:
+    """Request `url` and record the result. Return an error message, or "" on success."""
+    try:
+        error: str = await child_process.call_in_subprocess_async(
+            "thirdvote.dashboard.heartbeat_request:request", url, timeout_s=PROCESS_TIMEOUT_S
+        )
+    except UserError as process_error:
+        error = str(process_error)
+    previous = context.heartbeat_results.get(url)
+    earlier_failures = 0 if previous is None else previous.consecutive_failures
+    failures = earlier_failures + 1 if error else 0
+    context.heartbeat_results[url] = HeartbeatResult(time.time(), error, failures)
+    return error
+
+
+def load_saved_url(settings: Settings) -> str:
+    """Return the heartbeat URL from the Settings page, or "" if there is none.
+
+    Raises:
+        UserError: If its file is unreadable or invalid.
+    """
+    text = read_saved(settings, SAVED_HEARTBEAT_FILE).strip()
+    try:
+        return parse_heartbeat_url(text) if text else ""
+    except ValueError as error:
+        raise UserError(f"{SAVED_HEARTBEAT_FILE} does not contain {error}", FAILURE_HINT) from None

@@ -1,0 +1,125 @@
+"""Convert the email form of the Settings page to an Apprise URL."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import NamedTuple
+from urllib.parse import parse_qs, quote, urlencode
+
+from thirdvote.errors import UsageError
+
+
+class Encryption(NamedTuple):
+    """One choice in the form's "Encryption" menu."""
+
+    label: str
+    default_port: int
+    scheme: str
+    # The value of Apprise's `mode` option. Older versions have no value for "unencrypted".
+    mode: str
+
+
+ENCRYPTIONS = {
+    "starttls": Encryption("STARTTLS", 587, "mailtos", "starttls"),
+    "ssl": Encryption("SSL/TLS", 465, "mailtos", "ssl"),
+    "none": Encryption("None", 25, "mailto", ""),
+}
+
+MAX_PORT = 65_535
+
+_SERVER_RE = re.compile(r"[A-Za-z0-9][A-Za-z0-9.-]{0,252}|\[[0-9A-Fa-f:.]{2,45}\]")
+
+# This omits "%", because Apprise decodes addresses twice.
+_ADDRESS_RE = re.compile(r"[A-Za-z0-9._+=-]{1,64}@[A-Za-z0-9.-]{1,253}")
+
+
+def build_email_url(fields: Mapping[str, str]) -> str:
+    """Return the URL for a submitted form.
+
+    Raises:
+        UsageError: If a field is invalid. The message does not contain the password.
+    """
+    server = fields.get("server", "").strip()
+    if not _SERVER_RE.fullmatch(server):
+        raise UsageError(
+            "the server is not a host name or an IP address",
+            "enter it without a port, for example smtp.example.com",
+        )
+    encryption = ENCRYPTIONS.get(fields.get("encryption", ""))
+    if encryption is None:
+        raise UsageError("no encryption is selected", "choose one from the list")
+    port = _parse_port(fields.get("port", "").strip(), encryption)
+    user = fields.get("user", "").strip()
+    # Spaces at either end may be part of the password.
+    login = _format_login(user, fields.get("password", ""))
+
+    recipients = _parse_addresses(fields.get("recipients", ""), "To")
+    if not recipients:
+        raise UsageError("the To field is empty", "enter the address that gets the notifications")
+    senders = _parse_addresses(fields.get("sender", ""), "From")
+    if len(senders) > 1:
+        raise UsageError("the From field has several addresses", "enter only one")
+    # Most providers accept only the account's own address as the sender.
+    default_sender = user if _ADDRESS_RE.fullmatch(user) else recipients[0]
+    sender = senders[0] if senders else default_sender
+
+    options = {
+        "to": ",".join(recipients),
+        "from": f"thirdvote <{sender}>",
+        # Otherwise, Apprise substitutes its own settings for the domains of well-known providers.
+        "smtp": server,
+    }
+    if encryption.mode:
+        options["mode"] = encryption.mode
+    if "accept_any_certificate" in fields:
+        options["verify"] = "no"
+    return f"{encryption.scheme}://{login}{server}:{port}?{urlencode(options, quote_via=quote)}"
+
+
+def find_recipients(url: str) -> list[str]:
+    """Return the recipients in a URL from `build_email_url`. Other services have none."""
+    if not url.lower().startswith("mailto"):
+        return []
+    _, _, query = url.partition("?")
+    return [address for value in parse_qs(query).get("to", []) for address in value.split(",")]
+
+
+def _parse_port(text: str, encryption: Encryption) -> int:
+    if not text:
+        return encryption.default_port
+    if not re.fullmatch(r"[0-9]{1,5}", text) or not 0 < int(text) <= MAX_PORT:
+        raise UsageError(
+            f"the port is not a number from 1 to {MAX_PORT}",
+            f"leave it empty to use {encryption.default_port}",
+        )
+    return int(text)
+
+
+def _format_login(user: str, password: str) -> str:
+    """Return `USER:PASSWORD@`, or "" if the server needs no login."""
+    if not user and not password:
+        return ""
+    if not user or not password:
+        raise UsageError(
+            "the login is incomplete",
+            "enter both a user name and a password, or neither if the server needs no login",
+        )
+    if not (user + password).isascii():
+        # Python's smtplib encodes the login as ASCII.
+        raise UsageError(
+            "the user name and the password can contain only ASCII characters",
+            "change the password, or create an app password for thirdvote",
+        )
+    # Apprise decodes a password here once, but one in the option `pass` twice.
+    return f"{quote(user, safe='')}:{quote(password, safe='')}@"
+
+
+def _parse_addresses(text: str, field_label: str) -> list[str]:
+    addresses = re.findall(r"[^\s,;]+", text)
+    if not all(_ADDRESS_RE.fullmatch(address) for address in addresses):
+        raise UsageError(
+            f"the {field_label} field contains something that is not an email address",
+            "enter it without a name, for example admin@example.com",
+        )
+    return addresses

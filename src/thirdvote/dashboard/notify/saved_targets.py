@@ -1,0 +1,61 @@
+"""Add and remove the notification targets that the Settings page saves.
+
+The file has the syntax of `notify-file`, and `targets.load_targets` reads it together with the
+settings. All functions may block on the disk, and raise `UserError` if they fail.
+"""
+
+from __future__ import annotations
+
+from thirdvote.core.settings import SAVED_TARGETS_FILE, Settings
+from thirdvote.dashboard.notify.targets import (
+    Target,
+    collect_targets,
+    is_single_url,
+    parse_saved_targets,
+    split_words,
+)
+from thirdvote.dashboard.saved_urls import read_saved, write_saved
+from thirdvote.errors import UsageError
+
+
+def check_new_url(settings: Settings, url: str) -> None:
+    """Check that `url` could be saved, so that no test message is sent in vain."""
+    _build_text_with(settings, url)
+
+
+def add_target(settings: Settings, url: str) -> None:
+    """Append `url` to the saved targets."""
+    write_saved(settings, SAVED_TARGETS_FILE, _build_text_with(settings, url))
+
+
+def remove_target(settings: Settings, target: Target) -> None:
+    """Remove a saved target. Comments, filters and other URLs that were added by hand are kept."""
+    kept_lines = []
+    for line in read_saved(settings, SAVED_TARGETS_FILE).splitlines():
+        words = split_words(line)
+        if target.url not in words:
+            kept_lines.append(line)
+            continue
+        other_words = [word for word in words if word != target.url]
+        if any(is_single_url(word) for word in other_words):
+            kept_lines.append(" ".join(other_words))
+    write_saved(settings, SAVED_TARGETS_FILE, "".join(f"{line}\n" for line in kept_lines))
+
+
+def _build_text_with(settings: Settings, url: str) -> str:
+    """Return the text of the file with `url` as its last line."""
+    if not is_single_url(url):
+        raise UsageError(
+            "this is not a single complete URL",
+            "add one service at a time, for example ntfys://ntfy.sh/my-topic. Write a space as %20",
+        )
+    # The errors are ignored here: the dashboard already reports invalid lines and settings.
+    existing = collect_targets(settings, errors=[])
+    if any(target.url == url for target in existing):
+        raise UsageError("this target is already in the list", "send a test message to check it")
+
+    lines = [*read_saved(settings, SAVED_TARGETS_FILE).splitlines(), url]
+    text = "".join(f"{line}\n" for line in lines)
+    # This enforces the limits on the number and the length of URLs.
+    parse_saved_targets(text, errors=[])
+    return text

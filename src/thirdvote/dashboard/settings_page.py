@@ -1,0 +1,225 @@
+"""The Settings page, where an administrator sets up notifications and the heartbeat.
+
+A URL is saved only after a successful test. It is never displayed again and cannot be edited, so
+nobody can redirect a stored password to another server.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import secrets
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from urllib.parse import parse_qsl, urlsplit
+
+from starlette.requests import Request
+from starlette.responses import RedirectResponse, Response
+from starlette.routing import Route
+
+from thirdvote.api.shapes import Notified
+from thirdvote.common.system.formatting import format_iso
+from thirdvote.core.settings import SAVED_HEARTBEAT_FILE
+from thirdvote.core.settings.options import parse_heartbeat_url
+from thirdvote.dashboard import heartbeat
+from thirdvote.dashboard.actions import FormResult, audit
+from thirdvote.dashboard.context import DashboardContext, get_principal, get_session
+from thirdvote.dashboard.notify import saved_targets
+from thirdvote.dashboard.notify.email_form import ENCRYPTIONS, build_email_url, find_recipients
+from thirdvote.dashboard.notify.outbox import Outbox, send_test_to_new_url
+from thirdvote.dashboard.notify.targets import Target, collect_targets
+from thirdvote.dashboard.notify.url_hints import adapt_hint_to_email_form
+from thirdvote.dashboard.pages.rendering import render_page, render_public
+from thirdvote.dashboard.pages.routes import REFRESH_HEADER
+from thirdvote.dashboard.saved_urls import write_saved
+from thirdvote.errors import UsageError, UserError
+
+SETTINGS_PATH = "/settings"
+
+# These fields are not sent back to the browser when a form fails.
+SECRET_FIELDS = frozenset({"password", "url"})
+
+Fields = Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class TargetRow:
+    """A line in the list of notification targets."""
+
+    state: Notified
+    recipients: list[str]
+    # Identifies the target in its "Remove" form. Empty if it comes from the settings.
+    handle: str
+
+
+@dataclass(frozen=True, slots=True)
+class HeartbeatRow:
+    """A line in the list of heartbeat URLs."""
+
+    host: str
+    is_saved: bool
+    requested_at: str | None
+    error: str
+
+
+@dataclass(frozen=True, slots=True)
+class FailedForm:
+    """A form that is displayed again, with its error and the values that were entered."""
+
+    name: str = ""
+    error: UserError | None = None
+    entered: Fields = field(default_factory=dict)
+
+
+class SettingsPage:
+    """Shows the page, and handles its forms. The hidden field `form` says which one was sent."""
+
+    def __init__(self, context: DashboardContext) -> None:
+        self._context = context
+        self._settings = context.settings
+        self._outbox = Outbox(context.data)
+        self._write_lock = asyncio.Lock()
+        self._handle_key = secrets.token_bytes(32)
+        # Each form has a description for the log, and a handler that returns its success notice.
+        self._forms: dict[str, tuple[str, Callable[[Fields], Awaitable[str]]]] = {
+            "email": ("add an email target", self._add_email),
+            "service": ("add a notification target", self._add_service),
+            "remove-target": ("remove a notification target", self._remove_target),
+            "heartbeat": ("save the heartbeat URL", self._save_heartbeat),
+            "remove-heartbeat": ("remove the heartbeat URL", self._remove_heartbeat),
+        }
+
+    async def show(self, request: Request) -> Response:
+        return await self._render(request, FailedForm(), HTTPStatus.OK)
+
+    async def submit(self, request: Request) -> Response:
+        session = get_session(request)
+        # The middleware also admits the API's write token. A program that holds it must not be able
+        # to silence or redirect notifications.
+        if session is None:
+            return render_public(
+                "refused.html",
+                HTTPStatus.FORBIDDEN,
+                message="changing the settings requires a login with the password",
+                hint="log in to the dashboard",
+            )
+
+        body = await request.body()
+        fields = dict(parse_qsl(body.decode("latin-1"), keep_blank_values=True))
+        form_name = fields.get("form", "")
+        try:
+            if form_name not in self._forms:
+                raise UsageError("there is no such form", "reload the page")
+            description, handler = self._forms[form_name]
+            async with audit(self._context.report, get_principal(request), description):
+                notice = await handler(fields)
+        except UserError as error:
+            values = {name: value for name, value in fields.items() if name not in SECRET_FIELDS}
+            failed = FailedForm(form_name, error, values)
+            return await self._render(request, failed, HTTPStatus.BAD_REQUEST)
+        session.notices.append(FormResult(notice))
+        return RedirectResponse(SETTINGS_PATH, HTTPStatus.SEE_OTHER)
+
+    async def _add_email(self, fields: Fields) -> str:
+        url = build_email_url(fields)
+        if error := await self._test_and_save(url):
+            raise UserError(f"the test email could not be sent: {adapt_hint_to_email_form(error)}")
+        return "the test email was sent, and the target is saved. Check that the email has arrived"
+
+    async def _add_service(self, fields: Fields) -> str:
+        if error := await self._test_and_save(fields.get("url", "").strip()):
+            raise UserError(f"the test message could not be sent: {error}")
+        return "the test message was sent, and the target is saved. Check that it has arrived"
+
+    async def _test_and_save(self, url: str) -> str | None:
+        """Send a test message to `url`, and save it if that works. Otherwise, return the error."""
+        await asyncio.to_thread(saved_targets.check_new_url, self._settings, url)
+        if error := await send_test_to_new_url(self._settings, url):
+            return error
+        async with self._write_lock:
+            await asyncio.to_thread(saved_targets.add_target, self._settings, url)
+        self._context.live_state.publish_targets_change()
+        return None
+
+    async def _remove_target(self, fields: Fields) -> str:
+        async with self._write_lock:
+            for target in await asyncio.to_thread(collect_targets, self._settings, errors=[]):
+                if target.is_saved and self._get_handle(target) == fields.get("target"):
+                    await asyncio.to_thread(saved_targets.remove_target, self._settings, target)
+                    self._context.live_state.publish_targets_change()
+                    return "the target is removed"
+        raise UsageError("this target is no longer in the list")
+
+    async def _save_heartbeat(self, fields: Fields) -> str:
+        try:
+            url = parse_heartbeat_url(fields.get("url", "").strip())
+        except ValueError as error:
+            raise UsageError("this URL cannot be used", f"enter {error}") from None
+        if failure := await heartbeat.send(self._context, url):
+            raise UserError(f"the test request failed: {failure}")
+        await asyncio.to_thread(write_saved, self._settings, SAVED_HEARTBEAT_FILE, f"{url}\n")
+        return "the test request succeeded, and the heartbeat URL is saved"
+
+    async def _remove_heartbeat(self, fields: Fields) -> str:
+        await asyncio.to_thread(write_saved, self._settings, SAVED_HEARTBEAT_FILE, "")
+        return "the heartbeat URL is removed. Pause its monitor, or it will report an outage"
+
+    def _get_handle(self, target: Target) -> str:
+        # Unlike the plain hash `target.key`, this cannot be used to test guesses of a password.
+        return hmac.new(self._handle_key, target.url.encode(), "sha256").hexdigest()
+
+    async def _render(self, request: Request, failed: FailedForm, status: HTTPStatus) -> Response:
+        return render_page(
+            self._context.live_state,
+            request,
+            "settings.html",
+            SETTINGS_PATH,
+            status,
+            targets=await asyncio.to_thread(self._list_targets),
+            heartbeats=self._list_heartbeats(),
+            encryptions=ENCRYPTIONS,
+            failed=failed,
+            is_logged_in=get_session(request) is not None,
+            is_refresh=REFRESH_HEADER in request.headers,
+        )
+
+    def _list_targets(self) -> list[TargetRow]:
+        """List the valid targets. Every page already shows a notice about invalid ones."""
+        rows = []
+        for target in collect_targets(self._settings, errors=[]):
+            try:
+                state = self._outbox.get_state(target)
+            except UserError:
+                state = Notified(name=target.name, problem="its last result cannot be read")
+            handle = self._get_handle(target) if target.is_saved else ""
+            rows.append(TargetRow(state, find_recipients(target.url), handle))
+        return rows
+
+    def _list_heartbeats(self) -> list[HeartbeatRow]:
+        rows = []
+        if self._settings.heartbeat_url:
+            rows.append(self._describe_heartbeat(self._settings.heartbeat_url, is_saved=False))
+        try:
+            if saved_url := heartbeat.load_saved_url(self._settings):
+                rows.append(self._describe_heartbeat(saved_url, is_saved=True))
+        except UserError:
+            rows.append(HeartbeatRow("", True, None, "the saved URL cannot be read"))
+        return rows
+
+    def _describe_heartbeat(self, url: str, is_saved: bool) -> HeartbeatRow:
+        # The secret part of a heartbeat URL is its path.
+        host = urlsplit(url).hostname or ""
+        result = self._context.heartbeat_results.get(url)
+        if result is None:
+            return HeartbeatRow(host, is_saved, None, "")
+        return HeartbeatRow(host, is_saved, format_iso(result.requested_at), result.error)
+
+
+def settings_routes(context: DashboardContext) -> list[Route]:
+    """Return the routes of the Settings page."""
+    page = SettingsPage(context)
+    return [
+        Route(SETTINGS_PATH, page.show, methods=["GET"]),
+        Route(SETTINGS_PATH, page.submit, methods=["POST"]),
+    ]

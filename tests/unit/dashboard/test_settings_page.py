@@ -1,0 +1,290 @@
+"""Tests for the Settings page, with real apprise and fake mail and HTTP servers."""
+
+import html
+import re
+import stat
+
+import pytest
+from starlette.testclient import TestClient
+
+from tests.support.fakes.notification_servers import (
+    FakeHeartbeatServer,
+    FakeSmtpServer,
+    FakeWebhookServer,
+)
+from tests.support.html_text import extract_text_lines
+from tests.support.ports import free_port
+from tests.support.samples.tls_material import make_authority
+from tests.support.servers.dashboard import create_dashboard, log_in
+from thirdvote.common.certificates import files
+from thirdvote.dashboard.app import make_app
+from thirdvote.dashboard.credentials import create_write_token
+from thirdvote.dashboard.notify.targets import MAX_TARGETS, load_targets
+from thirdvote.errors import UserError
+
+pytestmark = pytest.mark.usefixtures("in_process_sender")
+
+USER = "arbitrator@example.org"
+PASSWORD = "p#a%41 @&+"
+
+# Parts of the password as it is typed, in HTML and in a URL, and the token of the fake servers.
+SECRETS = ("p#a", "@&+", "@&amp;+", "p%23a", "secret-token")
+
+
+class Admin:
+    """A browser that is logged in to a dashboard."""
+
+    def __init__(self, directory, **settings):
+        self.dashboard = create_dashboard(directory, **settings)
+        self.app = make_app(self.dashboard.context)
+        self.browser = TestClient(self.app, headers={"Accept": "text/html"})
+        self.csrf = log_in(self.browser, self.dashboard)
+
+    def submit(self, form, **fields):
+        return self.browser.post("/settings", data={"csrf": self.csrf, "form": form, **fields})
+
+    def add_email(self, smtp, **overrides):
+        fields = {
+            "server": "127.0.0.1",
+            "port": str(smtp.port),
+            "encryption": "none",
+            "user": USER,
+            "password": PASSWORD,
+            "recipients": "admin+pve@example.org",
+        }
+        return self.submit("email", **fields | overrides)
+
+    def remove_first_target(self):
+        page = self.browser.get("/settings").text
+        return self.submit("remove-target", target=re.search('"target" value="(.+?)"', page)[1])
+
+    def target_urls(self):
+        return [target.url for target in load_targets(self.dashboard.context.settings)]
+
+
+@pytest.fixture
+def admin(tmp_path):
+    return Admin(tmp_path)
+
+
+def form_error(response):
+    assert response.status_code == 400
+    (line,) = (line for line in extract_text_lines(response.text) if "Nothing was changed" in line)
+    return line
+
+
+def assert_no_secrets(*texts):
+    for text in texts:
+        assert [secret for secret in SECRETS if secret in text] == []
+
+
+def test_email_is_saved_after_successful_test(admin, tmp_path):
+    with FakeSmtpServer(login=(USER, PASSWORD)) as smtp:
+        response = admin.add_email(smtp)
+        (mail,) = smtp.messages
+
+    assert mail["subject"].startswith("[thirdvote]")
+    assert mail["from"] == f"thirdvote <{USER}>"
+    assert mail["to"] == "admin+pve@example.org"
+    assert "http://testserver" in mail["text"]
+    assert "The test email was sent" in response.text
+    assert "Email to <bdi>admin+pve@example.org" in response.text
+    assert "Last message sent at" in response.text
+    assert len(admin.target_urls()) == 1
+    assert stat.S_IMODE((tmp_path / "dashboard/notify").stat().st_mode) == 0o600
+
+
+def test_failure_keeps_all_fields_except_the_password(admin):
+    with FakeSmtpServer(login=(USER, "another")) as smtp:
+        response = admin.add_email(smtp, sender="me@example.org", accept_any_certificate="on")
+
+    assert "535 5.7.8 wrong password" in form_error(response)
+    for value in ("127.0.0.1", smtp.port, USER, "me@example.org", "admin+pve@example.org"):
+        assert f'value="{value}"' in response.text
+    assert '<option value="none" selected>' in response.text
+    assert '"accept_any_certificate" checked' in response.text
+    assert_no_secrets(response.text, str(admin.dashboard.events))
+    assert admin.target_urls() == []
+
+
+def test_untrusted_certificate_needs_the_checkbox(admin, tmp_path):
+    certificate = make_authority(tmp_path / "authority").issue("mail.example.org")
+    with FakeSmtpServer(certificate=certificate, login=(USER, PASSWORD)) as smtp:
+        rejected = admin.add_email(smtp, encryption="starttls")
+        accepted = admin.add_email(smtp, encryption="starttls", accept_any_certificate="on")
+
+    assert 'select "Accept any certificate"' in form_error(rejected)
+    assert accepted.status_code == 200
+    assert len(smtp.messages) == 1
+
+
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [
+        ({"server": "smtp.example.org:587"}, "enter it without a port"),
+        ({"server": "h?template=x"}, "not a host name"),
+        ({"port": "70000"}, "from 1 to 65535"),
+        ({"encryption": "tls"}, "no encryption is selected"),
+        ({"password": ""}, "the login is incomplete"),
+        ({"password": "pässword"}, "only ascii"),
+        ({"recipients": " "}, "the to field is empty"),
+        ({"recipients": "admin"}, "the to field contains something"),
+        ({"sender": "a@example.org, b@example.org"}, "several addresses"),
+    ],
+)
+def test_invalid_email_field_is_named(admin, fields, message):
+    with FakeSmtpServer() as smtp:
+        assert message in form_error(admin.add_email(smtp, **fields)).lower()
+    assert smtp.messages == []
+
+
+@pytest.mark.parametrize(
+    ("url", "message"),
+    [
+        ("json://127.0.0.1:1/a?TEMPL%41TE=x", "The option template cannot be used"),
+        ("json://127.0.0.1:1/a?x=1;keyfile=/etc/passwd", "The option *file cannot be used"),
+        ("mailto://127.0.0.1:1?to=a@example.org&pgpkey=/x", "The option pgp* cannot be used"),
+        ("json://127.0.0.1:1/a,syslog://", "not a single complete URL"),
+        ("json://127.0.0.1:1/a;syslog://", "more than one URL"),
+        ("json://127.0.0.1:1/a\njson://127.0.0.1:1/b", "not a single complete URL"),
+        ("only=urgent json://127.0.0.1:1/a", "not a single complete URL"),
+        ("json://127.0.0.1:1/\0", "not a single complete URL"),
+        ("", "not a single complete URL"),
+        ("syslog://", "not a single complete URL"),
+        ("SysLog://user", "acts on the arbitrator's host"),
+        ("vapid://a@example.org/b", "reads a file"),
+        ("nosuchservice://secret-token", "does not know this URL"),
+        (f"json://127.0.0.1:1/{'a' * 20_000}", "more than 16384 characters"),
+    ],
+    ids=lambda value: value[:50],
+)
+def test_unsafe_or_invalid_url_is_rejected(admin, url, message):
+    response = admin.submit("service", url=url)
+
+    assert message in form_error(response)
+    assert_no_secrets(response.text)
+    assert admin.target_urls() == []
+
+
+def test_saved_target_is_added_to_those_from_settings(tmp_path):
+    with FakeWebhookServer() as webhook:
+        admin = Admin(tmp_path, notify=webhook.url("configured"))
+        page = admin.submit("service", url=f" {webhook.url()} ").text
+        duplicate = admin.submit("service", url=webhook.url("configured"))
+
+    assert [post["path"] for post in webhook.messages] == ["/secret-token"]
+    assert "already in the list" in form_error(duplicate)
+    assert admin.target_urls() == [webhook.url("configured"), webhook.url()]
+    assert page.count(">Remove</button>") == 1
+
+    assert "The target is removed" in admin.remove_first_target().text
+    assert admin.target_urls() == [webhook.url("configured")]
+
+
+def test_removal_keeps_what_was_added_by_hand(admin, tmp_path):
+    file = tmp_path / "dashboard/notify"
+    file.write_bytes(b"\xef\xbb\xbf# on call\r\nonly=urgent json://h/a json://h/b\r\ntypo\r\n")
+
+    admin.remove_first_target()
+    assert file.read_text() == "# on call\nonly=urgent json://h/b\ntypo\n"
+    admin.remove_first_target()
+    assert file.read_text() == "# on call\ntypo\n"
+    assert "no longer in the list" in form_error(admin.submit("remove-target", target="stale"))
+
+
+def test_target_beyond_the_limit_is_not_tested(admin, tmp_path):
+    lines = [f"json://h/{number}" for number in range(MAX_TARGETS)]
+    (tmp_path / "dashboard/notify").write_text("\n".join(lines))
+    with FakeWebhookServer() as webhook:
+        response = admin.submit("service", url=webhook.url())
+
+    assert f"more than {MAX_TARGETS} URLs" in form_error(response)
+    assert webhook.messages == []
+
+
+def test_failure_to_save_is_shown(admin, monkeypatch):
+    def fail(*_):
+        raise UserError("the disk is full", "make room")
+
+    monkeypatch.setattr(files, "write", fail)
+    with FakeWebhookServer() as webhook:
+        response = admin.submit("service", url=webhook.url())
+
+    assert "The disk is full. Make room." in form_error(response)
+
+
+def test_heartbeat_is_saved_after_successful_test(admin, tmp_path):
+    file = tmp_path / "dashboard/heartbeat"
+    with FakeHeartbeatServer() as monitor:
+        monitor.is_failing = True
+        assert "status 503" in form_error(admin.submit("heartbeat", url=monitor.url()))
+        assert not file.exists()
+
+        monitor.is_failing = False
+        assert "Last heartbeat sent at" in admin.submit("heartbeat", url=monitor.url()).text
+    assert monitor.messages[-1] == {"path": "/secret-token?status=up"}
+    assert file.read_text() == f"{monitor.url()}\n"
+
+    assert "The heartbeat URL is removed" in admin.submit("remove-heartbeat").text
+    assert file.read_text() == ""
+
+
+@pytest.mark.parametrize(
+    "url", ["file:///secret-token", "http://user:secret-token@127.0.0.1/", "hc-ping.com/x", ""]
+)
+def test_heartbeat_url_must_be_plain_http(admin, url):
+    response = admin.submit("heartbeat", url=url)
+
+    assert "one http:// or https:// URL" in form_error(response)
+    assert_no_secrets(response.text)
+
+
+def test_secrets_appear_nowhere(admin):
+    with (
+        FakeSmtpServer(login=(USER, PASSWORD)) as smtp,
+        FakeWebhookServer() as webhook,
+        FakeHeartbeatServer() as monitor,
+    ):
+        responses = [
+            admin.add_email(smtp),
+            admin.submit("service", url=webhook.url()),
+            admin.submit("heartbeat", url=monitor.url()),
+            admin.submit("heartbeat", url=f"http://127.0.0.1:{free_port()}/secret-token"),
+        ]
+        # All servers now fail, and their errors are displayed too.
+        smtp.login = (USER, "another")
+        webhook.is_failing = True
+        test_form = {"csrf": admin.csrf, "next": "/settings"}
+        responses.append(admin.browser.post("/act/test-notifications", data=test_form))
+    responses += [admin.browser.get(path) for path in ("/", "/api/v1/notifications", "/metrics")]
+
+    assert len(admin.target_urls()) == 2
+    assert "wrong password" in responses[4].text
+    assert_no_secrets(*(html.unescape(response.text) for response in responses))
+    assert_no_secrets(str(admin.dashboard.events))
+
+
+def test_reader_sees_neither_forms_nor_recipients(admin):
+    with FakeSmtpServer(login=(USER, PASSWORD)) as smtp:
+        admin.add_email(smtp)
+
+    page = TestClient(admin.app).get("/settings").text
+
+    assert "mailto (Settings page, line 1)" in page
+    assert "<form" not in page
+    assert "example.org" not in page
+
+
+def test_changes_require_a_password_login(admin, tmp_path):
+    token = create_write_token(tmp_path)
+    with FakeWebhookServer() as webhook:
+        form = {"form": "service", "url": webhook.url()}
+        with_token = TestClient(admin.app, headers={"Authorization": f"Bearer {token}"})
+        responses = [
+            with_token.post("/settings", data=form),
+            TestClient(admin.app).post("/settings", data=form),
+            admin.browser.post("/settings", data=form | {"csrf": "wrong"}),
+        ]
+
+    assert [response.status_code for response in responses] == [403, 403, 403]
+    assert webhook.messages == []
