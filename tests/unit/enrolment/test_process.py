@@ -172,7 +172,7 @@ async def test_request_to_disabled_endpoint_names_its_setting(tmp_path):
         with pytest.raises(UserError, match="enroll-https is switched off") as caught:
             await send_command(tmp_path, "token")
 
-    assert "--enroll-https '[ADDR:]PORT'" in str(caught.value.hint)
+    assert "--enroll-https '*:5443'" in str(caught.value.hint)
 
 
 async def test_clients_of_the_control_socket_are_limited(tmp_path):
