@@ -60,8 +60,8 @@ def test_corrupt_file_list_blocks_takeover_until_deleted(tmp_path, etcd):
             (notification,) = webhook.wait(1)
             assert notification["title"].endswith(": the arbitrators have no leader")
             assert (
-                "it was the last running arbitrator, and has stopped\n"
-                "the list of shared files in etcd" in notification["message"]
+                "It was the last running arbitrator, and has stopped.\n"
+                "The list of shared files in etcd" in notification["message"]
             )
 
             # The suggested command repairs the group.

@@ -50,11 +50,12 @@ async def test_simultaneous_splits_share_one_notification(tmp_path):
             _, recovery = await asyncio.to_thread(webhook.wait, 2)
 
     # The title names both clusters, in either order.
+    title = post["title"].removeprefix("[thirdvote] ")
     expected_title = f"{split_title('branch')}; {split_title('office')}"
-    assert sorted(post["title"].split("; ")) == sorted(expected_title.split("; "))
+    assert sorted(title.split("; ")) == sorted(expected_title.split("; "))
     assert post["type"] == "warning"
     assert split_title("office") in post["message"]
-    assert mail["subject"] == split_title("branch")
+    assert mail["subject"] == f"[thirdvote] {split_title('branch')}"
     assert "repair the network between the nodes" in mail["text"]
     assert recovery["type"] == "success"
     assert "branch is healthy again" in recovery["title"]
@@ -95,7 +96,7 @@ async def test_pending_alert_survives_dashboard_kill(tmp_path):
             (post,) = await asyncio.to_thread(webhook.wait, 1)
             await asyncio.to_thread(webhook.assert_no_more_than, 1, DELAY_S)
 
-        assert post["title"] == split_title("office")
+        assert post["title"] == f"[thirdvote] {split_title('office')}"
         assert "secret-token" not in arbitrator.log(), "the webhook's URL was logged"
         arbitrator.wait_for_log("json", "was notified")
 
@@ -115,7 +116,7 @@ async def wait_for_post(webhook, title_prefix):
     for count in itertools.count(1):
         posts = await asyncio.to_thread(webhook.wait, count)
         post = posts[count - 1]
-        if post["title"].startswith(title_prefix):
+        if post["title"].startswith(f"[thirdvote] {title_prefix}"):
             break
     return post
 
@@ -148,7 +149,7 @@ async def test_mark_withdraws_the_warning(tmp_path):
             all_clear = await wait_for_post(webhook, "office: you can start node 1 now")
             new_history = await send_request(arbitrator, command="history", after=last_event_id)
 
-    assert warning["message"].startswith("what to do: do not start node 1 yet")
+    assert warning["message"].startswith("What to do: do not start node 1 yet")
     assert "do not start" not in all_clear["message"]
     # Without an event, the dashboard would keep the old hint until its next periodic snapshot.
     new_events = [(event.get("cluster"), event["event"]) for event in new_history["events"]]

@@ -24,6 +24,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, nullcontext
 from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime, timedelta
+from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -753,9 +754,10 @@ def _advance_to(player: IncidentPlayer, line: str) -> Iterator[str]:
         # Many messages are due on the full minute, and may be sent slightly earlier or later.
         # The offset keeps the displayed minute stable.
         sent_at = datetime.fromtimestamp(timestamp - 5, UTC)
-        body = message.body.splitlines()
+        body = [line for line in message.body.splitlines() if line]
         if not player.shows_full_messages:
-            body = body[:1]
+            # Show only the first line, and the first entry of the timeline.
+            body = body[:1] + [line for above, line in pairwise(body) if above == "Timeline:"]
         yield from format_output(f"{sent_at:%H:%M}", [f"message: {message.title}", *body])
 
 

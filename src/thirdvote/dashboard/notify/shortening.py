@@ -6,15 +6,19 @@ import re
 import unicodedata
 from collections.abc import Sequence
 from enum import IntEnum
-from itertools import dropwhile
+from itertools import dropwhile, groupby
 
 from thirdvote.dashboard.notify.messages import (
     MAX_DETAILED_ITEMS,
     MAX_NAME_LENGTH,
+    TITLE_PREFIX,
     TO_DO_PREFIX,
     MessageItem,
     NotifyType,
     RenderedMessage,
+    build_link,
+    format_heading,
+    render,
     worst_first,
 )
 from thirdvote.dashboard.pages.text import truncate
@@ -24,11 +28,11 @@ class Form(IntEnum):
     """The forms of a message, in the order in which they are tried. The values are stored."""
 
     FULL = 0
-    # The title and the advice, without the history and the link.
+    # The title, the advice and the link, without the timeline.
     SHORT = 1
     # The same, but shorter and in ASCII.
     PLAIN = 2
-    # Only the title, in ASCII.
+    # Only the title, in ASCII. It has no link, which may be what a spam filter has rejected.
     HEADLINE = 3
     # A fixed text that refers to the dashboard.
     NOTICE = 4
@@ -36,13 +40,15 @@ class Form(IntEnum):
 
 # The longest title and body of each form. With the note about a delay, SHORT fits Pushover's
 # 1,024 characters, PLAIN fits 500, and HEADLINE fits an SMS.
-MAX_LENGTHS = {Form.SHORT: (200, 900), Form.PLAIN: (90, 420), Form.HEADLINE: (40, 150)}
+MAX_LENGTHS = {Form.SHORT: (200, 900), Form.PLAIN: (90, 420), Form.HEADLINE: (52, 150)}
 
-SHORTENED_TEXT = "(shortened: see the dashboard)"
+SHORTENED_TEXT = "Shortened. See the dashboard."
 
 # This contains nothing of the message, so a service that rejects it would reject any message.
 NOTICE = RenderedMessage(
-    "a notification was rejected", "see the dashboard for the news", NotifyType.WARNING
+    f"{TITLE_PREFIX}A notification could not be delivered",
+    "This service rejected a notification. Open the dashboard to see what happened.",
+    NotifyType.WARNING,
 )
 
 # The end of a line or a sentence. A line that ends with a colon does not count, because it
@@ -50,23 +56,27 @@ NOTICE = RenderedMessage(
 _BOUNDARY_RE = re.compile(r"(?<!:)\n|(?<=\.) (?=[A-Z])")
 
 
-def shorten(full: RenderedMessage, items: Sequence[MessageItem], form: Form) -> RenderedMessage:
+def shorten(items: Sequence[MessageItem], dashboard_url: str, form: Form) -> RenderedMessage:
     """Return the headline and as much advice as fits. Only SHORT keeps non-ASCII characters."""
+    full = render(items, dashboard_url)
+    full_headline = full.title.removeprefix(TITLE_PREFIX)
     max_title, max_body = MAX_LENGTHS[form]
+    max_title -= len(TITLE_PREFIX)
     encode = str if form is Form.SHORT else _to_ascii
-    headline = encode(full.title)
+    headline = encode(full_headline)
     title = _truncate(headline, max_title)
     if title != headline and items[0].has_warning:
         # The cluster's name could push the warning out of the title. The body still has the name.
-        warning = full.title.removeprefix(f"{truncate(items[0].cluster, MAX_NAME_LENGTH)}: ")
+        warning = full_headline.removeprefix(f"{truncate(items[0].cluster, MAX_NAME_LENGTH)}: ")
         title = _truncate(encode(warning), max_title)
-    space = max_body - len(SHORTENED_TEXT) - 1
+    footer = _build_footer(build_link(items, dashboard_url), form)
+    space = max_body - len(footer) - 1
 
     if form is Form.HEADLINE:
         lines = [_truncate(headline, space)]
     elif len(items) > MAX_DETAILED_ITEMS:
         # As in the full message, there is only room for one line about each item.
-        titles = "\n".join(item.title for item in worst_first(items))
+        titles = "\n".join(format_heading(item) for item in worst_first(items))
         lines = [_truncate_at_sentence(encode(titles), space)]
     else:
         lines = []
@@ -75,17 +85,32 @@ def shorten(full: RenderedMessage, items: Sequence[MessageItem], form: Form) -> 
         for item in worst_first(items):
             advice = encode(_extract_advice(item))
             if needs_headings:
-                heading = _truncate(encode(item.title), space_per_item // 2)
+                heading = _truncate(encode(format_heading(item)), space_per_item // 2)
                 advice = f"{heading}\n{advice}".rstrip()
             lines.append(_truncate_at_sentence(advice, space_per_item))
 
-    lines.append(SHORTENED_TEXT)
-    return RenderedMessage(title, "\n".join(line for line in lines if line), full.tone)
+    lines.append(footer)
+    body = "\n".join(line for line in lines if line)
+    return RenderedMessage(TITLE_PREFIX + title, body, full.tone)
+
+
+def _build_footer(link: str, form: Form) -> str:
+    """Return the last line. It has the link if that leaves most of the space for the advice."""
+    _, max_body = MAX_LENGTHS[form]
+    is_allowed = form is Form.SHORT or (form is Form.PLAIN and link.isascii())
+    if is_allowed and 0 < len(link) <= max_body // 3:
+        return f"Shortened. See {link}"
+    return SHORTENED_TEXT
 
 
 def _extract_advice(item: MessageItem) -> str:
-    """Return an item's lines from the first one that says what to do."""
-    return "\n".join(dropwhile(lambda line: not line.startswith(TO_DO_PREFIX), item.lines))
+    """Return the lines that say what to do, each with the rest of its paragraph."""
+    # Earlier versions have queued the prefix in lower case.
+    prefixes = (TO_DO_PREFIX, TO_DO_PREFIX.lower())
+    advice: list[str] = []
+    for _, paragraph in groupby(item.lines, key=bool):
+        advice += dropwhile(lambda line: not line.startswith(prefixes), paragraph)
+    return "\n".join(advice)
 
 
 def _truncate_at_sentence(text: str, max_length: int) -> str:

@@ -171,11 +171,11 @@ def test_each_target_gets_its_items_oldest_first(outbox):
     enqueue(outbox, make_item("office"), make_item("branch"), at=2.0)
     assert {result.error for result in deliver(outbox, TARGETS, "", send)} == {None}
     assert [title for name, title in sent if name == "secret-one"] == [
-        "delayed: office: node 2 is offline",
-        "delayed: office: node 2 is offline; branch: node 2 is offline",
+        "[thirdvote] Delayed: office: node 2 is offline",
+        "[thirdvote] Delayed: office: node 2 is offline; branch: node 2 is offline",
     ]
     assert [title for name, title in sent if name == "three"] == [
-        "delayed: branch: node 2 is offline"
+        "[thirdvote] Delayed: branch: node 2 is offline"
     ]
     assert list(deliver(outbox, TARGETS, "", send)) == []
 
@@ -189,9 +189,11 @@ def test_late_message_is_marked_as_delayed(outbox):
     deliver_all(outbox, lambda url, message: sent.append(message), targets=[UNFILTERED])
 
     late, timely = sent
-    assert late.title == "delayed: office: node 2 is offline"
-    assert late.body == f"written on {format_local_time(1.0)}, and not sent until now\nsince then"
-    assert timely.title == "office: node 2 is offline"
+    assert late.title == "[thirdvote] Delayed: office: node 2 is offline"
+    assert late.body == (
+        f"This message is from {format_local_time(1.0)} and may be out of date.\n\nsince then"
+    )
+    assert timely.title == "[thirdvote] office: node 2 is offline"
     assert timely.body == "since then"
 
 
@@ -264,7 +266,7 @@ def test_other_messages_wait_after_a_failure(outbox):
     [
         ("", "thirdvote <me@home.example>"),
         ("&from=Our%20cluster", "Our cluster <me@home.example>"),
-        ("&from=nas@home.example", "nas@home.example"),
+        ("&from=nas@home.example", "thirdvote <nas@home.example>"),
     ],
 )
 def test_email_login_is_default_sender(query, sender):
@@ -276,3 +278,9 @@ def test_email_login_is_default_sender(query, sender):
         (mail,) = smtp.wait(1)
 
     assert mail["from"] == sender
+    assert mail["mail"].get_content_type() == "text/plain"
+
+
+def test_messages_have_no_apprise_icon():
+    (service,), _ = delivery._create_client("ntfy://127.0.0.1:1/topic?mode=private")
+    assert service.image_url(delivery.apprise.NotifyType.INFO) is None
