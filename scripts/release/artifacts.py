@@ -44,7 +44,7 @@ For a first start, put both into a new folder named `thirdvote`. \
 To update, put both into the folder that you used before, and replace the old `compose.yaml`. \
 Then `docker load -i thirdvote-VERSION-$(docker version -f '{{.Server.Arch}}').oci.tar \
 && docker compose up -d` |
-| Podman | the same image. Run it with the quadlet, as `docs/install.md` describes |
+| Podman | the same image. Run it with the quadlet, as `docs/installation.md` describes |
 | Debian 12 or later | `thirdvote_VERSION_all.deb`: `apt install ./thirdvote_VERSION_all.deb` |
 | another Linux with Python 3.11 | `thirdvote-VERSION-py3-none-any.whl`: \
 `pipx install --force thirdvote-VERSION-py3-none-any.whl` |
@@ -55,7 +55,7 @@ The dashboard asks for a setup code from the container's log, \
 and then shows a command that connects a cluster. \
 Without a container, `thirdvote enroll open` prints this command.
 On Proxmox VE, that command also installs `wait-for-sync.conf` and `thirdvote-take-over`. \
-Download these two only to install them by hand, as `docs/connect.md` describes.
+Download these two only to install them by hand, as `docs/connecting-clusters.md` describes.
 
 `SHA256SUMS` has their checksums. Replace any earlier copy, \
 then run `sha256sum -c --ignore-missing SHA256SUMS`.

@@ -1,7 +1,7 @@
 """Fixtures for clusters of real Corosync nodes.
 
-`docs/develop.md` lists their requirements. A test module configures its cluster with the constants
-`SETTINGS` and `NODES`.
+`docs/architecture.md` lists their requirements. A test module configures its cluster with the
+constants `SETTINGS` and `NODES`.
 """
 
 import os

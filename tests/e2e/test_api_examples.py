@@ -1,4 +1,4 @@
-"""Tests that run the HTTP API examples of docs/programs.md as written."""
+"""Tests that run the HTTP API examples of docs/api.md as written."""
 
 import asyncio
 import os
@@ -87,7 +87,7 @@ def make_environment(data):
 
 
 def read_first_code_block(language):
-    document = (ROOT / "docs" / "programs.md").read_text(encoding="utf-8")
+    document = (ROOT / "docs" / "api.md").read_text(encoding="utf-8")
     return re.search(rf"^```{language}\n(.*?)^```$", document, re.MULTILINE | re.DOTALL)[1]
 
 

@@ -1,4 +1,4 @@
-"""Tests for `thirdvote serve` with a real cluster, enrolled by hand as in docs/connect.md."""
+"""Tests for `thirdvote serve` with a real cluster that is enrolled by hand, as in the manual."""
 
 import json
 import signal
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 NAME = "home lab"
 
 
-# The bound in docs/vote.md for a node that is lost just after its first vote.
+# The bound in docs/how-it-works.md for a node that is lost just after its first vote.
 LONE_QUORUM_TIMEOUT_S = 40
 VOTE_LOSS_TIMEOUT_S = 60
 NAME_LOOKUP_TIMEOUT_S = 60

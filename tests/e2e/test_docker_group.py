@@ -1,4 +1,4 @@
-"""Tests that set up and repair three arbitrators in Docker with the commands of docs/group.md.
+"""Tests that set up and repair three arbitrators in Docker, as in docs/redundant-arbitrators.md.
 
 Each test leaves the cluster with its third vote.
 """

@@ -1,4 +1,4 @@
-"""Tests for a group that was set up by following docs/group.md.
+"""Tests for a group that was set up by following docs/redundant-arbitrators.md.
 
 They run the commands from that document, and the hints that the arbitrators print.
 """
@@ -22,7 +22,7 @@ from thirdvote.core.settings.etcd_url import HEALTH_HINT
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), needs_etcd]
 
-GROUP_DOC = (ROOT / "docs" / "group.md").read_text(encoding="utf-8")
+GROUP_DOC = (ROOT / "docs" / "redundant-arbitrators.md").read_text(encoding="utf-8")
 NAMES = "one", "two", "three"
 
 

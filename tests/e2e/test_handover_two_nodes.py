@@ -92,6 +92,6 @@ def test_handover_after_clean_shutdown_is_immediate(results, fault):
 
 @pytest.mark.parametrize("fault", [UNREACHABLE_AND_HUNG], ids=fault_name)
 def test_isolated_hung_daemon_overlaps_at_most_sync_timeout(results, fault):
-    """docs/promise.md lists this case as an exception."""
+    """docs/guarantees.md lists this case as an exception."""
     outcome = results[fault.name].expect()
     assert outcome.overlap_s <= SYNC_TIMEOUT_S, outcome.evidence

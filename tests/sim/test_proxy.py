@@ -46,7 +46,7 @@ def test_power_cut_is_not_mistaken_for_hung_daemon(timeout_ms, within_s):
     ids=["direct", "proxy", "NAT", "reported NAT", "proxy reported as NAT"],
 )
 def test_hung_daemon_in_split_overlaps_only_if_proxied(setup, has_overlap):
-    """docs/promise.md lists this overlap as an exception.
+    """docs/guarantees.md lists this overlap as an exception.
 
     It occurs behind a proxy or NAT, unless the cluster reported that it has no proxy.
     """

@@ -1,4 +1,4 @@
-"""Three Docker hosts on which a group of arbitrators is set up by following docs/group.md."""
+"""Three Docker hosts with a group of arbitrators, set up as in docs/redundant-arbitrators.md."""
 
 import json
 import re

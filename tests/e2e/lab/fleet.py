@@ -139,7 +139,7 @@ def run_fault(plan, cluster, fault, seed=None):
     A safety violation leads to another attempt in two cases:
 
     - Corosync got no CPU time for a token timeout. That is a different fault, of the test host.
-    - During random steps, a stock daemon's vote waited in Corosync's queue. docs/promise.md
+    - During random steps, a stock daemon's vote waited in Corosync's queue. docs/guarantees.md
       excludes that case.
     """
     run_seed = random.getrandbits(32) if seed is None else seed

@@ -110,7 +110,7 @@ def _kill_daemon(scene):
     if node.qdevice is None or node.qdevice.stopped:
         return
     # On an unreachable host, a killed daemon looks like a power cut, as a hung one does. See
-    # docs/promise.md.
+    # docs/guarantees.md.
     if scene.cluster.switch.connects(node.name, ARBITRATOR):
         kill_daemon(node.number)(scene)
 

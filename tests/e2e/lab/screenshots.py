@@ -1,4 +1,4 @@
-"""Regenerates the screenshots for README.md and docs/watch.md.
+"""Regenerates the screenshots for README.md and docs/dashboard.md.
 
 Usage: python -m tests.e2e.lab.screenshots [DIRECTORY]
 """
