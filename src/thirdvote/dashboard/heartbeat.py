@@ -45,10 +45,12 @@ async def run(context: DashboardContext) -> None:
             errors.append(str(error))
         urls.discard("")
 
+        for unused_url in context.heartbeat_results.keys() - urls:
+            del context.heartbeat_results[unused_url]
         errors += [
             result.error
-            for url, result in context.heartbeat_results.items()
-            if url in urls and result.consecutive_failures >= FAILURES_BEFORE_WARNING
+            for result in context.heartbeat_results.values()
+            if result.consecutive_failures >= FAILURES_BEFORE_WARNING
         ]
         context.report.set_invalid_setting(FAILURE_EFFECT_TEXT, "; ".join(errors), FAILURE_HINT)
 

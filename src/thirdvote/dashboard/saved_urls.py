@@ -14,7 +14,7 @@ from thirdvote.common.certificates import files
 from thirdvote.core.settings import Settings
 from thirdvote.core.settings.text import decode_text_file
 
-_FILE_LABEL = "file of the Settings page"
+_FILE_LABEL = "list of saved URLs"
 
 
 def read_saved(settings: Settings, name: str) -> str:

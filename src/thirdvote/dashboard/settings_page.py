@@ -122,25 +122,21 @@ class SettingsPage:
         return RedirectResponse(SETTINGS_PATH, HTTPStatus.SEE_OTHER)
 
     async def _add_email(self, fields: Fields) -> str:
-        url = build_email_url(fields)
-        if error := await self._test_and_save(url):
-            raise UserError(f"the test email could not be sent: {adapt_hint_to_email_form(error)}")
+        await self._test_and_save(build_email_url(fields), reword_error=adapt_hint_to_email_form)
         return "the test email was sent, and the target is saved. Check that the email has arrived"
 
     async def _add_service(self, fields: Fields) -> str:
-        if error := await self._test_and_save(fields.get("url", "").strip()):
-            raise UserError(f"the test message could not be sent: {error}")
+        await self._test_and_save(fields.get("url", "").strip())
         return "the test message was sent, and the target is saved. Check that it has arrived"
 
-    async def _test_and_save(self, url: str) -> str | None:
-        """Send a test message to `url`, and save it if that works. Otherwise, return the error."""
+    async def _test_and_save(self, url: str, reword_error: Callable[[str], str] = str) -> None:
+        """Send a test message to `url` and save it, or raise `UserError`."""
         await asyncio.to_thread(saved_targets.check_new_url, self._settings, url)
         if error := await send_test_to_new_url(self._settings, url):
-            return error
+            raise UserError(f"the test message could not be sent: {reword_error(error)}")
         async with self._write_lock:
             await asyncio.to_thread(saved_targets.add_target, self._settings, url)
         self._context.live_state.publish_targets_change()
-        return None
 
     async def _remove_target(self, fields: Fields) -> str:
         async with self._write_lock:

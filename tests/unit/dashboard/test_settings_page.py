@@ -4,6 +4,7 @@ import html
 import re
 import stat
 
+import apprise
 import pytest
 from starlette.testclient import TestClient
 
@@ -19,6 +20,7 @@ from tests.support.servers.dashboard import create_dashboard, log_in
 from thirdvote.common.certificates import files
 from thirdvote.dashboard.app import make_app
 from thirdvote.dashboard.credentials import create_write_token
+from thirdvote.dashboard.notify.email_form import build_email_url
 from thirdvote.dashboard.notify.targets import MAX_TARGETS, load_targets
 from thirdvote.errors import UserError
 
@@ -107,6 +109,20 @@ def test_failure_keeps_all_fields_except_the_password(admin):
     assert admin.target_urls() == []
 
 
+@pytest.mark.parametrize("password", ["a1b", "abcd  efgh", r"it's\Secret99", '"it\'s"'])
+def test_password_in_the_servers_reply_is_hidden(admin, password):
+    with FakeSmtpServer(login=(USER, "another")) as smtp:
+        error = form_error(admin.add_email(smtp, password=password))
+    assert "wrong password … here" in error
+
+
+@pytest.mark.parametrize("server", ["2001:db8::25", "[2001:db8::25]"])
+def test_mail_server_may_have_an_ipv6_address(server):
+    url = build_email_url({"server": server, "encryption": "ssl", "recipients": USER})
+    service = apprise.Apprise.instantiate(url)
+    assert (service.smtp_host, service.port, service.secure_mode) == ("2001:db8::25", 465, "ssl")
+
+
 def test_untrusted_certificate_needs_the_checkbox(admin, tmp_path):
     certificate = make_authority(tmp_path / "authority").issue("mail.example.org")
     with FakeSmtpServer(certificate=certificate, login=(USER, PASSWORD)) as smtp:
@@ -129,6 +145,7 @@ def test_untrusted_certificate_needs_the_checkbox(admin, tmp_path):
         ({"password": "pässword"}, "only ascii"),
         ({"recipients": " "}, "the to field is empty"),
         ({"recipients": "admin"}, "the to field contains something"),
+        ({"recipients": "a@example.org, b@-x.."}, "the to field contains something"),
         ({"sender": "a@example.org, b@example.org"}, "several addresses"),
     ],
 )
@@ -152,9 +169,13 @@ def test_invalid_email_field_is_named(admin, fields, message):
         ("", "not a single complete URL"),
         ("syslog://", "not a single complete URL"),
         ("SysLog://user", "acts on the arbitrator's host"),
+        ("x-json://127.0.0.1:1/a?template=x", "does not know this URL"),
+        ("x+syslog://user", "does not know this URL"),
+        ("json://127.0.0.1:1/a?optional=yes", "could not be sent"),
+        ("cups://printer", "acts on the arbitrator's host"),
         ("vapid://a@example.org/b", "reads a file"),
         ("nosuchservice://secret-token", "does not know this URL"),
-        (f"json://127.0.0.1:1/{'a' * 20_000}", "more than 16384 characters"),
+        (f"json://127.0.0.1:1/{'a' * 20_000}", "more than 4000 characters"),
     ],
     ids=lambda value: value[:50],
 )

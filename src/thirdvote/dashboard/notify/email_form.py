@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 from urllib.parse import parse_qs, quote, urlencode
 
+from thirdvote.common.children.dashboard_settings import parse_ip_address
 from thirdvote.errors import UsageError
 
 
@@ -28,10 +29,11 @@ ENCRYPTIONS = {
 
 MAX_PORT = 65_535
 
-_SERVER_RE = re.compile(r"[A-Za-z0-9][A-Za-z0-9.-]{0,252}|\[[0-9A-Fa-f:.]{2,45}\]")
+_LABEL_PATTERN = r"[A-Za-z0-9](?:[A-Za-z0-9-]{0,61}[A-Za-z0-9])?"
+_DOMAIN_PATTERN = rf"{_LABEL_PATTERN}(?:\.{_LABEL_PATTERN}){{0,20}}"
 
 # This omits "%", because Apprise decodes addresses twice.
-_ADDRESS_RE = re.compile(r"[A-Za-z0-9._+=-]{1,64}@[A-Za-z0-9.-]{1,253}")
+_ADDRESS_RE = re.compile(rf"[A-Za-z0-9_][A-Za-z0-9._+=-]{{0,63}}@{_DOMAIN_PATTERN}")
 
 
 def build_email_url(fields: Mapping[str, str]) -> str:
@@ -40,8 +42,8 @@ def build_email_url(fields: Mapping[str, str]) -> str:
     Raises:
         UsageError: If a field is invalid. The message does not contain the password.
     """
-    server = fields.get("server", "").strip()
-    if not _SERVER_RE.fullmatch(server):
+    server = fields.get("server", "").strip().strip("[]")
+    if not re.fullmatch(_DOMAIN_PATTERN, server) and not _is_ipv6_address(server):
         raise UsageError(
             "the server is not a host name or an IP address",
             "enter it without a port, for example smtp.example.com",
@@ -74,15 +76,21 @@ def build_email_url(fields: Mapping[str, str]) -> str:
         options["mode"] = encryption.mode
     if "accept_any_certificate" in fields:
         options["verify"] = "no"
-    return f"{encryption.scheme}://{login}{server}:{port}?{urlencode(options, quote_via=quote)}"
+    host = f"[{server}]" if _is_ipv6_address(server) else server
+    return f"{encryption.scheme}://{login}{host}:{port}?{urlencode(options, quote_via=quote)}"
 
 
 def find_recipients(url: str) -> list[str]:
-    """Return the recipients in a URL from `build_email_url`. Other services have none."""
+    """Return the addresses in the `to` option of an email URL, or [] for another service."""
     if not url.lower().startswith("mailto"):
         return []
     _, _, query = url.partition("?")
     return [address for value in parse_qs(query).get("to", []) for address in value.split(",")]
+
+
+def _is_ipv6_address(text: str) -> bool:
+    # An address with a zone, such as fe80::1%eth0, cannot be written in an Apprise URL.
+    return ":" in text and "%" not in text and parse_ip_address(text) is not None
 
 
 def _parse_port(text: str, encryption: Encryption) -> int:

@@ -17,6 +17,9 @@ from thirdvote.dashboard.notify.targets import (
 from thirdvote.dashboard.saved_urls import read_saved, write_saved
 from thirdvote.errors import UsageError
 
+# The longest URLs, those of Microsoft Teams workflows, have a few hundred characters.
+MAX_URL_LENGTH = 4_000
+
 
 def check_new_url(settings: Settings, url: str) -> None:
     """Check that `url` could be saved, so that no test message is sent in vain."""
@@ -44,6 +47,8 @@ def remove_target(settings: Settings, target: Target) -> None:
 
 def _build_text_with(settings: Settings, url: str) -> str:
     """Return the text of the file with `url` as its last line."""
+    if len(url) > MAX_URL_LENGTH:
+        raise UsageError(f"this URL has more than {MAX_URL_LENGTH} characters")
     if not is_single_url(url):
         raise UsageError(
             "this is not a single complete URL",

@@ -21,9 +21,22 @@ try:
 except ImportError:  # In Debian 12's version, `utils` is a single module.
     from apprise.utils import parse_urls  # type: ignore[attr-defined, no-redef]
 
-# These services notify the local desktop or log, or drive a local device.
+# These services notify the local desktop or log, or use a local device or printer.
 LOCAL_SCHEMES = frozenset(
-    {"blink1", "dbus", "gio", "glib", "gnome", "kde", "macosx", "qt", "syslog", "windows"}
+    {
+        "blink1",
+        "cups",
+        "cupss",
+        "dbus",
+        "gio",
+        "glib",
+        "gnome",
+        "kde",
+        "macosx",
+        "qt",
+        "syslog",
+        "windows",
+    }
 )
 
 # These services read their keys from a file.
@@ -32,6 +45,7 @@ FILE_SCHEMES = frozenset({"fcm", "vapid"})
 # Glob patterns for the options that can name a file.
 FILE_OPTIONS = ("template", "pgp*", "*file")
 
+UNPARSABLE_TEXT = "Apprise does not know this URL, or it is incomplete"
 USE_SETTING_HINT = "if you need it, put the URL into the `notify` setting on the arbitrator's host"
 
 
@@ -41,8 +55,12 @@ def check_url(url: str) -> None:
     The checks use Apprise's own parser, because it decodes names (`TEMPL%41TE`) and splits URLs in
     ways that a check of the text would miss. Nothing is instantiated, as that can open files.
     """
-    if len(parse_urls(url)) > 1:  # type: ignore[no-untyped-call]
+    urls = parse_urls(url)  # type: ignore[no-untyped-call]
+    if len(urls) > 1:
         raise UsageError("this is more than one URL", "add one service at a time")
+    if urls != [url]:
+        # Apprise would use only a part of the text, such as `fcm://...` of `x-fcm://...`.
+        raise UsageError(UNPARSABLE_TEXT, suggest_url_format(url))
 
     # Apprise cannot parse some of these schemes where their libraries are missing.
     written_scheme = url.partition("://")[0].lower()
@@ -50,7 +68,7 @@ def check_url(url: str) -> None:
         parsed = url_to_dict(url) or {}  # type: ignore[no-untyped-call]
     except Exception:
         # The exception's text may contain the URL, so it must not reach the log.
-        raise UsageError("apprise cannot parse this URL", suggest_url_format(url)) from None
+        raise UsageError(UNPARSABLE_TEXT, suggest_url_format(url)) from None
     for scheme in (written_scheme, parsed.get("schema")):
         if scheme in LOCAL_SCHEMES:
             message = f"{scheme}:// cannot be added here, because it acts on the arbitrator's host"
@@ -59,6 +77,8 @@ def check_url(url: str) -> None:
             message = f"{scheme}:// cannot be added here, because it reads a file"
             raise UsageError(message, USE_SETTING_HINT)
 
+    if not parsed:
+        raise UsageError(UNPARSABLE_TEXT, suggest_url_format(url))
     for pattern in FILE_OPTIONS:
         if any(fnmatchcase(option.lower(), pattern) for option in parsed.get("qsd") or ()):
             message = f"the option `{pattern}` cannot be used here, because it can read a file"
