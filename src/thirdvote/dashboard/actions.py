@@ -196,7 +196,7 @@ class ActionHandlers:
             return await notifications.send_test(self._context)
 
     def follow_enrolment(self, opened: shapes.OpenedWindow) -> EnrolmentProgress:
-        return EnrolmentProgress(opened, frozenset(self._context.live_state.all_clusters))
+        return EnrolmentProgress(opened, dict(self._context.live_state.all_clusters))
 
     def node_names(self, cluster: str) -> NodeNames:
         view = self._context.live_state.clusters.get(cluster)

@@ -17,8 +17,8 @@ class EnrolmentProgress:
     """
 
     opened: OpenedWindow
-    # The names of the clusters that were listed when the window was opened.
-    previous_clusters: frozenset[str]
+    # The clusters that were listed when the window was opened, by name.
+    previous_views: Mapping[str, ClusterView]
     # The cluster that has received its certificate through this window.
     cluster: str | None = None
     is_open: bool = True
@@ -40,12 +40,18 @@ class EnrolmentProgress:
             return None
         else:
             # A hidden tab is not refreshed, so it may have missed which cluster used the window.
-            names = views.keys() - self.previous_clusters
+            names = views.keys() - self.previous_views.keys()
         candidates = (views[name] for name in sorted(names) if name in views)
-        return next(filter(_has_vote, candidates), None)
+        return next(filter(self._has_new_vote, candidates), None)
 
-
-def _has_vote(view: ClusterView) -> bool:
-    if view.cluster is None or view.cluster.missing:
-        return False
-    return all(node.has_vote for node in view.cluster.nodes)
+    def _has_new_vote(self, view: ClusterView) -> bool:
+        if view.cluster is None or view.cluster.missing:
+            return False
+        # A cluster that enrolls again keeps its vote until its nodes reconnect with the new
+        # certificate. An address includes the source port, so it identifies a connection.
+        previous = self.previous_views.get(view.name)
+        old_nodes = () if previous is None or previous.cluster is None else previous.cluster.nodes
+        old_addresses = {node.address for node in old_nodes}
+        return all(
+            node.has_vote and node.address not in old_addresses for node in view.cluster.nodes
+        )

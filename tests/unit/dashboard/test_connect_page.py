@@ -81,11 +81,24 @@ def test_success_needs_the_vote_on_every_node(tmp_path, enrolment):
 
 
 def test_notifications_are_suggested_only_if_missing(tmp_path, enrolment):
-    browser = open_enrolment(create_dashboard(tmp_path, notify="json://127.0.0.1/hook"))
-    enrolment.issue_certificate("office")
+    dashboard = create_dashboard(tmp_path, notify="json://127.0.0.1/hook")
+    browser = open_enrolment(dashboard)
+    enrolment.issue_certificate("home")
+    connect(dashboard)
     page = refresh(browser)
     assert CONNECTED in page
     assert "Set up notifications" not in page
+
+
+def test_connected_cluster_must_reconnect_to_succeed(tmp_path, enrolment):
+    dashboard = create_dashboard(tmp_path)
+    connect(dashboard)
+    browser = open_enrolment(dashboard)
+    enrolment.issue_certificate("home")
+    assert CONNECTED not in refresh(browser)
+
+    connect(dashboard, *(build_node(node, address=f"192.0.2.{node}:50000") for node in (1, 2)))
+    assert CONNECTED in refresh(browser)
 
 
 def test_second_enrolment_waits_for_its_own_cluster(tmp_path, enrolment):
