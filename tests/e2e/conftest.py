@@ -1,6 +1,6 @@
 """Fixtures for clusters of real Corosync nodes.
 
-`docs/architecture.md` lists their requirements. A test module configures its cluster with the
+`docs/development.md` describes these clusters. A test module configures its cluster with the
 constants `SETTINGS` and `NODES`.
 """
 
