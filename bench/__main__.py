@@ -63,14 +63,14 @@ async def _run_parts(run: Run, parts: list[str]) -> bool:
 
 def _measure_baseline_latency() -> dict[str, str]:
     """Return an entry for `Results.environment` with the machine's minimum round-trip time."""
-    text = f"{measure_loopback_round_trip_s() * 1e6:.0f} µs with processors that sleep in between"
+    text = f"{measure_loopback_round_trip_s() * 1e6:.0f} µs with the CPUs idle in between"
     with keep_cpus_awake() as are_awake:
         if are_awake:
             text = (
-                f"{measure_loopback_round_trip_s() * 1e6:.0f} µs with processors that are kept "
-                f"awake, as for the figures of messages here; {text}"
+                f"{measure_loopback_round_trip_s() * 1e6:.0f} µs with the CPUs kept awake, "
+                f"as in the latency tables; {text}"
             )
-    return {"20 bytes there and back, and nothing done with them": text}
+    return {"loopback round trip of 20 bytes": text}
 
 
 def _find_available_servers() -> tuple[str, ...]:

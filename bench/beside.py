@@ -124,18 +124,18 @@ SCENARIOS = (
     Scenario("the arbitrator alone"),
     Scenario("log level `warning`", ("--log-level", "warning")),
     Scenario("log level `debug`", DEBUG_OPTIONS),
-    Scenario("log level `debug`, and nobody reads it", DEBUG_OPTIONS, is_log_blocked=True),
+    Scenario("log level `debug`, with a blocked log", DEBUG_OPTIONS, is_log_blocked=True),
     Scenario("enrolment is on", ("--enroll-ssh", "127.0.0.1:{port}")),
     Scenario("the dashboard is on", DASHBOARD_OPTIONS),
-    Scenario("the dashboard stands still", DASHBOARD_OPTIONS, _suspend_dashboard),
+    Scenario("the dashboard is suspended", DASHBOARD_OPTIONS, _suspend_dashboard),
     Scenario(
         f"the dashboard is killed every {KILL_INTERVAL_S} s",
         DASHBOARD_OPTIONS,
         _kill_dashboard_repeatedly,
     ),
     Scenario(
-        f"the dashboard has {STREAMING_CLIENTS} readers, "
-        f"and {POLLING_CLIENTS} that ask without a pause",
+        f"the dashboard has {STREAMING_CLIENTS} streaming clients, "
+        f"and {POLLING_CLIENTS} that poll continuously",
         DASHBOARD_OPTIONS,
         _flood_dashboard,
     ),

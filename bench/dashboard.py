@@ -14,12 +14,12 @@ from tests.support.ports import free_port
 
 # Metric names.
 JOIN_PHASE = "all join"
-IDLE_PHASE = "all are quiet, a minute"
+IDLE_PHASE = "idle for a minute"
 DISCONNECT_PHASE = "all nodes are lost at once"
 
 # Server names.
 WITHOUT_DASHBOARD = "without a dashboard"
-WITH_DASHBOARD = "with one"
+WITH_DASHBOARD = "with a dashboard"
 
 # The time for the dashboard to fetch and store all events.
 SETTLE_S = 5.0

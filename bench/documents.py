@@ -15,13 +15,23 @@ ROOT = Path(__file__).parents[1]
 PAGES = ("README.md", "docs/*.md", "bench/*.md")
 TABLE = re.compile(rf"(<!-- make docs: ({'|'.join(PARTS)}) -->\n).*?(<!-- end -->)", re.DOTALL)
 
+# The first letter of a table cell or list item, unless it starts the name of a program.
+FIRST_LETTER = re.compile(r"(?:(?<=\| )|(?<=^- ))(?!thirdvote|corosync-)[a-z]", re.MULTILINE)
+
+
+def _format_part(name: str) -> str:
+    """Return a part with capitalised labels. They are stored in lower case, for use in the log."""
+    return FIRST_LETTER.sub(lambda match: match[0].upper(), PARTS[name]())
+
 
 def find_outdated() -> dict[Path, str]:
     """Return the new text of each page whose tables differ from the stored figures."""
     outdated = {}
     for page in sorted(path for pattern in PAGES for path in ROOT.glob(pattern)):
         text = page.read_text(encoding="utf-8")
-        new_text = TABLE.sub(lambda match: f"{match[1]}\n{PARTS[match[2]]()}\n\n{match[3]}", text)
+        new_text = TABLE.sub(
+            lambda match: f"{match[1]}\n{_format_part(match[2])}\n\n{match[3]}", text
+        )
         if new_text != text:
             outdated[page] = new_text
     return outdated

@@ -42,8 +42,8 @@ GROUP = "three arbitrators, etcd"
 DEPLOYMENT_NAMES = (STANDALONE, GROUP)
 
 # Metric names.
-SERIAL_RATE = "votes a second in the ledger, one after the other"
-BATCH_RATE = f"votes a second in the ledger, {BATCH_SIZE:,} at a time"
+SERIAL_RATE = "votes recorded per second, one at a time"
+BATCH_RATE = f"votes recorded per second, {BATCH_SIZE:,} at a time"
 RECOVERY_AFTER_STOP = "vote back after the arbitrator was stopped"
 RECOVERY_AFTER_KILL = "vote back after the arbitrator was killed"
 

@@ -1,7 +1,7 @@
-"""Measure an idle arbitrator that has the dashboard and enrolment enabled.
+"""Measure the memory of an idle arbitrator, alone and with the dashboard and enrolment enabled.
 
-The results are the memory of all its processes, and the response time of the first SSH connection,
-which has to start the enrolment process.
+The first HTTP request loads the dashboard's web server, and the first SSH connection starts the
+enrolment process. The memory is measured again after each, as is the SSH response time.
 """
 
 from __future__ import annotations
@@ -9,16 +9,27 @@ from __future__ import annotations
 import asyncio
 import time
 
-from bench.process import MIB, combined_bytes, command_line, process_tree, proportional_bytes
+from bench import scale
+from bench.process import (
+    MIB,
+    combined_bytes,
+    command_line,
+    process_tree,
+    proportional_bytes,
+    resident_bytes,
+)
 from bench.results import QNETD
 from bench.run import Run
-from bench.scale import REPLY_TIMEOUT_S
-from bench.servers import Server, create_server, create_thirdvote, running
+from bench.servers import BenchError, Server, create_server, create_thirdvote, running
 from tests.support.ports import free_port
 
 # Metric names.
+IDLE_MEMORY = "memory, idle"
+IDLE_PROPORTIONAL_MEMORY = "memory, idle, proportional"
 TOTAL_MEMORY = "memory, idle, all processes"
-FIRST_SSH_RESPONSE = "first answer over SSH, while the enrolment does not run"
+TOTAL_MEMORY_WITH_WEB_SERVER = "memory, all processes, dashboard in use"
+TOTAL_MEMORY_WITH_ENROLMENT = "memory, all processes, dashboard and enrolment in use"
+FIRST_SSH_RESPONSE = "first SSH response, which starts the enrolment process"
 
 # The time for all processes to start and to finish their one-time work.
 SETTLE_S = 15.0
@@ -28,39 +39,63 @@ MAX_LOGGED_COMMAND_CHARS = 80
 
 async def measure(run: Run) -> None:
     """Measure corosync-qnetd, if it is installed, and thirdvote."""
+    for name in run.servers:
+        async with running(create_server(name, run.allocate_path())) as server:
+            await asyncio.sleep(scale.SETTLE_S)
+            run.results.add(name, IDLE_MEMORY, resident_bytes(server.pid))
+            run.results.add(name, IDLE_PROPORTIONAL_MEMORY, proportional_bytes(server.pid))
+
     if QNETD in run.servers:
-        await _measure_server(run, create_server(QNETD, run.allocate_path()))
+        async with running(create_server(QNETD, run.allocate_path())) as server:
+            await _record_total_memory(run, server, TOTAL_MEMORY, SETTLE_S)
+    await _measure_all_processes(run)
+
+
+async def _measure_all_processes(run: Run) -> None:
     ports = {option: free_port() for option in ("enroll-ssh", "enroll-https", "dashboard")}
     options = [f"--{option}=127.0.0.1:{port}" for option, port in ports.items()]
-    server = create_thirdvote(run.allocate_path(), *options)
-    await _measure_server(run, server, ssh_port=ports["enroll-ssh"])
+    async with running(create_thirdvote(run.allocate_path(), *options)) as server:
+        await _record_total_memory(run, server, TOTAL_MEMORY, SETTLE_S)
+
+        await _request_login_page(ports["dashboard"])
+        await _record_total_memory(run, server, TOTAL_MEMORY_WITH_WEB_SERVER, scale.SETTLE_S)
+
+        response_s = await _time_ssh_banner(ports["enroll-ssh"])
+        run.results.add(server.name, FIRST_SSH_RESPONSE, response_s)
+        run.log(f"{server.name}: {FIRST_SSH_RESPONSE}: {response_s:.2f} s")
+        await _record_total_memory(run, server, TOTAL_MEMORY_WITH_ENROLMENT, scale.SETTLE_S)
 
 
-async def _measure_server(run: Run, server: Server, ssh_port: int | None = None) -> None:
-    async with running(server):
-        await asyncio.sleep(SETTLE_S)
-        pids = process_tree(server.pid)
-        total_bytes = combined_bytes(pids)
-        run.results.add(server.name, TOTAL_MEMORY, total_bytes)
-        for pid in pids:
-            run.log(
-                f"{combined_bytes([pid]) / MIB:.1f} MiB, "
-                f"proportional {proportional_bytes(pid) / MIB:.1f} MiB: "
-                f"{command_line(pid)[:MAX_LOGGED_COMMAND_CHARS]}"
-            )
-        run.log(f"{server.name}: {total_bytes / MIB:.1f} MiB in all processes together")
+async def _record_total_memory(run: Run, server: Server, metric: str, settle_s: float) -> None:
+    await asyncio.sleep(settle_s)
+    pids = process_tree(server.pid)
+    total_bytes = combined_bytes(pids)
+    run.results.add(server.name, metric, total_bytes)
+    for pid in pids:
+        run.log(
+            f"{combined_bytes([pid]) / MIB:.1f} MiB, "
+            f"proportional {proportional_bytes(pid) / MIB:.1f} MiB: "
+            f"{command_line(pid)[:MAX_LOGGED_COMMAND_CHARS]}"
+        )
+    run.log(f"{server.name}: {metric}: {total_bytes / MIB:.1f} MiB")
 
-        if ssh_port is not None:
-            response_s = await _time_ssh_banner(ssh_port)
-            run.results.add(server.name, FIRST_SSH_RESPONSE, response_s)
-            run.log(f"{server.name}: {FIRST_SSH_RESPONSE}: {response_s:.2f} s")
+
+async def _request_login_page(port: int) -> None:
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    request = f"GET /login HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nConnection: close\r\n\r\n"
+    writer.write(request.encode())
+    async with asyncio.timeout(scale.REPLY_TIMEOUT_S):
+        response = await reader.read()
+    writer.close()
+    if not response.startswith(b"HTTP/"):
+        raise BenchError("the dashboard did not respond")
 
 
 async def _time_ssh_banner(port: int) -> float:
     """Return the seconds from connecting until the SSH server's first line arrives."""
     started_at = time.monotonic()
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
-    async with asyncio.timeout(REPLY_TIMEOUT_S):
+    async with asyncio.timeout(scale.REPLY_TIMEOUT_S):
         await reader.readline()
     writer.close()
     return time.monotonic() - started_at

@@ -16,8 +16,8 @@ from thirdvote.core.voting.interface import ClusterRecord, HolderRecord
 from thirdvote.types import Algorithm, ClusterName, NodeId
 
 # Metric names.
-SERIAL_RATE = "commits a second, one cluster each"
-BATCH_RATE = "clusters a second, all that fall due together"
+SERIAL_RATE = "ledger writes per second, one at a time"
+BATCH_RATE = "ledger writes per second, in batches"
 
 # The number of clusters that are granted the vote at once, as after a restart.
 BATCH_SIZE = 1_000

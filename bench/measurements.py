@@ -8,7 +8,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
-from bench import idle, restart, scale, soak_report
+from bench import idle, restart, soak_report
 from bench.handover_table import (
     DEFAULT_NODES,
     DETECTION,
@@ -27,6 +27,7 @@ from bench.handover_table import (
 from bench.performance_tables import FORMATTERS, format_sizes, format_table, format_times
 from bench.probe import ECHO
 from bench.results import MEDIAN, QNETD, THIRDVOTE_SAFE, Results
+from bench.targets import TARGET_MET
 
 RESULTS_DIRECTORY = Path(__file__).with_name("figures")
 ABUSE_PATH = RESULTS_DIRECTORY / "abuse.json"
@@ -52,9 +53,9 @@ ALL_FAULTS_COLUMNS = (*MAIN_SETUPS, SETUP_LABELS[DEFAULT_NODES, "fast"], DETECTI
 
 # The faults in the summary table, and their row labels.
 SUMMARY_LABELS_BY_FAULT = {
-    "node 1 isolated (cable)": "a node keeps running without a network",
+    "node 1 isolated (cable)": "a node loses its network but keeps running",
     "split, then the holder's path is silent": (
-        "the nodes lose contact, then the side with the vote becomes unreachable"
+        "the nodes lose contact, then the node with the vote becomes unreachable"
     ),
     "split, then the holder's daemon is killed": (
         "the nodes lose contact, then the daemon with the vote is killed"
@@ -100,7 +101,7 @@ def _format_handover_summary() -> str:
     rows = [["a node loses power", *means]]
     for fault, label in SUMMARY_LABELS_BY_FAULT.items():
         rows.append([label, *(all_faults[fault][setup] for setup in MAIN_SETUPS)])
-    return format_table(["", *MAIN_SETUPS[:-1], "`thirdvote node`"], rows)
+    return format_table(["fault", *MAIN_SETUPS[:-1], "`thirdvote node`"], rows)
 
 
 def _format_token_timeouts() -> str:
@@ -119,8 +120,13 @@ def _format_comparison() -> str:
     row_definitions = (
         ("time for an echo, with 1,000 clusters", f"{ECHO}, {MEDIAN}", 1_000, format_times),
         ("start", f"{restart.START_TIME}, {MEDIAN}", 0, format_times),
-        ("memory, idle", scale.IDLE_MEMORY, 0, format_sizes),
-        ("memory, idle, with page and enrolment", idle.TOTAL_MEMORY, 0, format_sizes),
+        ("memory, idle", idle.IDLE_MEMORY, 0, format_sizes),
+        (
+            "memory, idle, with the dashboard and enrolment enabled",
+            idle.TOTAL_MEMORY,
+            0,
+            format_sizes,
+        ),
     )
     rows = []
     for label, metric, clusters, format_cell in row_definitions:
@@ -135,8 +141,8 @@ def _format_steps() -> str:
     header = [
         "",
         "failovers",
-        "lost node's quorum ended after its ring had changed, s",
-        "survivor's began, s",
+        "lost node loses quorum, s after the ring change",
+        "surviving node gains quorum, s after the ring change",
     ]
     rows = []
     for name, run in _load_json(STEPS_PATH).items():
@@ -152,19 +158,16 @@ def _format_trimmed_range(sorted_times: list[float]) -> str:
     return f"{sorted_times[outlier_count]:.1f} to {sorted_times[-1 - outlier_count]:.1f}"
 
 
-def _format_handover_runs() -> str:
-    return "\n".join(f"- {run}" for run in _load_json(HANDOVER_PATH)["runs"])
-
-
 def _format_handover_targets() -> str:
     ratios = _load_handover_table(RATIOS_TITLE)
     rows = []
     for setup, max_ratio, baseline in TARGETS:
         label = SETUP_LABELS[setup.node_type, setup.variant]
         ratio = ratios[str(setup)][baseline]
-        state = "kept" if float(ratio) <= max_ratio else "missed"
+        state = TARGET_MET if float(ratio) <= max_ratio else "missed"
         rows.append([label, str(setup.token_ms), baseline, f"{max_ratio:g}", ratio, state])
-    return format_table(["cluster", "`token`", "compared with", "at most", "is", ""], rows)
+    header = ["cluster", "`token`", "compared with", "limit", "measured", "result"]
+    return format_table(header, rows)
 
 
 def _format_pauses() -> str:
@@ -215,7 +218,6 @@ PARTS: dict[str, Callable[[], str]] = {
     "handover-summary": _format_handover_summary,
     "tokens": _format_token_timeouts,
     "comparison": _format_comparison,
-    "handover-runs": _format_handover_runs,
     "steps": _format_steps,
     "handover-targets": _format_handover_targets,
     "pauses": _format_pauses,

@@ -19,9 +19,9 @@ from bench.worker import run_worker
 from tests.support.samples.tls_material import Authority
 
 # Metric names.
-WITHOUT_TLS = "memory of a node without TLS"
-WITH_TLS = "memory of a node with TLS"
-WITH_CERTIFICATE = "memory of a node with TLS and a client certificate"
+WITHOUT_TLS = "memory per node without TLS"
+WITH_TLS = "memory per node with TLS"
+WITH_CERTIFICATE = "memory per node with TLS and a client certificate"
 
 # These clusters connect before the baseline is read, to exclude one-time allocations.
 WARM_UP_CLUSTERS = 5

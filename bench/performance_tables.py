@@ -158,11 +158,17 @@ def _start_table(results: Results) -> str:
 
 def _memory_table(results: Results) -> str:
     rows = []
-    for metric in (scale.IDLE_MEMORY, scale.IDLE_PROPORTIONAL_MEMORY, idle.TOTAL_MEMORY):
+    for metric in (
+        idle.IDLE_MEMORY,
+        idle.IDLE_PROPORTIONAL_MEMORY,
+        idle.TOTAL_MEMORY,
+        idle.TOTAL_MEMORY_WITH_WEB_SERVER,
+        idle.TOTAL_MEMORY_WITH_ENROLMENT,
+    ):
         rows.append(_comparison_row(metric, _value_by_server(results, metric), format_sizes))
     # The smallest load is the baseline of `bytes_per_node`.
     for clusters in results.cluster_counts(scale.MEMORY)[1:]:
-        label = f"each node more, {clusters:,} clusters"
+        label = f"memory per additional node, {clusters:,} clusters"
         per_node = {server: [bytes_per_node(results, server, clusters)] for server in SERVERS}
         rows.append(_comparison_row(label, per_node, format_sizes))
     for metric in (memory.WITHOUT_TLS, memory.WITH_TLS, memory.WITH_CERTIFICATE):
@@ -188,7 +194,7 @@ def _beside_table(results: Results) -> str:
             decisions = _get_statistics(results, scenario.name, VOTE_AFTER_PEER_STOP, clusters)
             if any(echoes) or any(decisions):
                 rows.append([scenario.name, format_times(echoes), format_times(decisions)])
-    return format_table(["", "echo", "decision"], rows)
+    return format_table(["", "echo", "vote after the other node has stopped"], rows)
 
 
 def _dashboard_table(results: Results) -> str:
@@ -198,7 +204,7 @@ def _dashboard_table(results: Results) -> str:
         for clusters in results.cluster_counts(phase):
             cells = [format_times([results.get(server, phase, clusters)]) for server in servers]
             rows.append([f"{clusters:,} clusters: {phase}", *cells])
-    return format_table(["the arbitrator's processor time", *servers], rows)
+    return format_table(["the arbitrator's CPU time", *servers], rows)
 
 
 def _group_table(results: Results) -> str:
@@ -222,12 +228,12 @@ def _targets_table(results: Results) -> str:
         server = SERVER_LABELS[target.server]
         value = format_number(target.value)
         rows.append([target.description, server, f"{target.limit:g}", value, target.state])
-    return format_table(["", "", "at most", "is", ""], rows)
+    return format_table(["target", "server", "limit", "measured", "result"], rows)
 
 
 def _environment_list(results: Results) -> str:
     lines = [f"- {name}: {text}" for name, text in results.environment.items()]
-    lines += [f"- not reached: {message}" for message in results.failures]
+    lines += [f"- not completed: {message}" for message in results.failures]
     return "\n".join(lines)
 
 

@@ -13,10 +13,10 @@ from tests.support.fakes.systemd import FakeSystemd
 
 # Metric names.
 START_TIME = "start"
-TOTAL_RECOVERY = "all back after a restart"
-DEGRADED_RECOVERY = "vote back, one node left"
-HEALTHY_RECOVERY = "vote back, both nodes there"
-ECHO_DURING_RECOVERY = "echo while all come back"
+TOTAL_RECOVERY = "time until all votes are back"
+DEGRADED_RECOVERY = "vote back, one node up"
+HEALTHY_RECOVERY = "vote back, both nodes up"
+ECHO_DURING_RECOVERY = "echo while the nodes reconnect"
 
 # The key of each metric in the result of `Crowd.wait_for_votes`.
 CROWD_KEYS = {DEGRADED_RECOVERY: "degraded", HEALTHY_RECOVERY: "whole"}

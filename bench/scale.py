@@ -6,15 +6,13 @@ import asyncio
 
 from bench.machine import keep_cpus_awake
 from bench.probe import ECHO
-from bench.process import cpu_time_s, proportional_bytes, resident_bytes
+from bench.process import cpu_time_s, resident_bytes
 from bench.run import Run
 from bench.servers import Server, create_server, running
 from bench.worker import Worker, WorkerTimeoutError, run_worker
 
 # Metric names.
-ECHO_CPU_TIME = "processor time of an echo"
-IDLE_MEMORY = "memory, idle"
-IDLE_PROPORTIONAL_MEMORY = "memory, idle, proportional"
+ECHO_CPU_TIME = "CPU time per echo"
 MEMORY = "memory"
 
 # The pause between a change of load and the next measurement.
@@ -25,14 +23,11 @@ REPLY_TIMEOUT_S = 60.0
 
 
 async def measure(run: Run) -> None:
-    """Measure each server while it is idle, and then at each of the plan's cluster counts."""
+    """Measure each server at each of the plan's cluster counts."""
     for name in run.servers:
-        async with running(create_server(name, run.allocate_path())) as server:
-            await asyncio.sleep(SETTLE_S)
-            run.results.add(name, IDLE_MEMORY, resident_bytes(server.pid))
-            run.results.add(name, IDLE_PROPORTIONAL_MEMORY, proportional_bytes(server.pid))
-            async with run_worker("crowd", server.port, server.security) as crowd:
-                await _measure_growing_load(run, server, crowd)
+        server = create_server(name, run.allocate_path())
+        async with running(server), run_worker("crowd", server.port, server.security) as crowd:
+            await _measure_growing_load(run, server, crowd)
 
 
 async def _measure_growing_load(run: Run, server: Server, crowd: Worker) -> None:

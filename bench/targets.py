@@ -32,7 +32,7 @@ MAX_TOTAL_MEMORY_MIB = 50.0
 # A user is waiting for this response.
 MAX_FIRST_SSH_RESPONSE_S = 2.0
 
-TARGET_MET = "kept"
+TARGET_MET = "met"
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +90,7 @@ def _comparison_targets(results: Results) -> Iterator[Target]:
             bytes_per_node(results, server, COMPARISON_CLUSTERS),
             bytes_per_node(results, QNETD, COMPARISON_CLUSTERS),
         )
-        yield Target("memory of a node, compared with corosync-qnetd", server, 0.35, memory_ratio)
+        yield Target("memory per node, compared with corosync-qnetd", server, 0.35, memory_ratio)
 
 
 def _scaling_targets(results: Results) -> Iterator[Target]:
@@ -109,7 +109,7 @@ def _scaling_targets(results: Results) -> Iterator[Target]:
 
 def _idle_targets(results: Results) -> Iterator[Target]:
     server = THIRDVOTE_SAFE
-    limits_mib = {scale.IDLE_MEMORY: MAX_IDLE_MEMORY_MIB, idle.TOTAL_MEMORY: MAX_TOTAL_MEMORY_MIB}
+    limits_mib = {idle.IDLE_MEMORY: MAX_IDLE_MEMORY_MIB, idle.TOTAL_MEMORY: MAX_TOTAL_MEMORY_MIB}
     for metric, limit_mib in limits_mib.items():
         yield Target(f"{metric}, MiB", server, limit_mib, ratio(results.get(server, metric), MIB))
     response_s = results.get(server, idle.FIRST_SSH_RESPONSE)

@@ -1,4 +1,4 @@
-"""Generate the lists and tables of docs/reference.md from the program's own definitions."""
+"""Generate the lists and tables of the manual from the program's own definitions."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import inspect
 import textwrap
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import pairwise
+from math import ceil
 
 import click
 
@@ -16,6 +17,7 @@ from thirdvote.cli.main import COMMANDS, thirdvote
 from thirdvote.common.explain.findings import FindingKind
 from thirdvote.common.explain.plan.failures import build_failure_table
 from thirdvote.common.explain.plan.quorum import uniform_setup
+from thirdvote.core.portable.quorum_device import DEFAULT_TIMEOUT_MS, RECOMMENDED_TIMEOUT_MS
 from thirdvote.core.settings import Limits, Settings
 from thirdvote.core.settings.options import (
     CLUSTER_OPTIONS,
@@ -23,9 +25,11 @@ from thirdvote.core.settings.options import (
     LIMIT_NAMES,
     OPTIONS,
 )
+from thirdvote.core.voting.failover_bounds import estimate_failover_s
 from thirdvote.types import Algorithm
 
 FAILURE_TABLE_NODE_COUNTS = range(2, 9)
+BOUNDS_TOKEN_TIMEOUTS_MS = (1_000, 3_000, 5_000, 10_000)
 
 # The page explains these options once, instead of under each command.
 COMMON_OPTIONS = frozenset(
@@ -95,7 +99,7 @@ def format_settings() -> str:
         default = option.format_value(defaults)
         default_cell = f"`{default}`" if default else ""
         rows.append([f"`{option.name}`", f"`{option.metavar}`", default_cell, option.help])
-    return _format_table(["setting", "value", "default", "meaning"], rows)
+    return _format_table(["Setting", "Value", "Default", "Meaning"], rows)
 
 
 def format_reloadable_settings() -> str:
@@ -108,8 +112,8 @@ def format_reloadable_settings() -> str:
     ]
     return (
         f"- {_format_names(names)}\n"
-        "- the settings of single clusters\n"
-        f"- all limits except {_format_names(fixed_limits)}"
+        "- The settings of single clusters\n"
+        f"- All limits except {_format_names(fixed_limits)}"
     )
 
 
@@ -122,7 +126,7 @@ def format_shared_settings() -> str:
     unshared = [option.name for option in CLUSTER_OPTIONS if not option.shared]
     return (
         f"- {_format_names(names)}\n"
-        f"- the settings of single clusters, except {_format_names(unshared)}\n"
+        f"- The settings of single clusters, except {_format_names(unshared)}\n"
         f"- {_format_names(limit_names)}"
     )
 
@@ -130,7 +134,7 @@ def format_shared_settings() -> str:
 def format_cluster_settings() -> str:
     """Tabulate the settings that can be set for a single cluster."""
     rows = [[f"`{option.name}`", f"`{option.metavar}`", option.help] for option in CLUSTER_OPTIONS]
-    return _format_table(["setting", "value", "meaning"], rows)
+    return _format_table(["Setting", "Value", "Meaning"], rows)
 
 
 def format_limits() -> str:
@@ -141,7 +145,7 @@ def format_limits() -> str:
         [f"`{name}`", _format_limit(getattr(defaults, field)), descriptions[field]]
         for name, field in LIMIT_NAMES.items()
     ]
-    return _format_table(["limit", "default", "meaning"], rows)
+    return _format_table(["Limit", "Default", "Meaning"], rows)
 
 
 def _format_limit(value: object) -> str:
@@ -168,13 +172,13 @@ def format_findings() -> str:
     """Tabulate the findings of `thirdvote doctor`."""
     descriptions = read_attribute_docstrings(FindingKind)
     rows = [[f"`{kind.id}`", kind.level.word, descriptions[kind.name]] for kind in FindingKind]
-    return _format_table(["finding", "level", "meaning"], rows)
+    return _format_table(["Finding", "Level", "Meaning"], rows)
 
 
 def format_metrics() -> str:
     """Tabulate the Prometheus metrics, except for the standard process metrics."""
     rows = [[f"`{name}`", kind, help_text] for name, kind, help_text in list_metrics()]
-    return _format_table(["metric", "type", "meaning"], rows)
+    return _format_table(["Metric", "Type", "Meaning"], rows)
 
 
 def format_routes() -> str:
@@ -182,12 +186,12 @@ def format_routes() -> str:
     definitions = [*vars(operations).values(), *vars(acts).values()]
     routes = [value for value in definitions if isinstance(value, operations.Operation)]
     rows = [[f"`{route.method} {route.path}`", route.about] for route in routes]
-    return _format_table(["request", ""], rows)
+    return _format_table(["Request", "Description"], rows)
 
 
 def format_failures() -> str:
     """Tabulate how many nodes may fail, for each cluster size and algorithm."""
-    header = ["nodes", "no device"]
+    header = ["Nodes", "No device"]
     header += ["`ffsplit`", "`ffsplit`, arbitrator down", "`lms`", "`lms`, arbitrator down"]
     rows = []
     for node_count in FAILURE_TABLE_NODE_COUNTS:
@@ -197,6 +201,17 @@ def format_failures() -> str:
             with_device = build_failure_table(uniform_setup(node_count, algorithm))
             row += [with_device.may_fail, with_device.may_fail_without_arbitrator]
         rows.append(row)
+    return _format_table(header, rows)
+
+
+def format_failover_bounds() -> str:
+    """Tabulate the longest failover of a two-node cluster after a power cut, rounded up."""
+    timeouts_ms = (RECOMMENDED_TIMEOUT_MS, DEFAULT_TIMEOUT_MS)
+    rows = []
+    for token_ms in BOUNDS_TOKEN_TIMEOUTS_MS:
+        bounds_s = [estimate_failover_s(token_ms, timeout_ms) for timeout_ms in timeouts_ms]
+        rows.append([token_ms, *(f"{ceil(bound_s)} s" for bound_s in bounds_s)])
+    header = ["`totem.token`", f"`timeout: {RECOMMENDED_TIMEOUT_MS}`", "Default `timeout`"]
     return _format_table(header, rows)
 
 
@@ -212,4 +227,5 @@ PARTS: dict[str, Callable[[], str]] = {
     "metrics": format_metrics,
     "routes": format_routes,
     "failures": format_failures,
+    "failover-bounds": format_failover_bounds,
 }

@@ -46,7 +46,7 @@ def test_group_table_compares_both_deployments():
 
     rows = FORMATTERS["group"](results).splitlines()
 
-    assert "| votes a second in the ledger, one after the other | 1,162 | – |" in rows
+    assert "| votes recorded per second, one at a time | 1,162 | – |" in rows
     label = "vote back after the arbitrator was stopped, 5,000 clusters"
     assert f"| {label} | – | 4.00 / 5.00 / 5.00 s |" in rows
 

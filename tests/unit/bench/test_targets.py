@@ -37,7 +37,7 @@ def make_results(*, ratio, slowdown=1.0, idle_mib=30.0):
         results.add(server, restart.TOTAL_RECOVERY, factor, COMPARISON_CLUSTERS)
         results.add(server, scale.MEMORY, 0.0, clusters=1)
         results.add(server, scale.MEMORY, factor, COMPARISON_CLUSTERS)
-    results.add(THIRDVOTE_SAFE, scale.IDLE_MEMORY, idle_mib * MIB)
+    results.add(THIRDVOTE_SAFE, idle.IDLE_MEMORY, idle_mib * MIB)
     # These two are scaled so that they reach their limits together with the idle memory.
     results.add(THIRDVOTE_SAFE, idle.FIRST_SSH_RESPONSE, idle_mib / 16)
     total_mib = idle_mib * MAX_TOTAL_MEMORY_MIB / MAX_IDLE_MEMORY_MIB
