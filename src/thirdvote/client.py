@@ -341,12 +341,12 @@ class Client:
             reason = (error.reason or str(error)).lower().replace("_", " ")
             return UserError(
                 f"no TLS connection to the dashboard at {self._host} is possible ({reason})",
-                "where only its own host can open the page, the address begins with http://",
+                "where only its own host can open the dashboard, the address begins with http://",
             )
         reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
         return UserError(
             f"the dashboard at {self._host} does not answer ({reason.lower()})",
-            "check that the dashboard is on, and its port",
+            "check that the dashboard is enabled, and that the port is correct",
         )
 
 

@@ -152,4 +152,4 @@ def test_status_reports_an_overlay(sd_card, tmp_path):
     assert not status["ledger"]["past_complete"]
     (problem,) = find_problems(status)
     assert problem.kind.id == "data-in-memory"
-    assert "turn off the overlay" in problem.hint
+    assert "disable the overlay" in problem.hint

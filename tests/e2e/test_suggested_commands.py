@@ -72,7 +72,7 @@ def arbitrator(tmp_path_factory):
     process = ArbitratorProcess(directory, *options, "--enroll-address", "2001:db8::20")
     process.start()
     process.wait_for_log("ssh listens on")
-    process.wait_for_log("the page is on")
+    process.wait_for_log("the dashboard listens on")
     yield process
     process.stop()
 

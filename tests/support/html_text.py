@@ -10,7 +10,7 @@ class _TextExtractor(HTMLParser):
     BLOCK_TAGS = frozenset(
         {"h1", "h2", "h3", "p", "li", "header", "td", "th", "dt", "dd", "summary"}
     )
-    SKIPPED_TAGS = frozenset({"head", "svg", "nav", "form", "footer"})
+    SKIPPED_TAGS = frozenset({"head", "svg", "nav", "form", "button", "footer"})
 
     def __init__(self):
         super().__init__()

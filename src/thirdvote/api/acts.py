@@ -59,7 +59,7 @@ MAKE_TOKEN = Act(
 RELEASE = Act(
     name="release",
     path="/clusters/{cluster}/release",
-    about="Confirms that lost nodes are off, so that the vote moves sooner, as `thirdvote "
+    about="Confirms that lost nodes are powered off, so that the vote moves sooner, as `thirdvote "
     "release` does. With Proxmox VE, prefer `thirdvote-take-over` on the waiting node",
     parameters=(NAME,),
     body=shapes.Release,

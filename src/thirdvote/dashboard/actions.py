@@ -64,7 +64,7 @@ class ActionHandlers:
         self, principal: Principal, body: shapes.OpenWindow
     ) -> shapes.OpenedWindow:
         target = "the first cluster that connects" if body.cluster is None else "the cluster"
-        async with self._audit(principal, f"open a window for {target}", body.cluster):
+        async with self._audit(principal, f"open enrolment for {target}", body.cluster):
             request = {
                 "command": "open",
                 "for_s": body.for_s,
@@ -84,7 +84,7 @@ class ActionHandlers:
         return from_json(shapes.ClosedWindows, {"windows": response["closed"]})
 
     async def make_token(self, principal: Principal, body: shapes.MakeToken) -> shapes.JoinToken:
-        async with self._audit(principal, "make a token for the cluster", body.cluster):
+        async with self._audit(principal, "create a token for the cluster", body.cluster):
             request = {
                 "command": "token",
                 "cluster": body.cluster,
@@ -100,7 +100,9 @@ class ActionHandlers:
         nodes = list(body.nodes)
         async with self._audit(principal, f"release {format_nodes(body.nodes, {})}", cluster):
             if not nodes:
-                raise UserError("no node is named", "name the nodes that are off for certain")
+                raise UserError(
+                    "no node is named", "name only nodes that are certainly powered off"
+                )
             request = {
                 "command": "release",
                 "cluster": cluster,
@@ -136,7 +138,7 @@ class ActionHandlers:
         async with self._audit(principal, "name a node", cluster):
             if body.node not in list_nodes_by_id(self._require_cluster(cluster)):
                 raise UserError(
-                    f"the cluster has no node {body.node}", "name one that the page shows"
+                    f"the cluster has no node {body.node}", "choose a node that the dashboard shows"
                 )
             try:
                 name = validate_name(body.name) if body.name.strip() else ""
@@ -205,7 +207,7 @@ class ActionHandlers:
     def _require_cluster(self, cluster: str) -> shapes.ClusterView:
         view = self._context.live_state.all_clusters.get(cluster)
         if view is None:
-            raise NotFound("there is no such cluster", "the page lists all clusters")
+            raise NotFound("there is no such cluster", "the dashboard lists all clusters")
         return view
 
     def _audit(

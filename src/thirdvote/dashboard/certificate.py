@@ -71,7 +71,7 @@ class TlsContextLoader:
         filenames = " and ".join(dict.fromkeys([str(self._certificate), str(self._key)]))
         hint = "see dashboard-certificate and dashboard-key, or set dashboard-tls to off"
         reason, hint = _diagnose(self._certificate, self._key) or (f"{filenames}: {reason}", hint)
-        return UserError(f"the page's certificate cannot be used: {reason}", hint)
+        return UserError(f"the dashboard's certificate cannot be used: {reason}", hint)
 
 
 def _diagnose(certificate: Path, key: Path) -> tuple[str, str] | None:
@@ -119,4 +119,4 @@ async def reload_periodically(loader: TlsContextLoader, report: EventReporter) -
             loader.refresh()
             warnings.clear()
         except UserError as error:
-            warnings.warn(f"the page keeps its earlier certificate: {error.with_hint}")
+            warnings.warn(f"the dashboard keeps its previous certificate: {error.with_hint}")

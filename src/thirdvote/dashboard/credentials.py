@@ -105,12 +105,12 @@ class Credentials:
         self._read_token = TextFile(
             directory / READ_TOKEN_FILE,
             "token of the dashboard",
-            "make a new one, and with it a new link: `thirdvote dashboard token --new`",
+            "create a new one, and with it a new link: `thirdvote dashboard token --new`",
         )
         self._write_token = TextFile(
             directory / WRITE_TOKEN_FILE,
             "token of the dashboard",
-            "make a new one: `thirdvote dashboard token --act`",
+            "create a new one: `thirdvote dashboard token --act`",
         )
         self._password = TextFile(
             directory / PASSWORD_FILE, "password of the dashboard", SET_PASSWORD_HINT
@@ -118,7 +118,7 @@ class Credentials:
         self._setup_link = TextFile(
             directory / SETUP_LINK_FILE,
             "link for the first password",
-            "make a new one: `thirdvote dashboard`",
+            "create a new one: `thirdvote dashboard`",
         )
         self._plaintext_password: TextFile | None = None
         if password_file:

@@ -75,7 +75,9 @@ async def _run_server(
     if not (settings.is_restart or settings.stands_by):
         scheme = "http" if tls is None else "https"
         address = format_listen_address(*parse_listen(settings.dashboard))
-        report.info(f"the page is on {address} ({scheme}). `thirdvote dashboard` prints the link")
+        report.info(
+            f"the dashboard listens on {address} ({scheme}). `thirdvote dashboard` prints the link"
+        )
 
     # `thirdvote dashboard` connects once, so the server is loaded before its link is opened.
     await wait_readable(listening)
@@ -85,7 +87,7 @@ async def _run_server(
     accept_queue = AcceptQueue(
         listening,
         on_exhausted=lambda reason: report.warning(
-            f"connections to the page have to wait: {reason}"
+            f"connections to the dashboard have to wait: {reason}"
         ),
     )
     server = HttpServer(make_app(context), lambda: tls, report, MAX_CONNECTIONS)
@@ -129,7 +131,7 @@ async def _open_port(
                 inherited.close()
             context.report.set_problem(str(error), error.hint or "")
             warnings.warn(
-                f"the page cannot be served, but votes are not affected: {error.with_hint}"
+                f"the dashboard cannot be served, but votes are not affected: {error.with_hint}"
             )
         await asyncio.sleep(LISTEN_RETRY_S)
 

@@ -115,13 +115,13 @@ class LoginViews:
                 password_id = credentials.password_id
                 is_correct = await asyncio.to_thread(credentials.check_password, password)
         except UserError as error:
-            self._auth.warn_once("nobody can log in to the page", error)
+            self._auth.warn_once("nobody can log in to the dashboard", error)
             message = "the password cannot be checked. The arbitrator's log says why"
             return self._login_page(request, next_path, message, HTTPStatus.SERVICE_UNAVAILABLE)
 
         if not is_correct:
             self._report.warning(
-                "a login to the page was refused: wrong password", address=principal.address
+                "a login to the dashboard was refused: wrong password", address=principal.address
             )
             return self._login_page(request, next_path, "wrong password", HTTPStatus.FORBIDDEN)
         return self._start_session(request, next_path, password_id)
@@ -149,7 +149,7 @@ class LoginViews:
                 )
                 password_id = credentials.password_id
         except UserError as error:
-            self._auth.warn_once("the password of the page cannot be set", error)
+            self._auth.warn_once("the dashboard password cannot be set", error)
             return self._setup_page(secret, _NOT_SAVED_TEXT, HTTPStatus.SERVICE_UNAVAILABLE)
         if not was_set:
             # The link is not valid, so this redirects to the login page.
@@ -200,7 +200,7 @@ class LoginViews:
                     await asyncio.to_thread(set_password, self._data, fields["password"])
                     return self._start_first_session(request, self._auth.credentials.password_id)
         except UserError as error:
-            self._auth.warn_once("the password of the page cannot be set", error)
+            self._auth.warn_once("the dashboard password cannot be set", error)
             return await show_error(_NOT_SAVED_TEXT, HTTPStatus.SERVICE_UNAVAILABLE)
 
         self._report.warning(
@@ -224,7 +224,7 @@ class LoginViews:
     def _start_first_session(self, request: Request, password_id: str) -> Response:
         """Log in the user who has just set the first password."""
         self._report.info(
-            "the first password of the page was set", address=get_principal(request).address
+            "the first dashboard password was set", address=get_principal(request).address
         )
         notice = FormResult("the password is saved, and you are logged in")
         return self._start_session(request, ENROLL_PATH, password_id, notice)
@@ -237,7 +237,7 @@ class LoginViews:
         caller = request.state.caller
         cookies = self._auth.cookies
         name = principal.name or OPERATOR_PRINCIPAL_NAME
-        self._report.info(f"{name} has logged in to the page", address=principal.address)
+        self._report.info(f"{name} has logged in to the dashboard", address=principal.address)
         record_login_origin(self._data, caller.host, secure=caller.secure)
 
         self._auth.sessions.end(cookies.read(request.headers, SESSION_COOKIE, caller.host))

@@ -43,5 +43,5 @@ class MissingSshService:
         pass
 
     def _fail(self, *_: object) -> NoReturn:
-        hint = "install thirdvote again, or switch enroll-ssh off"
+        hint = "install thirdvote again, or set enroll-ssh to off"
         raise UserError("enrolment over SSH is not installed", hint)

@@ -68,7 +68,7 @@ def test_json_includes_the_token(tmp_path, capsys):
 
 
 def test_disabled_dashboard_is_reported(tmp_path):
-    with pytest.raises(UserError, match="switched off"):
+    with pytest.raises(UserError, match="is disabled"):
         run_dashboard(tmp_path, dashboard=None)
 
 
@@ -90,7 +90,7 @@ def test_first_password_link_needs_terminal(tmp_path, capsys, monkeypatch):
     run_dashboard(tmp_path)
     out = capsys.readouterr().out
     assert out.startswith(
-        "to read the page, open this link in a browser:\nhttp://127.0.0.1:5480/?token="
+        "to view the dashboard, open this link in a browser:\nhttp://127.0.0.1:5480/?token="
     )
 
     key = get_setup_key(tmp_path, capsys)
@@ -103,7 +103,9 @@ def test_first_password_link_needs_terminal(tmp_path, capsys, monkeypatch):
 def test_no_link_if_another_program_has_the_port(tmp_path, capsys):
     """The link would send the token to that program."""
     problem = {"text": "port 5480 is in use by another program", "hint": "choose another port"}
-    with pytest.raises(UserError, match="the page cannot be opened: port 5480 is in use") as caught:
+    with pytest.raises(
+        UserError, match="the dashboard cannot be opened: port 5480 is in use"
+    ) as caught:
         run_dashboard(tmp_path, dashboard=DASHBOARD_STATUS | {"problem": problem})
 
     assert caught.value.hint == "choose another port"

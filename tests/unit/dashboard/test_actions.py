@@ -143,7 +143,7 @@ def test_token_is_shown_but_not_logged(harness):
     assert created["url"].startswith("https://127.0.0.1:")
     # The message may mention a token only where it names the principal and the action.
     remainder = (
-        harness.last_log_message().replace("the token to act", "").replace("make a token", "")
+        harness.last_log_message().replace("the token to act", "").replace("create a token", "")
     )
     assert "token" not in remainder
 
@@ -267,7 +267,7 @@ def test_form_redirects_back_to_its_page(harness):
 
     assert response.status_code == 303
     assert response.headers["location"] == "/enrol"
-    assert harness.last_log_message() == "the operator asked to make a token for the cluster: done"
+    assert harness.last_log_message() == "admin asked to create a token for the cluster: done"
 
 
 def test_form_without_csrf_token_is_rejected(harness):

@@ -165,14 +165,18 @@ def describe_role(cluster, node):
 @pytest.mark.parametrize(
     ("cluster", "node", "expected"),
     [
-        (build_cluster(), 1, "runs: it can take over from node 2"),
-        (build_degraded_cluster(), 1, "runs: it runs alone, with the arbitrator's vote"),
-        (build_degraded_cluster(), 2, "does not answer: it is off, or its network is down"),
-        (build_split_cluster(), 2, "has no quorum: the others keep running without it"),
+        (build_cluster(), 1, "running: it can take over from node 2"),
+        (build_degraded_cluster(), 1, "running: it is running alone, with the arbitrator's vote"),
+        (
+            build_degraded_cluster(),
+            2,
+            "not responding: it is down, or has lost its network connection",
+        ),
+        (build_split_cluster(), 2, "no quorum: the others keep running without it"),
         (
             build_cluster(build_node(1, members=[1], has_vote=False, quorate=False)),
             1,
-            "has no quorum: it has quorum again as soon as it has the arbitrator's vote",
+            "no quorum: it has quorum again as soon as it has the arbitrator's vote",
         ),
         (
             build_cluster(build_node(1)),
@@ -182,12 +186,13 @@ def describe_role(cluster, node):
         (
             build_cluster(build_node(1), build_node(2, has_vote=False, because="the ledger fails")),
             2,
-            "cannot take over: it runs, but has no vote from the arbitrator: the ledger fails",
+            "cannot take over: it is running, but has no vote from the arbitrator: "
+            "the ledger fails",
         ),
         (
             build_degraded_cluster(stopped=(2,)),
             2,
-            "does not answer: it was shut down, or its daemon was stopped",
+            "not responding: it was shut down, or its daemon was stopped",
         ),
     ],
     ids=["healthy", "alone", "lost", "cut off", "waiting", "not connected", "no vote", "shut down"],
@@ -200,7 +205,7 @@ def test_holder_is_shown_as_running_while_vote_waits():
     cluster = build_degraded_cluster(
         waiting="for node 2", waiting_until=NOW.isoformat(), waiting_s=3.0
     )
-    assert describe_role(cluster, 1).startswith("runs")
+    assert describe_role(cluster, 1).startswith("running")
 
 
 def test_inquorate_node_is_not_shown_as_running():
@@ -211,13 +216,16 @@ def test_inquorate_node_is_not_shown_as_running():
 
     svg = draw(build_diagram(build_view(cluster)))
 
-    assert describe_role(cluster, 2) == "has no quorum: the others keep running without it"
+    assert describe_role(cluster, 2) == "no quorum: the others keep running without it"
     assert re.findall(r'<g class="node (\w+)"', svg) == ["quorate", "stopped"]
 
 
 def test_lost_node_with_open_connection_is_not_running():
     cluster = build_cluster(build_node(1, members=[1]), build_node(2, members=[1, 2]))
-    assert describe_role(cluster, 2) == "does not answer: it is off, or its network is down"
+    assert (
+        describe_role(cluster, 2)
+        == "not responding: it is down, or has lost its network connection"
+    )
 
 
 def test_next_failures_are_drawn_and_explained():

@@ -99,7 +99,7 @@ def test_process_exits_when_idle(tmp_path):
         try:
             process.stdin.write(encode_settings(settings))
             process.stdin.flush()
-            assert any(b"the page is on" in line for line in process.stdout)
+            assert any(b"the dashboard listens on" in line for line in process.stdout)
 
             health_url = f"http://127.0.0.1:{port}/healthz"
             with urllib.request.urlopen(health_url, timeout=WAIT_TIMEOUT_S) as response:

@@ -198,7 +198,7 @@ def test_naming_nodes_requires_login(tmp_path):
     )
     browser = TestClient(make_app(dashboard.context))
     office, attic = (browser.get(f"/clusters/{name}").text for name in ("office", "attic"))
-    assert "Log in to give them some" in office
+    assert "Log in to name them" in office
     assert "have no names" not in attic
     assert "/act/name-node" not in attic
     assert "<h3>Node 1</h3>" in office
@@ -339,11 +339,11 @@ def test_pages_work_without_the_arbitrator(tmp_path):
     browser = TestClient(make_app(dashboard.context))
     dashboard.context.live_state.set_status(STATUS)
     dashboard.context.live_state.set_status(None)
-    assert "The arbitrator does not answer. Its last answer was at <time" in browser.get("/").text
+    assert "The arbitrator is not responding. It last responded at <time" in browser.get("/").text
 
     for path in ("/certificates", "/enrol"):
         assert browser.get(path).status_code == 200
-        assert "does not answer" in browser.get(path).text
+        assert "is not responding" in browser.get(path).text
 
 
 def test_readyz_fails_while_ledger_is_failing(tmp_path):

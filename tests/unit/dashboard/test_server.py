@@ -41,7 +41,7 @@ def test_port_in_use_is_logged_and_not_fatal(tmp_path):
             tmp_path, "--dashboard", f"127.0.0.1:{occupied.getsockname()[1]}"
         ) as arbitrator,
     ):
-        assert "--dashboard" in arbitrator.wait_for_log("dashboard: the page cannot be served")
+        assert "--dashboard" in arbitrator.wait_for_log("dashboard: the dashboard cannot be served")
         assert arbitrator.status()["dashboard"]["restarts"] == 0
 
 

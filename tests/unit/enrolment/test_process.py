@@ -169,7 +169,7 @@ def test_endpoints_can_be_switched_off(tmp_path, options, names):
 
 async def test_request_to_disabled_endpoint_names_its_setting(tmp_path):
     async with running_server(make_context(tmp_path), services=[]):
-        with pytest.raises(UserError, match="enroll-https is switched off") as caught:
+        with pytest.raises(UserError, match="enroll-https is disabled") as caught:
             await send_command(tmp_path, "token")
 
     assert "--enroll-https '*:5443'" in str(caught.value.hint)

@@ -331,7 +331,7 @@ def _error_hint(error: OSError, path: Path) -> str:
             command = format_command("df", *options, existing)
             return f"free up space on the file system of {existing}: {command}"
         case errno.ENOENT if not path.parent.exists():
-            return f"make the folder first: {format_command('mkdir', '-p', path.parent)}"
+            return f"create the directory first: {format_command('mkdir', '-p', path.parent)}"
         case errno.EISDIR:
             return f"it is a folder: name a file, for example in {path}"
         case _:

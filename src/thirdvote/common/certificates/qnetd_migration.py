@@ -76,7 +76,7 @@ def import_stock(
     now = now or datetime.now(UTC)
     database = nss_read.read(nss_dir)
     ca = signing.with_basic_constraints(stock.get_authority(database))
-    hint = "make a new CA here, and connect all nodes again"
+    hint = "create a new CA here, and connect all nodes again"
     x509_utils.check_not_expired(ca.certificate, nss_dir, "authority in", now, hint)
     server = _find_usable_server(database, ca.certificate, now)
     entries, skipped = _read_cluster_certificates(nss_dir, ca.certificate)

@@ -34,7 +34,7 @@ COMPACT_HINT = (
 MEMBER_HINT = (
     "start this member, or repair its network. If another member fails, etcd may lose quorum. "
     "If this member keeps failing, or its host is lost, replace the "
-    "member as described on the manual's page Several arbitrators"
+    "member as described on the manual's Redundant arbitrators page"
 )
 AUTO_RESTART_HINT = (
     "nothing. The arbitrator restarts this process automatically, and the arbitrator's log says "
@@ -140,7 +140,7 @@ def _check_child_processes(status: Mapping[str, Any]) -> Iterator[ArbitratorProb
         text = "the dashboard is not running, so nobody is notified when something goes wrong"
         yield ArbitratorProblem(FindingKind.DASHBOARD_NOT_RUNNING, text, AUTO_RESTART_HINT)
     elif dashboard and (error := dashboard.get("problem")):
-        text = "the web page cannot be opened"
+        text = "the dashboard cannot be opened"
         yield ArbitratorProblem(
             FindingKind.DASHBOARD_NOT_RUNNING, text, error["hint"], reason=error["text"]
         )
@@ -386,11 +386,11 @@ def advise_on_addresses(group: Group) -> ProblemText | None:
         if CONTAINER_ID.fullmatch(arbitrator.name):
             text = (
                 f"{arbitrator.name} is a container's id. It changes with each update, and links "
-                "to its page may then lead to another arbitrator"
+                "to its dashboard may then lead to another arbitrator"
             )
             hint = (
-                "give that container its host's network, as described on the manual's page "
-                "Several arbitrators"
+                "give that container its host's network, as described on the manual's Redundant "
+                "arbitrators page"
             )
             return ProblemText(text, hint)
 

@@ -33,7 +33,7 @@ from thirdvote.core.portable.quoting import format_command
 from thirdvote.types import NodeId
 
 NO_NODES_TEXT = (
-    "no node is connected. The arbitrator cannot tell whether the nodes are off or only "
+    "no node is connected. The arbitrator cannot tell whether the nodes are down or only "
     "disconnected"
 )
 STOPPED_TEXT = "no node is connected, because the last one was shut down, or its daemon was stopped"
@@ -51,10 +51,10 @@ FORGET_CLUSTER_HINT = (
 
 # For a cluster that may be off, unreachable or gone. `{check}` is what to check if it is running.
 UNKNOWN_CAUSE_HINT = (
-    "if the nodes are off, start them. Otherwise, {check}. If the arbitrator has a new "
+    "if the nodes are down, start them. Otherwise, {check}. If the arbitrator has a new "
     "address and the old one is configured, correct `enroll-address` in the settings. To move the "
     "nodes to a new address, run `thirdvote enroll open --cluster {cluster} --replace` on the "
-    "arbitrator. For other causes, see the manual's page When something is wrong. Only if the "
+    "arbitrator. For other causes, see the manual's Troubleshooting page. Only if the "
     "cluster was renamed or no longer exists, run `thirdvote ca revoke {cluster}` on the "
     "arbitrator, to revoke its certificates"
 )

@@ -16,7 +16,7 @@ ENROLMENT = "enrolment"
 UNKNOWN_MACHINE_HINT = (
     "find the machine with this address. All nodes of its cluster are connected and have the "
     "vote, so it may be an attacker or an old copy of a node. Block an attacker with the "
-    "firewall, or switch off an old copy"
+    "firewall, or shut down an old copy"
 )
 
 

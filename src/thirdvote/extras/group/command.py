@@ -41,7 +41,7 @@ from thirdvote.errors import UsageError, UserError
 def group() -> None:
     """test etcd, or remove an arbitrator that you no longer use
 
-    Several arbitrators can share one vote through etcd. See "Several arbitrators" in the manual.
+    Several arbitrators can share one vote through etcd. See "Redundant arbitrators" in the manual.
     """
 
 
@@ -146,7 +146,7 @@ def _group_ids(uid: int, gid: int) -> list[int]:
     "--yes",
     "is_sure",
     is_flag=True,
-    help="do not ask for confirmation. Use it only if you are certain that the arbitrator is off",
+    help="do not ask for confirmation. Use it only if you are certain that the arbitrator is down",
 )
 def remove(arbitrator: str, is_sure: bool, **parameters: Any) -> None:
     """remove an arbitrator that you no longer use

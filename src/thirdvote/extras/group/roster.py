@@ -756,7 +756,7 @@ def _pop_inherited_unique_s(arbitrator_id: str) -> float:
 
 def _internal_error(error: Exception) -> EtcdError:
     return EtcdError(
-        f"the list of arbitrators is out of date: {report_exception(error)}", "please report it"
+        f"the list of arbitrators is stale: {report_exception(error)}", "please report it"
     )
 
 

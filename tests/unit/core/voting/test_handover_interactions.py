@@ -445,7 +445,7 @@ class TestManualRelease:
         world.step(RELEASE_NODE2)
 
         assert world.votes() == {1: ACK}
-        assert any("operator" in text for text in world.event_reasons(EventKind.RELEASED))
+        assert any("an admin" in text for text in world.event_reasons(EventKind.RELEASED))
 
     def test_ignores_connected_node(self):
         world, _, _ = make_split_pair()

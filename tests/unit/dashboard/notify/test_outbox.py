@@ -191,7 +191,7 @@ def test_late_message_is_marked_as_delayed(outbox):
     late, timely = sent
     assert late.title == "[thirdvote] Delayed: office: node 2 is offline"
     assert late.body == (
-        f"This message is from {format_local_time(1.0)} and may be out of date.\n\nsince then"
+        f"This message is from {format_local_time(1.0)} and may be stale.\n\nsince then"
     )
     assert timely.title == "[thirdvote] office: node 2 is offline"
     assert timely.body == "since then"

@@ -23,4 +23,4 @@ def test_hung_arbitrator_is_not_ready(tmp_path):
     dashboard.context.live_state.now = lambda: takeover_s
     assert client.get("/readyz").status_code == 503
     assert client.get("/api/v1/status").status_code == 503
-    assert "The arbitrator does not answer. Its last answer was at <time" in client.get("/").text
+    assert "The arbitrator is not responding. It last responded at <time" in client.get("/").text

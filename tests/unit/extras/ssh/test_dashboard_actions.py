@@ -22,7 +22,7 @@ def test_windows_are_opened_and_closed(harness):
     assert opened["host_keys"][0]["fingerprint"].startswith("SHA256:")
 
     last_event = harness.dashboard.events[-1]
-    expected_text = "a program with the token to act asked to open a window for the cluster: done"
+    expected_text = "a program with the token to act asked to open enrolment for the cluster: done"
     assert last_event["text"] == expected_text
     assert last_event["cluster"] == "web"
     assert last_event["address"] == "testclient:50000"

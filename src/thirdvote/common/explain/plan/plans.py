@@ -340,11 +340,11 @@ def _explain_wait_for_all(setup: QuorumSetup) -> str:
     # startup (observed with 3.1.7).
     if setup.algorithm is Algorithm.FFSPLIT and len(setup.votes) == 2:
         return (
-            "wait_for_all is on. After both nodes were off, one node with the arbitrator's vote "
-            "has quorum, and does not wait for the other"
+            "wait_for_all is enabled. After both nodes were down, one node with the arbitrator's "
+            "vote has quorum, and does not wait for the other"
         )
     return (
-        "wait_for_all is on. After all nodes were off, there is no quorum until all expected "
+        "wait_for_all is enabled. After all nodes were down, there is no quorum until all expected "
         "votes are there at the same time"
     )
 

@@ -251,7 +251,7 @@ document.addEventListener("click", (event) => {
   const copyButton = event.target.closest("button[data-copy]");
   if (copyButton) {
     copyText(document.getElementById(copyButton.dataset.copy)).then((copied) => {
-      copyButton.textContent = copied ? "copied" : "press Ctrl+C";
+      copyButton.textContent = copied ? "Copied" : "Press Ctrl+C";
     });
   }
 });
