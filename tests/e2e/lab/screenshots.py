@@ -9,7 +9,7 @@ import asyncio
 import shutil
 import sys
 import tempfile
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Literal
@@ -17,8 +17,9 @@ from typing import Literal
 from playwright.async_api import async_playwright
 
 from tests.style.tree import ROOT
+from tests.support.samples.clusters import BOOT_GUARD_TIMEOUTS
 from tests.support.servers.dashboard import DASHBOARD_PASSWORD, set_password
-from tests.support.servers.dashboard_with_samples import run_sample_dashboard
+from tests.support.servers.dashboard_with_samples import make_sample_clusters, run_sample_dashboard
 from thirdvote.dashboard import badge
 
 PHONE_SIZE = (390, 780)
@@ -40,7 +41,8 @@ class Screenshot:
     path: str
     size: tuple[int, int] = DESKTOP_SIZE
     color_scheme: Literal["light", "dark"] = "light"
-    # Whether to log in, and submit the page's first form.
+    logs_in: bool = False
+    # Whether to submit the page's first form, which requires a login.
     submits_form: bool = False
 
 
@@ -48,16 +50,22 @@ SCREENSHOTS = (
     Screenshot("healthy", "/clusters/office", (1120, 350)),
     Screenshot("overview", "/"),
     Screenshot("phone", "/clusters/shop-porto", PHONE_SIZE, color_scheme="dark"),
-    Screenshot("cluster", "/clusters/branch-lyon", (1120, 1270)),
-    Screenshot("enrol", "/enrol", (1120, 700), submits_form=True),
+    Screenshot("cluster", "/clusters/branch-lyon", (1120, 1070)),
+    Screenshot("enrol", "/enrol", (1120, 700), logs_in=True, submits_form=True),
+    Screenshot("settings", "/settings", (1120, 1060), logs_in=True),
 )
 
 
 async def capture_all(directory, screenshots=SCREENSHOTS):
     """Serve a dashboard with sample data, and save its screenshots in `directory`."""
+    # The join command installs the boot guard. Without it, a recommendation would fill the picture.
+    clusters = [
+        replace(cluster, times=BOOT_GUARD_TIMEOUTS)
+        for cluster in make_sample_clusters(datetime.now(UTC))
+    ]
     with tempfile.TemporaryDirectory() as data_dir:
         async with (
-            run_sample_dashboard(Path(data_dir)) as (url, dashboard),
+            run_sample_dashboard(Path(data_dir), *clusters) as (url, dashboard),
             async_playwright() as playwright,
         ):
             set_password(dashboard)
@@ -79,7 +87,7 @@ async def _capture_page(browser, base_url, screenshot, file):
         timezone_id="Europe/Lisbon",
     )
     page = await context.new_page()
-    if screenshot.submits_form:
+    if screenshot.logs_in:
         await _log_in(page, base_url, screenshot.path)
     await page.goto(base_url + screenshot.path)
     if screenshot.submits_form:
