@@ -52,7 +52,7 @@ def main(output_dir):
             "THIRDVOTE_ENROLL_HTTPS": f"127.0.0.1:{free_port()}",
         }
         arbitrator.start()
-        arbitrator.wait_for_log("dashboard", "the dashboard listens on")
+        arbitrator.wait_for_log("dashboard", "prints the link")
         arbitrator.wait_for_log("enrolment", "https listens")
         data = ("--data", arbitrator.data)
         request_file = Path(temp_dir) / "request"
