@@ -126,19 +126,19 @@ class LoginViews:
             return self._login_page(request, next_path, "wrong password", HTTPStatus.FORBIDDEN)
         return self._start_session(request, next_path, password_id)
 
-    async def show_setup(self, request: Request) -> Response:
-        """Show the form for the first password.
+    async def show_setup_link(self, request: Request) -> Response:
+        """Show the form to which the setup link leads.
 
         This does not use up the setup link, because chat apps and mail scanners open links.
         """
-        return self._setup_page(request.query_params.get("key", ""))
+        return self._setup_link_page(request.query_params.get("key", ""))
 
-    async def set_first_password(self, request: Request) -> Response:
+    async def redeem_setup_link(self, request: Request) -> Response:
         fields = await _read_form(request)
         secret = fields.get("key", "")
         password = fields.get("password", "")
         if message := _find_password_error(fields):
-            return self._setup_page(secret, message, HTTPStatus.BAD_REQUEST)
+            return self._setup_link_page(secret, message, HTTPStatus.BAD_REQUEST)
 
         credentials = self._auth.credentials
         try:
@@ -150,10 +150,10 @@ class LoginViews:
                 password_id = credentials.password_id
         except UserError as error:
             self._auth.warn_once("the dashboard password cannot be set", error)
-            return self._setup_page(secret, _NOT_SAVED_TEXT, HTTPStatus.SERVICE_UNAVAILABLE)
+            return self._setup_link_page(secret, _NOT_SAVED_TEXT, HTTPStatus.SERVICE_UNAVAILABLE)
         if not was_set:
             # The link is not valid, so this redirects to the login page.
-            return self._setup_page(secret)
+            return self._setup_link_page(secret)
         return self._start_first_session(request, password_id)
 
     async def show_logout(self, request: Request) -> Response:
@@ -182,7 +182,10 @@ class LoginViews:
     async def _redeem_setup_code(self, request: Request, fields: dict[str, str]) -> Response:
         """Set the first password if the form has the right setup code."""
         if not await self._setup_code.is_available():
-            message = "the setup code works only on an arbitrator that has never been used"
+            message = (
+                "the setup code works only on an arbitrator that has never been used, and only "
+                "while that arbitrator is responding"
+            )
             return self._login_page(request, ENROLL_PATH, message, HTTPStatus.FORBIDDEN)
 
         show_error = partial(self._setup_code_page, request, "/")
@@ -286,7 +289,7 @@ class LoginViews:
             may_read=get_principal(request).may_read,
         )
 
-    def _setup_page(
+    def _setup_link_page(
         self, secret: str, message: str = "", status: HTTPStatus = HTTPStatus.OK
     ) -> Response:
         """Render the first-password form, or redirect to the login if the link is not valid."""
@@ -324,8 +327,8 @@ def login_routes(context: DashboardContext, authenticator: Authenticator) -> lis
     return [
         Route(LOGIN_PATH, views.show_login, methods=["GET"]),
         Route(LOGIN_PATH, views.log_in, methods=["POST"]),
-        Route(SETUP_PATH, views.show_setup, methods=["GET"]),
-        Route(SETUP_PATH, views.set_first_password, methods=["POST"]),
+        Route(SETUP_PATH, views.show_setup_link, methods=["GET"]),
+        Route(SETUP_PATH, views.redeem_setup_link, methods=["POST"]),
         Route(LOGOUT_PATH, views.show_logout, methods=["GET"]),
         Route(LOGOUT_PATH, views.log_out, methods=["POST"]),
     ]
