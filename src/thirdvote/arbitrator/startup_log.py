@@ -93,10 +93,13 @@ def log_next_steps(resources: Resources, enroll_address: str | None) -> None:
             steps.append(f"Nodes reach the arbitrator at {enroll_address}, port {port}")
         steps.append(f"To connect a cluster, run `{program} enroll open`")
     if resources.settings.dashboard != OFF:
-        _, dashboard_port = parse_listen(resources.settings.dashboard)
-        steps.append(
-            "You can also set up everything in a browser: open the dashboard on port "
-            f"{dashboard_port}. If it asks for a setup code, reload this log to see the code"
-        )
+        host, dashboard_port = parse_listen(resources.settings.dashboard)
+        if host is not None and is_loopback(host):
+            steps.append(f"For the link to the dashboard, run `{program} dashboard`")
+        else:
+            steps.append(
+                "You can also set up everything in a browser: open the dashboard on port "
+                f"{dashboard_port}. If it asks for a setup code, reload this log to see the code"
+            )
     if steps:
         resources.log.info("first-start", f"this is the first start. {'. '.join(steps)}")

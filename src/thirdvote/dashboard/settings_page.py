@@ -122,18 +122,19 @@ class SettingsPage:
         return RedirectResponse(SETTINGS_PATH, HTTPStatus.SEE_OTHER)
 
     async def _add_email(self, fields: Fields) -> str:
-        await self._test_and_save(build_email_url(fields), reword_error=adapt_hint_to_email_form)
+        await self._test_and_save(build_email_url(fields), is_email_form=True)
         return "the test email was sent, and the target is saved. Check that the email has arrived"
 
     async def _add_service(self, fields: Fields) -> str:
         await self._test_and_save(fields.get("url", "").strip())
         return "the test message was sent, and the target is saved. Check that it has arrived"
 
-    async def _test_and_save(self, url: str, reword_error: Callable[[str], str] = str) -> None:
+    async def _test_and_save(self, url: str, is_email_form: bool = False) -> None:
         """Send a test message to `url` and save it, or raise `UserError`."""
         await asyncio.to_thread(saved_targets.check_new_url, self._settings, url)
         if error := await send_test_to_new_url(self._settings, url):
-            raise UserError(f"the test message could not be sent: {reword_error(error)}")
+            reason = adapt_hint_to_email_form(error) if is_email_form else error
+            raise UserError(f"the test message could not be sent: {reason}")
         async with self._write_lock:
             await asyncio.to_thread(saved_targets.add_target, self._settings, url)
         self._context.live_state.publish_targets_change()

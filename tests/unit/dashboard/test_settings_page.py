@@ -172,6 +172,7 @@ def test_invalid_email_field_is_named(admin, fields, message):
         ("x-json://127.0.0.1:1/a?template=x", "does not know this URL"),
         ("x+syslog://user", "does not know this URL"),
         ("json://127.0.0.1:1/a?optional=yes", "could not be sent"),
+        ("json://127.0.0.1:1/a?:profile=x", "could not be sent"),
         ("cups://printer", "acts on the arbitrator's host"),
         ("vapid://a@example.org/b", "reads a file"),
         ("nosuchservice://secret-token", "does not know this URL"),
@@ -204,12 +205,14 @@ def test_saved_target_is_added_to_those_from_settings(tmp_path):
 
 def test_removal_keeps_what_was_added_by_hand(admin, tmp_path):
     file = tmp_path / "dashboard/notify"
-    file.write_bytes(b"\xef\xbb\xbf# on call\r\nonly=urgent json://h/a json://h/b\r\ntypo\r\n")
+    file.write_bytes(
+        b"\xef\xbb\xbf# was json://h/a\r\nonly=urgent json://h/a json://h/b\r\ntypo\r\n"
+    )
 
     admin.remove_first_target()
-    assert file.read_text() == "# on call\nonly=urgent json://h/b\ntypo\n"
+    assert file.read_text() == "# was json://h/a\nonly=urgent json://h/b\ntypo\n"
     admin.remove_first_target()
-    assert file.read_text() == "# on call\ntypo\n"
+    assert file.read_text() == "# was json://h/a\ntypo\n"
     assert "no longer in the list" in form_error(admin.submit("remove-target", target="stale"))
 
 
@@ -251,7 +254,14 @@ def test_heartbeat_is_saved_after_successful_test(admin, tmp_path):
 
 
 @pytest.mark.parametrize(
-    "url", ["file:///secret-token", "http://user:secret-token@127.0.0.1/", "hc-ping.com/x", ""]
+    "url",
+    [
+        "file:///secret-token",
+        "http://user:secret-token@127.0.0.1/",
+        "http://[192.0.2.1]/",
+        "hc-ping.com/x",
+        "",
+    ],
 )
 def test_heartbeat_url_must_be_plain_http(admin, url):
     response = admin.submit("heartbeat", url=url)
@@ -283,6 +293,14 @@ def test_secrets_appear_nowhere(admin):
     assert "wrong password" in responses[4].text
     assert_no_secrets(*(html.unescape(response.text) for response in responses))
     assert_no_secrets(str(admin.dashboard.events))
+
+
+def test_password_after_semicolon_is_not_a_recipient(tmp_path):
+    admin = Admin(tmp_path, notify="mailto://h?to=a@example.org;user=bob;pass=secret-token")
+    page = admin.browser.get("/settings").text
+
+    assert "Email to <bdi>a@example.org</bdi>" in page
+    assert_no_secrets(page)
 
 
 def test_reader_sees_neither_forms_nor_recipients(admin):

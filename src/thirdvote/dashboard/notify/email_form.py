@@ -85,7 +85,10 @@ def find_recipients(url: str) -> list[str]:
     if not url.lower().startswith("mailto"):
         return []
     _, _, query = url.partition("?")
-    return [address for value in parse_qs(query).get("to", []) for address in value.split(",")]
+    # Apprise also separates options with ";". Without this, a password could follow an address.
+    values = parse_qs(query.replace(";", "&")).get("to", [])
+    candidates = [candidate for value in values for candidate in value.split(",")]
+    return [candidate for candidate in candidates if _ADDRESS_RE.fullmatch(candidate)]
 
 
 def _is_ipv6_address(text: str) -> bool:

@@ -36,7 +36,8 @@ def remove_target(settings: Settings, target: Target) -> None:
     kept_lines = []
     for line in read_saved(settings, SAVED_TARGETS_FILE).splitlines():
         words = split_words(line)
-        if target.url not in words:
+        is_comment = line.lstrip().startswith("#")
+        if is_comment or target.url not in words:
             kept_lines.append(line)
             continue
         other_words = [word for word in words if word != target.url]

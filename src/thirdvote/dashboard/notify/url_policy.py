@@ -79,7 +79,11 @@ def check_url(url: str) -> None:
 
     if not parsed:
         raise UsageError(UNPARSABLE_TEXT, suggest_url_format(url))
+    # These prefixes mark custom headers and fields, which Apprise only passes on.
+    options = [
+        name.lower() for name in parsed.get("qsd") or () if not name.startswith(("+", "-", ":"))
+    ]
     for pattern in FILE_OPTIONS:
-        if any(fnmatchcase(option.lower(), pattern) for option in parsed.get("qsd") or ()):
-            message = f"the option `{pattern}` cannot be used here, because it can read a file"
+        if any(fnmatchcase(option, pattern) for option in options):
+            message = f"the option `{pattern}` cannot be used here, because it can name a file"
             raise UsageError(message, USE_SETTING_HINT)

@@ -146,7 +146,8 @@ def _group_ids(uid: int, gid: int) -> list[int]:
     "--yes",
     "is_sure",
     is_flag=True,
-    help="do not ask for confirmation. Use it only if you are certain that the arbitrator is down",
+    help="do not ask for confirmation. Use it only if you are certain that the arbitrator is "
+    "powered off and will never run again",
 )
 def remove(arbitrator: str, is_sure: bool, **parameters: Any) -> None:
     """remove an arbitrator that you no longer use
