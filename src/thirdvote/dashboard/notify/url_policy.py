@@ -9,6 +9,7 @@ This module imports Apprise, so only the sending process may import it.
 
 from __future__ import annotations
 
+import re
 from fnmatch import fnmatchcase
 
 from apprise.plugins import url_to_dict
@@ -56,7 +57,8 @@ def check_url(url: str) -> None:
     ways that a check of the text would miss. Nothing is instantiated, as that can open files.
     """
     urls = parse_urls(url)  # type: ignore[no-untyped-call]
-    if len(urls) > 1:
+    # Older versions of Apprise do not split at a semicolon, but an upgrade would.
+    if len(urls) > 1 or re.search(r";\w+://", url):
         raise UsageError("this is more than one URL", "add one service at a time")
     if urls != [url]:
         # Apprise would use only a part of the text, such as `fcm://...` of `x-fcm://...`.
