@@ -6,6 +6,7 @@ from collections.abc import Awaitable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
+from urllib.parse import parse_qsl
 
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.common.children.dashboard_settings import DashboardSettings
@@ -92,6 +93,12 @@ def get_session(request: Request) -> Session | None:
     """Return the request's login session, or None if the sender is not logged in."""
     session: Session | None = request.scope.get("state", {}).get("session")
     return session
+
+
+async def read_form(request: Request) -> dict[str, str]:
+    """Return the fields of a URL-encoded form. If a field is repeated, its last value is used."""
+    body = await request.body()
+    return dict(parse_qsl(body.decode("latin-1"), keep_blank_values=True))
 
 
 async def await_or_default(awaitable: Awaitable[T], default: T) -> T:

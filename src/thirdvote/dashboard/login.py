@@ -11,7 +11,7 @@ import time
 from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
-from urllib.parse import parse_qsl, urlencode
+from urllib.parse import urlencode
 
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
@@ -25,6 +25,7 @@ from thirdvote.dashboard.auth import OPERATOR_PRINCIPAL_NAME, Authenticator
 from thirdvote.dashboard.context import (
     DashboardContext,
     get_principal,
+    read_form,
     safe_redirect_path,
 )
 from thirdvote.dashboard.cookies import READ_COOKIE, SESSION_COOKIE
@@ -96,7 +97,7 @@ class LoginViews:
         return self._login_page(request, next_path, message)
 
     async def log_in(self, request: Request) -> Response:
-        fields = await _read_form(request)
+        fields = await read_form(request)
         if "code" in fields:
             return await self._redeem_setup_code(request, fields)
 
@@ -134,7 +135,7 @@ class LoginViews:
         return self._setup_link_page(request.query_params.get("key", ""))
 
     async def redeem_setup_link(self, request: Request) -> Response:
-        fields = await _read_form(request)
+        fields = await read_form(request)
         secret = fields.get("key", "")
         password = fields.get("password", "")
         if message := _find_password_error(fields):
@@ -314,11 +315,6 @@ def _find_password_error(fields: dict[str, str]) -> str:
 def _with_retry_after(response: Response) -> Response:
     response.headers["Retry-After"] = "60"
     return response
-
-
-async def _read_form(request: Request) -> dict[str, str]:
-    body = await request.body()
-    return dict(parse_qsl(body.decode("latin-1"), keep_blank_values=True))
 
 
 def login_routes(context: DashboardContext, authenticator: Authenticator) -> list[Route]:

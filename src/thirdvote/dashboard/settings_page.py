@@ -12,7 +12,7 @@ import secrets
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from http import HTTPStatus
-from urllib.parse import parse_qsl, urlsplit
+from urllib.parse import urlsplit
 
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
@@ -24,7 +24,7 @@ from thirdvote.core.settings import SAVED_HEARTBEAT_FILE
 from thirdvote.core.settings.options import parse_heartbeat_url
 from thirdvote.dashboard import heartbeat
 from thirdvote.dashboard.actions import FormResult, audit
-from thirdvote.dashboard.context import DashboardContext, get_principal, get_session
+from thirdvote.dashboard.context import DashboardContext, get_principal, get_session, read_form
 from thirdvote.dashboard.notify import saved_targets
 from thirdvote.dashboard.notify.email_form import ENCRYPTIONS, build_email_url, find_recipients
 from thirdvote.dashboard.notify.outbox import Outbox, send_test_to_new_url
@@ -105,8 +105,7 @@ class SettingsPage:
                 hint="log in to the dashboard",
             )
 
-        body = await request.body()
-        fields = dict(parse_qsl(body.decode("latin-1"), keep_blank_values=True))
+        fields = await read_form(request)
         form_name = fields.get("form", "")
         try:
             if form_name not in self._forms:
