@@ -43,6 +43,8 @@ MAX_MEASUREMENTS = 3
 # about 200 bytes, and few kinds occur at the same time.
 LOG_BYTES = 150_000
 LOG_BYTES_PER_SECOND = 50_000
+# The rate limits count lines, so they bound the log only if a peer cannot make a line long.
+MAX_LOG_LINE_LENGTH = 2_000
 
 MEMORY_RELEASE_TIMEOUT_S = 6.0
 # Only leaked descriptors stay open this long.
@@ -107,6 +109,7 @@ class ProcessStats:
     descriptors: int
     log_lines: int
     log_bytes: int
+    longest_log_line: str
 
     @classmethod
     def read(cls, arbitrator):
@@ -117,6 +120,7 @@ class ProcessStats:
             count_descriptors(arbitrator.pid),
             log.count("\n"),
             len(log),
+            max(log.splitlines(), key=len, default=""),
         )
 
 
@@ -176,6 +180,9 @@ class TrialResult:
         log_bytes = self.after.log_bytes - self.before.log_bytes
         if log_bytes > LOG_BYTES + LOG_BYTES_PER_SECOND * self.seconds:
             failures.append(f"{log_bytes} bytes of log")
+        line = self.after.longest_log_line
+        if len(line) > MAX_LOG_LINE_LENGTH:
+            failures.append(f"a log line has {len(line)} characters: {line[:200]}")
         assert not failures, f"{self.name} ({self.summary}): {'; '.join(failures)}"
 
 

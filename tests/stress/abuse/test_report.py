@@ -11,7 +11,9 @@ from tests.stress.abuse.report import summary
 
 pytestmark = pytest.mark.slow
 
-IDLE = ProcessStats(resident_kib=30_000, cpu_s=0.0, descriptors=9, log_lines=0, log_bytes=0)
+IDLE = ProcessStats(
+    resident_kib=30_000, cpu_s=0.0, descriptors=9, log_lines=0, log_bytes=0, longest_log_line=""
+)
 QUICK = EchoStats(median=0.001, p99=0.002, longest=0.003)
 SLOW = EchoStats(median=0.001, p99=0.06, longest=0.08)
 HARMLESS = TrialResult(

@@ -276,6 +276,18 @@ class TestOneCertificateOneCluster:
         assert isinstance(output, Close)
         assert message in format_plain_reason(output.reason)
 
+    @pytest.mark.parametrize(
+        ("names", "ending"),
+        [
+            ([b"n%d" % number for number in range(1_200)], "'n0', 'n1', 'n2' and 1197 more"),
+            ([b"x" * 40_000], f"'{'x' * 64}'…"),
+        ],
+        ids=["many names", "long name"],
+    )
+    def test_close_reason_shortens_names_of_huge_certificate(self, names, ending):
+        (output,) = receive(self.start_tls(*names), encode(INIT))
+        assert format_plain_reason(output.reason).endswith(ending)
+
     def test_certificate_is_ignored_if_not_required(self):
         session = self.start_tls(settings=NO_CLIENT_CERTIFICATE)
         reply = exchange(session, INIT)
