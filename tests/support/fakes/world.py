@@ -31,7 +31,6 @@ from thirdvote.core.voting.interface import (
     ConnectionEnd,
     Disconnected,
     EmitEvent,
-    HandshakeCompleted,
     HolderRecord,
     Input,
     Persist,
@@ -324,10 +323,6 @@ class VotingWorld:
             client.echo()
             client.drain()
         return clients
-
-    def complete_handshake(self, client, *names):
-        """Finish a client's TLS handshake, with these names in its certificate."""
-        self.step(HandshakeCompleted(client.connection, names))
 
     def enqueue(self, event):
         """Queue an input until the effects of the current one have been applied."""
