@@ -8,8 +8,9 @@ import signal
 import pytest
 
 from tests.support.fakes.node_pair import connect_fake_pairs
-from tests.support.fakes.notification_servers import FakeSmtpServer, FakeWebhookServer, poll_until
+from tests.support.fakes.notification_servers import FakeSmtpServer, FakeWebhookServer
 from tests.support.servers.arbitrator_process import arbitrator_process
+from tests.support.waiting import poll_until
 from thirdvote.api.shapes import ProblemKind
 from thirdvote.control_client import ControlClient
 from thirdvote.dashboard.notify.outbox import Outbox
@@ -68,7 +69,9 @@ async def test_status_reports_delivery_failure_and_reason(tmp_path):
     ):
         async with connect_fake_pairs(arbitrator, "office") as (office,):
             await office.split()
-            await asyncio.to_thread(poll_until, lambda: arbitrator.status()["wrong_settings"])
+            await asyncio.to_thread(
+                poll_until, lambda: arbitrator.status()["wrong_settings"], "the failure is reported"
+            )
             (problem,) = arbitrator.status()["wrong_settings"]
 
     assert problem["effect"] == "notifications cannot be delivered"
@@ -87,7 +90,9 @@ async def test_pending_alert_survives_dashboard_kill(tmp_path):
     ):
         async with connect_fake_pairs(arbitrator, "office") as (office,):
             await office.split()
-            await asyncio.to_thread(poll_until, lambda: is_split_alert_stored(arbitrator))
+            await asyncio.to_thread(
+                poll_until, lambda: is_split_alert_stored(arbitrator), "the alert is stored"
+            )
 
             dashboard_pid = arbitrator.status()["dashboard"]["pid"]
             assert isinstance(dashboard_pid, int)

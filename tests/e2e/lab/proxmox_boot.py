@@ -7,7 +7,6 @@ Proxmox VE's services are stand-ins. There is one guest, which starts at boot on
 import json
 import re
 import shutil
-import time
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -16,6 +15,7 @@ import pytest
 from tests.e2e.lab.debian import ROOT
 from tests.e2e.lab.namespaces import run
 from tests.e2e.lab.proxmox import PVE_UNITS, WAIT_TIMEOUT_S, proxmox_lab
+from tests.support.waiting import poll_until
 
 FILES = ROOT / "src/thirdvote/node_setup/proxmox_files"
 GUARD = "/etc/systemd/system/pve-ha-crm.service.d/wait-for-sync.conf"
@@ -90,10 +90,8 @@ done
 
 
 def wait_until(condition, description):
-    deadline = time.monotonic() + WAIT_TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out waiting until {description}"
-        time.sleep(0.3)
+    """Poll with the lab's longer timeout, and slowly, as each check runs a command on a node."""
+    poll_until(condition, description, WAIT_TIMEOUT_S, interval_s=0.3)
 
 
 def read_file(node, path):

@@ -17,8 +17,8 @@ from tests.stress.abuse.machine import (
     with_fault_injection,
     with_unread_log,
 )
-from tests.support.fakes.notification_servers import poll_until
 from tests.support.servers.arbitrator_process import arbitrator_process
+from tests.support.waiting import poll_until
 from thirdvote.core.protocol.messages import InitReply
 
 pytestmark = [
@@ -89,4 +89,4 @@ def test_nodes_are_served_while_clock_is_unset(tmp_path):
 
         # Without arguments, this ends the fault.
         injector.inject()
-        poll_until(lambda: not arbitrator.status()["certificates"]["warnings"])
+        poll_until(lambda: not arbitrator.status()["certificates"]["warnings"], "the warning ends")

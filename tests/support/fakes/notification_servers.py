@@ -221,11 +221,3 @@ class _SmtpHandler(socketserver.StreamRequestHandler):
 
 def _get_body_text(mail):
     return str(mail.get_body(("plain", "html")).get_content())
-
-
-def poll_until(condition):
-    """Poll `condition` until it is true. This blocks, so do not call it in an event loop."""
-    deadline = time.monotonic() + WAIT_TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
