@@ -87,12 +87,12 @@ def interruptible() -> Iterator[InterruptFlag]:
 class Step:
     """An action, and optionally the action that reverses it."""
 
-    # The description to print before `do`. A step without one is silent.
-    what: str
+    # Printed before `do`. A step without a description is silent.
+    description: str
     do: Callable[[], None]
     undo: Callable[[], None] | None = None
-    # The description to print before `undo`.
-    way_back: str = ""
+    # Printed before `undo`, unless it is empty.
+    undo_description: str = ""
     # The change has succeeded when this step is reached. From here on, nothing is interrupted or
     # undone.
     is_final: bool = False
@@ -132,8 +132,8 @@ def perform(steps: Sequence[Step], print_line: LinePrinter, interruption: Interr
             if not is_committed:
                 interruption.check()
                 started.append(step)
-            if step.what:
-                print_line(step.what)
+            if step.description:
+                print_line(step.description)
             step.do()
     except BaseException as error:
         _undo(started, print_line, error)
@@ -148,15 +148,16 @@ def _undo(steps: list[Step], print_line: LinePrinter, cause: BaseException) -> N
         print_line(f"{reason}: undoing all changes")
     for step in to_undo:
         assert step.undo is not None
-        if step.way_back:
-            print_line(f"undo: {step.way_back}")
+        if step.undo_description:
+            print_line(f"undo: {step.undo_description}")
         try:
             step.undo()
         except UserError as error:
             hint = f" ({error.hint})" if error.hint else ""
             print_line(f"this could not be undone: {error}{hint}")
         except Exception as error:
+            description = step.undo_description or step.description
             print_line(
-                f"this could not be undone, do it by hand: {step.way_back or step.what}: "
+                f"this could not be undone, do it by hand: {description}: "
                 f"{type(error).__name__}: {error}"
             )
