@@ -16,12 +16,8 @@ from tests.e2e.lab.pasting import paste
 from thirdvote.core.portable.quorum_device import Dependency
 from thirdvote.node_setup import dependencies
 from thirdvote.node_setup.host import CommandResult
-from thirdvote.node_setup.running_cluster import (
-    NodeHost,
-    RunningCluster,
-    check_vote_port,
-    inspect_node,
-)
+from thirdvote.node_setup.network_path import check_vote_port
+from thirdvote.node_setup.running_cluster import NodeHost, RunningCluster, inspect_node
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 

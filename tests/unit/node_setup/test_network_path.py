@@ -16,11 +16,11 @@ from thirdvote.common.net.tcp import listen_tcp
 from thirdvote.node_setup import timeouts
 from thirdvote.node_setup.host import CommandResult, LocalHost
 from thirdvote.node_setup.network_path import (
+    check_vote_port,
     find_fixed_first_address,
     find_reachable_address,
     is_direct,
 )
-from thirdvote.node_setup.running_cluster import check_vote_port
 
 SS_OUTPUT = """\
 Recv-Q Send-Q Local Address:Port   Peer Address:Port Process

@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from typing import Protocol
 
 from thirdvote.node_setup.host import OUTPUT_MARKER, CommandResult, Host
-from thirdvote.node_setup.running_cluster import parse_connect_error
+from thirdvote.node_setup.network_path import parse_connect_error
 
 # Enough for a program that only queries a daemon.
 COMMAND_TIMEOUT_S = 10
