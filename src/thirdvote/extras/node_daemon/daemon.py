@@ -22,18 +22,15 @@ A *ring* is one Corosync membership, and a *poll* passes the vote to Corosync.
 from __future__ import annotations
 
 import asyncio
-import json
 import ssl
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 from random import SystemRandom
 from typing import TypeVar, assert_never
 
-from thirdvote.common.qdevice import settings as configuration
 from thirdvote.common.qdevice.advanced import AdvancedSettings
-from thirdvote.common.qdevice.settings import FIX_CONF_HINT, DeviceSettings
+from thirdvote.common.qdevice.settings import DeviceSettings
 from thirdvote.common.system.log import WarnOnce
 from thirdvote.common.system.systemd import notify
 from thirdvote.common.system.tasks import wait_with_timeout
@@ -42,6 +39,13 @@ from thirdvote.core.portable.quorum_device import TOKEN_TIMEOUT_KEY
 from thirdvote.core.protocol.client_session import CorosyncState
 from thirdvote.errors import UserError
 from thirdvote.extras.node_daemon import core_interface as interface
+from thirdvote.extras.node_daemon.address_cache import AddressCache
+from thirdvote.extras.node_daemon.configuration import (
+    NoDeviceError,
+    check_node_votes,
+    read_configuration,
+    require_tls,
+)
 from thirdvote.extras.node_daemon.connection import ArbitratorConnection
 from thirdvote.extras.node_daemon.core import QdeviceStateMachine
 from thirdvote.extras.node_daemon.core_interface import (
@@ -62,15 +66,13 @@ from thirdvote.extras.node_daemon.corosync_device import (
 from thirdvote.extras.node_daemon.corosync_services import Cmap, Cpg, Votequorum
 from thirdvote.extras.node_daemon.heuristics import HeuristicsRunner
 from thirdvote.extras.node_daemon.libcorosync import CorosyncConnection, CorosyncError, CsError
-from thirdvote.types import Algorithm, LogLevel, NodeId, NodeInfo, NodeState, RingId, TlsSupport
+from thirdvote.types import LogLevel, NodeId, NodeInfo, NodeState, RingId, TlsSupport
 
 RELOAD_IN_PROGRESS_KEY = "config.totemconfig_reload_in_progress"
 
 # Keys that `corosync-cmapctl` can change without a reload, and keys that are derived from them.
 TRACKED_PREFIXES = ("nodelist.", "quorum.device.", "logging.", TOKEN_TIMEOUT_KEY)
 
-# Corosync counts a device's votes only while this key is set.
-MODEL_KEY = "quorum.device.model"
 
 # If a membership change is in progress at startup, Corosync reports the ring only afterwards.
 FIRST_RING_TIMEOUT_S = 30.0
@@ -80,24 +82,12 @@ FIRST_RING_TIMEOUT_S = 30.0
 PEER_WAIT_S = 3.0
 PEER_WAIT_TOKENS = 1.5
 
-ADDRESS_CACHE_PATH = Path("/var/lib/thirdvote-node/arbitrators.json")
 
 _T = TypeVar("_T")
 _ConnectionT = TypeVar("_ConnectionT", bound=CorosyncConnection)
 
 # Loads the certificates, or returns None if TLS is off. Raises UserError if they are missing.
 TlsContextFactory = Callable[[DeviceSettings], ssl.SSLContext | None]
-
-
-class NoDeviceError(UserError):
-    """The cluster has no quorum device, so this daemon has nothing to do."""
-
-    def __init__(self) -> None:
-        super().__init__(
-            "Corosync on this node has no quorum device",
-            "if corosync.conf has a `device` section, let Corosync read it: corosync-cfgtool -R; "
-            "if it has none, `thirdvote join --help` shows how to add one",
-        )
 
 
 class Daemon:
@@ -474,94 +464,3 @@ class Daemon:
 
     def _log(self, level: LogLevel, topic: LogEventName, text: str) -> None:
         self._emit_event(EmitEvent(level, topic, text))
-
-
-def read_configuration(
-    timeouts: DeviceTimeouts, advanced: AdvancedSettings, lease_ms: int | None
-) -> ConfigChanged:
-    """Read the device's configuration from the memory of the local Corosync.
-
-    Raises:
-        NoDeviceError: If no quorum device is configured.
-        UserError: If a value is invalid.
-        CorosyncError: If a call to Corosync fails.
-    """
-    keys = {key: value for key, value in timeouts.read().items() if not isinstance(value, bytes)}
-    if not keys.get(MODEL_KEY):
-        raise NoDeviceError
-    return ConfigChanged(
-        settings=configuration.read_settings(keys, lease_ms, advanced),
-        nodes=configuration.read_nodes(keys),
-        version=configuration.read_version(keys),
-        token_ms=configuration.read_token_ms(keys),
-        names=configuration.read_names(keys),
-    )
-
-
-def require_tls(settings: DeviceSettings) -> DeviceSettings:
-    """Return the settings with optional TLS made mandatory.
-
-    The node has certificates in that case, and anybody could otherwise pose as an arbitrator that
-    does not support TLS.
-    """
-    if settings.identity.tls is not TlsSupport.SUPPORTED:
-        return settings
-    return replace(settings, identity=replace(settings.identity, tls=TlsSupport.REQUIRED))
-
-
-def check_node_votes(
-    votequorum: Votequorum, settings: DeviceSettings, nodes: tuple[NodeInfo, ...]
-) -> None:
-    """Check that each node has one vote if the algorithm is ffsplit, which counts nodes.
-
-    Raises:
-        UserError: If a node has a different number of votes.
-        CorosyncError: If a call to Corosync fails.
-    """
-    if settings.identity.algorithm is not Algorithm.FFSPLIT:
-        return
-    for node in nodes:
-        try:
-            votes = votequorum.info(node.node_id).votes
-        except CorosyncError as error:
-            if error.code is CsError.NOT_EXIST:
-                continue  # Corosync has not seen this node yet.
-            raise
-        if votes != 1:
-            raise UserError(
-                f"node {node.node_id} has {votes} votes, "
-                "but ffsplit needs nodes with one vote each",
-                FIX_CONF_HINT,
-            )
-
-
-class AddressCache:
-    """Stores the addresses of a group of arbitrators, to find its leader after a restart."""
-
-    def __init__(self, warn: Callable[[str], None], path: Path = ADDRESS_CACHE_PATH) -> None:
-        self._warn = warn
-        self._path = path
-
-    def read(self, host: str) -> tuple[str, ...]:
-        """Return the addresses, if a valid file was written for this `host` in corosync.conf."""
-        try:
-            cache = json.loads(self._path.read_bytes())
-            if cache["host"] != host:
-                return ()
-            return tuple(map(str, cache["arbitrators"]))
-        except (OSError, ValueError, KeyError, TypeError):
-            return ()
-
-    def write(self, host: str, addresses: tuple[str, ...]) -> None:
-        """Replace the file atomically. A failure is only logged."""
-        content = json.dumps({"host": host, "arbitrators": addresses}) + "\n"
-        temporary_path = self._path.with_suffix(".new")
-        try:
-            self._path.parent.mkdir(mode=0o755, exist_ok=True)
-            temporary_path.write_text(content, encoding="utf-8")
-            temporary_path.replace(self._path)
-        except OSError as error:
-            self._warn(
-                "the addresses of the arbitrators are forgotten at the next start: "
-                f"{self._path}: {error.strerror}"
-            )

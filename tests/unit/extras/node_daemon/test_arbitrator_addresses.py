@@ -13,6 +13,7 @@ from tests.unit.extras.node_daemon.test_core import (
 )
 from thirdvote.core.protocol.client_rules import DisconnectCause
 from thirdvote.core.protocol.messages import SetOptionReply
+from thirdvote.extras.node_daemon.address_cache import AddressCache
 from thirdvote.extras.node_daemon.arbitrator_addresses import (
     CONFIGURED_ADDRESS,
     CONNECT_TIMEOUT_S,
@@ -29,7 +30,6 @@ from thirdvote.extras.node_daemon.core_interface import (
     RingChanged,
     SaveAddresses,
 )
-from thirdvote.extras.node_daemon.daemon import AddressCache
 from thirdvote.types import LogLevel, Vote
 
 KNOWN_ADDRESSES = ("a:5403", "b:5403")

@@ -14,6 +14,11 @@ from thirdvote.common.qdevice.settings import DeviceSettings
 from thirdvote.core.protocol.client_session import NodeIdentity
 from thirdvote.errors import UserError
 from thirdvote.extras.node_daemon import corosync_device
+from thirdvote.extras.node_daemon.configuration import (
+    NoDeviceError,
+    read_configuration,
+    require_tls,
+)
 from thirdvote.extras.node_daemon.corosync_device import (
     SYNC_TIMEOUT_KEY,
     TIMEOUT_KEY,
@@ -23,7 +28,6 @@ from thirdvote.extras.node_daemon.corosync_device import (
     get_configured_timeout,
 )
 from thirdvote.extras.node_daemon.corosync_services import InfoFlags, PollResult
-from thirdvote.extras.node_daemon.daemon import NoDeviceError, read_configuration, require_tls
 from thirdvote.extras.node_daemon.libcorosync import CorosyncError, CsError
 from thirdvote.types import (
     Algorithm,

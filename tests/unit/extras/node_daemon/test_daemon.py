@@ -16,8 +16,9 @@ from tests.support.servers.arbitrator import run_arbitrator
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from thirdvote.common.qdevice.advanced import AdvancedSettings
 from thirdvote.extras.node_daemon import corosync_services, daemon
+from thirdvote.extras.node_daemon.address_cache import AddressCache
 from thirdvote.extras.node_daemon.corosync_services import InfoFlags, _Node, _RingId
-from thirdvote.extras.node_daemon.daemon import AddressCache, Daemon
+from thirdvote.extras.node_daemon.daemon import Daemon
 from thirdvote.extras.node_daemon.libcorosync import CsError
 from thirdvote.types import NodeState, TieBreakerMode
 

@@ -32,7 +32,7 @@ from thirdvote.core.settings import Limits
 from thirdvote.errors import UserError
 from thirdvote.extras.node_daemon import service
 from thirdvote.extras.node_daemon.command import EXIT_NOT_CONFIGURED
-from thirdvote.extras.node_daemon.daemon import NoDeviceError
+from thirdvote.extras.node_daemon.configuration import NoDeviceError
 from thirdvote.extras.node_daemon.libcorosync import CorosyncError, CsError
 from thirdvote.extras.node_daemon.service import (
     EXIT_FAILURE,
@@ -293,7 +293,7 @@ if os.geteuid() == 0:
 
 REAL_TIME_SCRIPT = """
 import json, os
-from thirdvote.extras.node_daemon.service import enter_real_time
+from thirdvote.extras.node_daemon.real_time import enter_real_time
 errors = enter_real_time()
 locked = next(line for line in open("/proc/self/status") if line.startswith("VmLck"))
 print(json.dumps([errors, os.sched_getscheduler(0), os.sched_getparam(0).sched_priority, \
