@@ -34,7 +34,7 @@ from thirdvote.extras.ssh import connection as ssh_connection
 from thirdvote.extras.ssh import service as ssh
 from thirdvote.extras.ssh.connection import MAX_AUTH_ATTEMPTS, MAX_CHANNELS
 from thirdvote.extras.ssh.files import CA_PATH
-from thirdvote.extras.ssh.service import HOST_KEYS_DIRECTORY, load_host_keys
+from thirdvote.extras.ssh.host_keys import HOST_KEYS_DIRECTORY, load_host_keys
 
 CRQ = "/tmp/qdevice-net-node.crq"
 DER_PREFIX = b"\x30\x82"
