@@ -149,12 +149,13 @@ class ConfFile:
     def is_started(self) -> bool:
         return self.journal_entry is not None and self.journal_entry.is_started
 
-    def get_base_text(self, is_started: bool) -> str:
+    def get_base_text(self, *, keep_edit: bool) -> str:
         """Return the text to base a change on: the killed run's backup, or the current text.
 
-        `is_started` says that the killed run had applied its file everywhere, so it stands.
+        With `keep_edit`, the backup is ignored. That is the right choice once all nodes have loaded
+        the killed run's file, which `JournalEntry.is_started` records.
         """
-        if self.journal_entry is None or self.backup is None or is_started:
+        if self.journal_entry is None or self.backup is None or keep_edit:
             return self.text
         try:
             is_our_edit = conf_edit.differs_only_by_device(self.backup, self.text)
