@@ -438,6 +438,7 @@ class _IncidentTracker:
             self._on_new_ring(event, node_id)
         elif event.event == EventKind.QUORUM:
             self._has_quorum_events = True
+            # Versions before 0.5 stored no value for an inquorate node.
             node.quorate = bool(event.details.quorate)
             if not node.quorate:
                 node.was_inquorate = True

@@ -218,8 +218,12 @@ def test_outage_starting_with_leader_loss_is_reported(reconnect_s, expected):
 
 @pytest.mark.parametrize(
     ("quorum_reports", "lines"),
-    [((False, True), ["the cluster lost quorum", "pve1 took over after 11 s"]), ((True,), [])],
-    ids=["quorum lost", "quorum kept"],
+    [
+        ((False, True), ["the cluster lost quorum", "pve1 took over after 11 s"]),
+        ((None, True), ["the cluster lost quorum", "pve1 took over after 11 s"]),
+        ((True,), []),
+    ],
+    ids=["quorum lost", "quorum lost, as stored by version 0.4", "quorum kept"],
 )
 def test_outage_without_leader_is_reported(quorum_reports, lines):
     """The cluster is split, so one node needs the vote.
