@@ -9,6 +9,7 @@ from thirdvote.common.explain.failover_estimates import (
     describe_timeout_source,
     format_assumption,
 )
+from thirdvote.common.system.deployment import rewrite_settings_for_host
 
 
 def test_forecast_names_the_token_timeout_that_is_assumed():
@@ -59,3 +60,11 @@ def test_setting_that_the_cluster_contradicts_is_named():
         build_cluster(times=replace(REPORTED_TIMEOUTS, contradicting_settings=("token = 10000",)))
     )
     assert "have `token = 10000`, but the cluster reported `token = 3000` on 2026-12-22" in advice
+
+
+def test_advice_on_contradicted_setting_names_its_file(monkeypatch):
+    """The advice is recognized by its wording, so a rewording could lose the file's name."""
+    monkeypatch.setenv("container", "oci")
+    timeouts = replace(REPORTED_TIMEOUTS, contradicting_settings=("token = 10000",))
+    advice = rewrite_settings_for_host(advise_on_timeouts(build_cluster(times=timeouts)))
+    assert "from the file that `THIRDVOTE_CONFIG` names" in advice
