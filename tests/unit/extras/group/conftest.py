@@ -1,6 +1,7 @@
 import pytest
 
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
+from tests.unit.extras.group.fake_etcd import FakeEtcd
 from thirdvote.extras.group import etcd_check, leader_client, roster, shared_files, shared_history
 
 
@@ -12,3 +13,8 @@ def long_etcd_timeouts(monkeypatch):
     monkeypatch.setattr(roster, "ELIGIBILITY_TIMEOUT_S", 0.0)  # no eligibility check runs here
     for name in ("FETCH_TIMEOUT_S", "SHUTDOWN_FLUSH_TIMEOUT_S"):
         monkeypatch.setattr(shared_history, name, WAIT_TIMEOUT_S)
+
+
+@pytest.fixture
+def memory_etcd(monkeypatch):
+    return FakeEtcd(monkeypatch)
