@@ -13,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from thirdvote.common.certificates import files
+from thirdvote.core.portable.parsing import is_loopback
 from thirdvote.core.settings import Settings
 from thirdvote.errors import UserError
 
@@ -41,9 +42,14 @@ def record_login_origin(data: Path, host: str, *, secure: bool) -> None:
     """
     scheme = "https" if secure else "http"
     origin = f"{scheme}://{host.lower()}"
-    if _is_valid_origin(origin) and origin != _read_origin(data):
-        with suppress(UserError):
-            files.write(data / ORIGIN_FILE, f"{origin}\n".encode(), files.KEY_MODE, _FILE_LABEL)
+    previous = _read_origin(data)
+    if origin == previous or not _is_valid_origin(origin):
+        return
+    # A login through an SSH tunnel has a local address, which would not work on other devices.
+    if previous and _is_local(origin) and not _is_local(previous):
+        return
+    with suppress(UserError):
+        files.write(data / ORIGIN_FILE, f"{origin}\n".encode(), files.KEY_MODE, _FILE_LABEL)
 
 
 def _read_origin(data: Path) -> str:
@@ -58,3 +64,10 @@ def _read_origin(data: Path) -> str:
 def _is_valid_origin(origin: str) -> bool:
     match = _ORIGIN_RE.fullmatch(origin)
     return match is not None and int(match["port"] or 0) <= MAX_PORT
+
+
+def _is_local(origin: str) -> bool:
+    """Return whether a valid origin refers to the browser's own computer."""
+    host = origin.partition("://")[2]
+    host = re.sub(r":[0-9]+$", "", host).strip("[]")
+    return is_loopback(host) or host.endswith(".localhost")

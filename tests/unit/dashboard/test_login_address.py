@@ -83,6 +83,19 @@ def test_invalid_host_is_ignored(tmp_path, host):
     assert find_url(tmp_path) == "https://nas.lan"
 
 
+@pytest.mark.parametrize("host", ["localhost:5480", "vote.localhost", "127.0.0.1", "[::1]:5480"])
+def test_ssh_tunnel_does_not_replace_a_remote_address(tmp_path, host):
+    record_login_origin(tmp_path, "nas.lan", secure=True)
+    record_login_origin(tmp_path, host, secure=True)
+    assert find_url(tmp_path) == "https://nas.lan"
+
+
+def test_localhost_is_used_until_another_address_is_known(tmp_path):
+    for host in ("localhost:5480", "localhost:8443", "nas.lan"):
+        record_login_origin(tmp_path, host, secure=True)
+        assert find_url(tmp_path) == f"https://{host}"
+
+
 def test_unchanged_origin_is_not_written_again(tmp_path):
     record_login_origin(tmp_path, "nas.lan", secure=True)
     inode = (tmp_path / ORIGIN_FILE).stat().st_ino
