@@ -10,6 +10,7 @@ import asyncio
 import hmac
 import secrets
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from urllib.parse import urlsplit
@@ -143,6 +144,9 @@ class SettingsPage:
             for target in await asyncio.to_thread(collect_targets, self._settings, errors=[]):
                 if target.is_saved and self._get_handle(target) == fields.get("target"):
                     await asyncio.to_thread(saved_targets.remove_target, self._settings, target)
+                    # If this fails, the next delivery drops the queue instead.
+                    with suppress(UserError):
+                        await asyncio.to_thread(self._outbox.forget, target)
                     self._context.live_state.publish_targets_change()
                     return "the target is removed"
         raise UsageError("this target is no longer in the list")

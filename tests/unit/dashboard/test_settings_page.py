@@ -17,10 +17,14 @@ from tests.support.html_text import extract_text_lines
 from tests.support.ports import free_port
 from tests.support.samples.tls_material import make_authority
 from tests.support.servers.dashboard import create_dashboard, log_in
+from thirdvote.api.shapes import Notified
 from thirdvote.common.certificates import files
 from thirdvote.dashboard.app import make_app
 from thirdvote.dashboard.credentials import create_write_token
 from thirdvote.dashboard.notify.email_form import build_email_url
+from thirdvote.dashboard.notify.messages import MessageItem
+from thirdvote.dashboard.notify.outbox import Outbox
+from thirdvote.dashboard.notify.saved_targets import add_target
 from thirdvote.dashboard.notify.targets import MAX_TARGETS, load_targets
 from thirdvote.errors import UserError
 
@@ -327,3 +331,30 @@ def test_changes_require_a_password_login(admin, tmp_path):
 
     assert [response.status_code for response in responses] == [403, 403, 403]
     assert webhook.messages == []
+
+
+def test_removed_target_loses_its_queue(tmp_path):
+    """Otherwise, it would get the old messages if it were added again."""
+    admin = Admin(tmp_path, notify="json://127.0.0.1:1/kept")
+    settings = admin.dashboard.context.settings
+    add_target(settings, "json://127.0.0.1:1/removed")
+    kept, removed = load_targets(settings)
+    outbox = Outbox(tmp_path)
+    item = MessageItem(cluster="office", is_urgent=True, is_well=False, title="office: no quorum")
+    outbox.save({}, 0.0, [item], [kept, removed])
+    outbox.record_failure(removed, "Connection refused", now=0.0)
+
+    admin.remove_first_target()
+
+    assert outbox.get_state(removed) == Notified(name=removed.name)
+    (message,) = outbox.get_due_messages(kept, now=0.0)
+    assert message.items == (item,)
+
+
+def test_target_is_removed_although_the_outbox_is_unusable(admin, tmp_path):
+    add_target(admin.dashboard.context.settings, "json://127.0.0.1:1")
+    Outbox(tmp_path).path.mkdir()
+    assert "its last result cannot be read" in admin.browser.get("/settings").text.lower()
+
+    assert "The target is removed" in admin.remove_first_target().text
+    assert admin.target_urls() == []
