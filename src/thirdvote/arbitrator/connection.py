@@ -33,8 +33,9 @@ import termios
 from time import monotonic, thread_time
 from typing import NamedTuple, Protocol, cast
 
-from thirdvote.arbitrator.rollover import CaRollover, CertificateOffer
+from thirdvote.arbitrator.rollover import CertificateOffer
 from thirdvote.arbitrator.scheduler import CpuBudget
+from thirdvote.arbitrator.tls_policy import TlsPolicy
 from thirdvote.common.net.tls import PeerCertificate, TlsStream, explain_tls_error
 from thirdvote.core.model.reasons import Reason, ReasonCode, make_reason
 from thirdvote.core.settings import Limits
@@ -94,14 +95,11 @@ class ConnectionOwner(Protocol):
 
     read_buffer: bytearray
     limits: Limits
-    rollover: CaRollover | None
+    tls_policy: TlsPolicy
 
     def feed(self, event: Input) -> None: ...
     def schedule_read(self, connection: Connection) -> None: ...
     def schedule_handshake(self, connection: Connection) -> None: ...
-    def check_certificate(
-        self, certificate: PeerCertificate, digest: bytes, offer: CertificateOffer | None
-    ) -> Reason | None: ...
     def abort_after_linger(self, connection: Connection) -> None: ...
     def remember_certificate(self, connection: Connection) -> None: ...
     def on_connection_lost(
@@ -140,7 +138,7 @@ class Connection(asyncio.BufferedProtocol):
 
         # TLS state, from STARTTLS on.
         self._tls: TlsStream | None = None
-        self._certificate_offer: CertificateOffer | None = None
+        self._offer: CertificateOffer | None = None
         self._has_urgent_handshake = False
         # Handshake data that awaits `continue_handshake`, or None if that call is not scheduled.
         self._handshake_data: bytes | None = None
@@ -234,9 +232,8 @@ class Connection(asyncio.BufferedProtocol):
             self._all_data_delivered = False
         reason, ending = self._close_cause
 
-        rollover = self._server.rollover
-        if self._is_handshaking and rollover is not None and self._certificate_offer is not None:
-            rollover.on_handshake_failed(self._certificate_offer)
+        if self._is_handshaking:
+            self._server.tls_policy.on_handshake_failed(self._offer)
         if self.has_joined and not self._was_rejected:
             self._server.remember_certificate(self)
         self._transport = None
@@ -342,17 +339,11 @@ class Connection(asyncio.BufferedProtocol):
         # Send the TLS alert before closing.
         self._flush_tls(tls)
         reason = explain_tls_error(error)
-        if not tls.established and self._has_other_certificate_to_offer():
+        if not tls.established and self._server.tls_policy.has_untried_certificate(self._offer):
             # This is expected during a CA rollover. The node's next attempt may succeed.
             self.abort(make_reason(ReasonCode.NEXT_CERTIFICATE, reason))
         else:
             self.abort(reason, rejected=True)
-
-    def _has_other_certificate_to_offer(self) -> bool:
-        rollover = self._server.rollover
-        if rollover is None or self._certificate_offer is None:
-            return False
-        return rollover.has_untried_certificate(self._certificate_offer)
 
     def _advance_handshake(self, tls: TlsStream) -> bool:
         """Continue the handshake, and return whether it is complete and the peer was accepted."""
@@ -365,7 +356,7 @@ class Connection(asyncio.BufferedProtocol):
         certificate = tls.peer_certificate()
         digest = tls.peer_digest()
         if certificate is not None:
-            rejection = self._server.check_certificate(certificate, digest, self._certificate_offer)
+            rejection = self._server.tls_policy.check_certificate(certificate, digest, self._offer)
             if rejection is not None:
                 self.close(rejection, rejected=True)
                 return False
@@ -430,7 +421,7 @@ class Connection(asyncio.BufferedProtocol):
         """
         self._enable_quickack()
         self._has_urgent_handshake = urgent
-        self._certificate_offer = offer
+        self._offer = offer
         self._tls = TlsStream(context)
         if early_data:
             self.receive(early_data)

@@ -52,11 +52,11 @@ class ReverseDnsResolver:
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        self._server.subscribe(self._on_event, LogLevel.INFO)
+        self._server.events.subscribe(self._on_event, LogLevel.INFO)
         self._task = self._loop.create_task(self._run())
 
     def stop(self) -> None:
-        self._server.unsubscribe(self._on_event)
+        self._server.events.unsubscribe(self._on_event)
         if self._task is not None:
             self._task.cancel()
 
@@ -98,7 +98,7 @@ class ReverseDnsResolver:
                 names[node] = name
             await asyncio.sleep(LOOKUP_INTERVAL_S)
         if names:
-            self._server.set_node_names(cluster, SOURCE_DNS, names)
+            self._server.metadata.set_node_names(cluster, SOURCE_DNS, names)
 
     def _claim_lookup(self, address: str) -> bool:
         """Record a lookup and return True, unless it would be pointless or too soon."""

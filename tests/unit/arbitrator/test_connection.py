@@ -19,6 +19,7 @@ from thirdvote.arbitrator.connection import (
     is_local_peer,
 )
 from thirdvote.arbitrator.scheduler import CPU_BURST_S, CpuBudget
+from thirdvote.arbitrator.tls_policy import TlsPolicy
 from thirdvote.common.net.tls import TlsStream, create_server_context
 from thirdvote.core.model.reasons import Reason, ReasonCode, free_text_reason
 from thirdvote.core.settings import Limits
@@ -39,8 +40,7 @@ class FakeServer:
         self.read_buffer = bytearray(READ_BUDGET_BYTES)
         self.events = []
         self.rejected_flags = []
-        self.certificate_error = None
-        self.rollover = None
+        self.tls_policy = TlsPolicy(context=None)
         self.lingering = []
         self.remembered = []
         self.event_received = asyncio.Event()
@@ -59,9 +59,6 @@ class FakeServer:
 
     def abort_after_linger(self, connection):
         self.lingering.append(connection)
-
-    def check_certificate(self, certificate, digest, offer):
-        return self.certificate_error
 
     def remember_certificate(self, connection):
         self.remembered.append(connection.peer_fingerprint())

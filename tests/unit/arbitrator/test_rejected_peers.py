@@ -8,6 +8,7 @@ nodes, and "strangers" summarizes all other unauthenticated peers.
 import asyncio
 import socket
 import ssl
+from dataclasses import replace
 from datetime import timedelta
 from math import inf
 
@@ -317,7 +318,8 @@ async def test_node_requiring_tls_is_listed_if_tls_is_off(tmp_path):
 
 async def test_revoked_certificate_is_listed(tmp_path, ca):
     async with run_control_server(tmp_path, context=arbitrator_context(ca)) as harness:
-        harness.server.revocations = RevocationList(clusters={b"office": frozenset()})
+        revocations = RevocationList(clusters={b"office": frozenset()})
+        harness.server.tls_policy = replace(harness.server.tls_policy, revocations=revocations)
         client = await harness.connect()
         with await connect(harness, ca.issue("office")):
             peer = await wait_for_rejected_peer(client)

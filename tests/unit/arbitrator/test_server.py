@@ -17,10 +17,11 @@ import pytest
 
 from tests.support.loop_clock import wait_until
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
-from thirdvote.arbitrator import server as server_module
+from thirdvote.arbitrator import memory_trimmer
 from thirdvote.arbitrator.connection import READ_BUDGET_BYTES, Connection
+from thirdvote.arbitrator.deadline_timer import STALL_THRESHOLD_S
 from thirdvote.arbitrator.listener import Listener
-from thirdvote.arbitrator.server import STALL_THRESHOLD_S, Server
+from thirdvote.arbitrator.server import Server
 from thirdvote.common.net.tcp import listen_tcp
 from thirdvote.common.system import tracebacks
 from thirdvote.common.system.log import FORMATTERS, EventLog
@@ -302,7 +303,7 @@ async def test_state_machine_bug_closes_only_one_connection():
 async def test_traceback_goes_only_to_the_log():
     async with run_server() as harness:
         events = []
-        harness.server.subscribe(events.append, LogLevel.DEBUG)
+        harness.server.events.subscribe(events.append, LogLevel.DEBUG)
         detach = tracebacks.attach(harness.server.log.write_traceback)
         peer = await harness.connect()
         await harness.wait_for_inputs(1)
@@ -378,15 +379,15 @@ async def test_only_earlier_deadline_replaces_the_timer():
         now = harness.server.now()
         harness.voting.next_deadline = now + 3_600
         harness.step()
-        first_timer = harness.server._timer
+        first_timer = harness.server._timer._handle
         harness.voting.next_deadline = now + 7_200
         harness.step()
-        assert harness.server._timer is first_timer
+        assert harness.server._timer._handle is first_timer
 
         harness.voting.next_deadline = now + 0.001
         harness.voting.responses = [[], []]
         harness.step()
-        assert harness.server._timer is not first_timer
+        assert harness.server._timer._handle is not first_timer
 
         await wait_until(lambda: TimerExpired() in harness.voting.inputs)
         harness.voting.next_deadline = None
@@ -397,8 +398,8 @@ async def test_timer_is_rearmed_if_deadline_moved_later():
         harness.voting.next_deadline = harness.server.now() + 0.01
         harness.step()
         harness.voting.next_deadline = harness.server.now() + 3_600
-        first_timer = harness.server._timer
-        await wait_until(lambda: harness.server._timer is not first_timer)
+        first_timer = harness.server._timer._handle
+        await wait_until(lambda: harness.server._timer._handle is not first_timer)
         assert TimerExpired() not in harness.voting.inputs
 
 
@@ -448,7 +449,7 @@ def make_event(level, text):
 async def test_subscribers_and_log_have_separate_levels():
     async with run_server(level=LogLevel.WARNING) as harness:
         events = []
-        harness.server.subscribe(events.append, LogLevel.INFO)
+        harness.server.events.subscribe(events.append, LogLevel.INFO)
         harness.voting.responses = [
             [
                 make_event(LogLevel.DEBUG, "a"),
@@ -460,7 +461,7 @@ async def test_subscribers_and_log_have_separate_levels():
         harness.step()
         assert [event.text for event in events] == ["b", "c"]
 
-        harness.server.unsubscribe(events.append)
+        harness.server.events.unsubscribe(events.append)
         harness.step()
         logged_texts = [line.split()[-1] for line in harness.log_lines]
         assert logged_texts == ["c", "d"]
@@ -571,9 +572,9 @@ async def test_reconfigure_applies_limits_immediately():
 
 async def test_memory_is_trimmed_after_many_disconnects(monkeypatch):
     trims = []
-    monkeypatch.setattr(server_module, "MALLOC_TRIM_THRESHOLD", 2)
-    monkeypatch.setattr(server_module, "MALLOC_TRIM_DELAY_S", 0.0)
-    monkeypatch.setattr(server_module, "trim_memory", lambda: trims.append(1))
+    monkeypatch.setattr(memory_trimmer, "MALLOC_TRIM_THRESHOLD", 2)
+    monkeypatch.setattr(memory_trimmer, "MALLOC_TRIM_DELAY_S", 0.0)
+    monkeypatch.setattr(memory_trimmer, "trim_memory", lambda: trims.append(1))
     async with run_server() as harness:
         peers = [await harness.connect() for _ in range(3)]
         await wait_until(lambda: harness.server.admission.connection_count == 3)

@@ -128,8 +128,8 @@ async def run_control_server(directory, limits=None, history=None, context=None,
         shutdowns = []
         certificates = CertificateManager(
             server,
-            LoadedCertificates(server.tls_context),
-            load or (lambda: LoadedCertificates(server.tls_context)),
+            LoadedCertificates(server.tls_policy.context),
+            load or (lambda: LoadedCertificates(server.tls_policy.context)),
         )
         control_server = ControlServer(
             server,

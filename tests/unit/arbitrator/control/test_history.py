@@ -41,7 +41,9 @@ async def test_history_stores_ids_and_shows_current_names(tmp_path):
             (before,) = await client.get_history()
             assert before["text"] == "no vote: node 1 already had the vote when it connected"
 
-            harness.server.set_node_names(ClusterName(b"c"), "cluster", {1: "pve1", 2: "pve2"})
+            harness.server.metadata.set_node_names(
+                ClusterName(b"c"), "cluster", {1: "pve1", 2: "pve2"}
+            )
             (after,) = await client.get_history()
             assert after == before | {
                 "text": "no vote: pve1 already had the vote when it connected",
@@ -54,7 +56,7 @@ async def test_forgotten_cluster_stays_removed_after_restart(tmp_path):
         async with run_control_server(tmp_path, history=history) as harness:
             server = harness.server
             client = await harness.connect()
-            server.subscribe(history.append, LogLevel.INFO)
+            server.events.subscribe(history.append, LogLevel.INFO)
             for cluster in ("office", "lab"):
                 server.emit(left_event(cluster, DisconnectKind.SILENT))
             for _ in range(2):

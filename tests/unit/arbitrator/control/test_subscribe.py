@@ -38,7 +38,7 @@ async def test_subscription_filters_by_level_and_cluster(tmp_path):
 
         # A subscription ends when the client disconnects, or when the server stops.
         unfiltered.writer.close()
-        await wait_until(lambda: len(harness.server._listeners) <= 2)
+        await wait_until(lambda: len(harness.server.events._levels_by_subscriber) <= 2)
     assert await filtered.wait_closed()
 
 
