@@ -8,12 +8,11 @@ The idle dashboard and the sending process import this module, so it must not im
 
 from __future__ import annotations
 
-import re
 from contextlib import suppress
 from pathlib import Path
 
 from thirdvote.common.certificates import files
-from thirdvote.core.portable.parsing import is_loopback
+from thirdvote.core.portable.parsing import is_loopback, split_host_port
 from thirdvote.core.settings import Settings
 from thirdvote.errors import UserError
 
@@ -21,11 +20,7 @@ from thirdvote.errors import UserError
 # backups and groups copy.
 ORIGIN_FILE = "dashboard.origin"
 
-MAX_PORT = 65_535
-
-_ORIGIN_RE = re.compile(
-    r"https?://(?:[a-z0-9_][a-z0-9_.-]{0,253}|\[[0-9a-f:.]{2,45}\])(?::(?P<port>[0-9]{1,5}))?"
-)
+_DEFAULT_PORTS = {"http": 80, "https": 443}
 
 _FILE_LABEL = "address of the last login"
 
@@ -43,7 +38,7 @@ def record_login_origin(data: Path, host: str, *, secure: bool) -> None:
     scheme = "https" if secure else "http"
     origin = f"{scheme}://{host.lower()}"
     previous = _read_origin(data)
-    if origin == previous or not _is_valid_origin(origin):
+    if origin == previous or not _parse_host(origin):
         return
     # A login through an SSH tunnel has a local address, which would not work on other devices.
     if previous and _is_local(origin) and not _is_local(previous):
@@ -58,16 +53,19 @@ def _read_origin(data: Path) -> str:
         origin = files.read(data / ORIGIN_FILE, _FILE_LABEL).decode("ascii", "replace").strip()
     except UserError:
         return ""
-    return origin if _is_valid_origin(origin) else ""
+    return origin if _parse_host(origin) else ""
 
 
-def _is_valid_origin(origin: str) -> bool:
-    match = _ORIGIN_RE.fullmatch(origin)
-    return match is not None and int(match["port"] or 0) <= MAX_PORT
+def _parse_host(origin: str) -> str:
+    """Return the host in SCHEME://HOST[:PORT], or "" if the origin is invalid."""
+    scheme, _, address = origin.partition("://")
+    if scheme not in _DEFAULT_PORTS:
+        return ""
+    host_and_port = split_host_port(address, _DEFAULT_PORTS[scheme])
+    return "" if host_and_port is None else host_and_port[0]
 
 
 def _is_local(origin: str) -> bool:
-    """Return whether a valid origin refers to the browser's own computer."""
-    host = origin.partition("://")[2]
-    host = re.sub(r":[0-9]+$", "", host).strip("[]")
+    """Return whether an origin refers to the browser's own computer."""
+    host = _parse_host(origin)
     return is_loopback(host) or host.endswith(".localhost")

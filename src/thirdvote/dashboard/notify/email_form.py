@@ -8,6 +8,7 @@ from typing import NamedTuple
 from urllib.parse import parse_qs, quote, urlencode
 
 from thirdvote.common.children.dashboard_settings import parse_ip_address
+from thirdvote.core.settings.options import parse_port
 from thirdvote.errors import UsageError
 
 
@@ -26,8 +27,6 @@ ENCRYPTIONS = {
     "ssl": Encryption("SSL/TLS", 465, "mailtos", "ssl"),
     "none": Encryption("None", 25, "mailto", ""),
 }
-
-MAX_PORT = 65_535
 
 _LABEL_PATTERN = r"[A-Za-z0-9](?:[A-Za-z0-9-]{0,61}[A-Za-z0-9])?"
 _DOMAIN_PATTERN = rf"{_LABEL_PATTERN}(?:\.{_LABEL_PATTERN}){{0,20}}"
@@ -99,12 +98,13 @@ def _is_ipv6_address(text: str) -> bool:
 def _parse_port(text: str, encryption: Encryption) -> int:
     if not text:
         return encryption.default_port
-    if not re.fullmatch(r"[0-9]{1,5}", text) or not 0 < int(text) <= MAX_PORT:
+    try:
+        return parse_port(text)
+    except ValueError:
         raise UsageError(
-            f"the port is not a number from 1 to {MAX_PORT}",
+            "the port is not a number from 1 to 65535",
             f"leave it empty to use {encryption.default_port}",
-        )
-    return int(text)
+        ) from None
 
 
 def _format_login(user: str, password: str) -> str:

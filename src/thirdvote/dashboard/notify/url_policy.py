@@ -14,7 +14,7 @@ from fnmatch import fnmatchcase
 
 from apprise.plugins import url_to_dict
 
-from thirdvote.dashboard.notify.url_hints import suggest_url_format
+from thirdvote.dashboard.notify.url_hints import UNPARSABLE_TEXT, suggest_url_format
 from thirdvote.errors import UsageError
 
 try:
@@ -46,7 +46,6 @@ FILE_SCHEMES = frozenset({"fcm", "vapid"})
 # Glob patterns for the options that can name a file.
 FILE_OPTIONS = ("template", "pgp*", "*file")
 
-UNPARSABLE_TEXT = "Apprise does not know this URL, or it is incomplete"
 USE_SETTING_HINT = "if you need it, put the URL into the `notify` setting on the arbitrator's host"
 
 
