@@ -219,7 +219,7 @@ class _Node:
     ring: frozenset[int] = frozenset()
     # None until the node reports it.
     quorate: bool | None = None
-    # Whether it has reported being inquorate in this ring.
+    # Whether the node has reported being inquorate in this ring.
     was_inquorate: bool = False
 
 
@@ -245,14 +245,14 @@ class _Loss:
     """
 
     entry: _PendingEntry
-    # How its connection ended. None if only the other nodes have reported the loss.
-    ending: DisconnectKind | None
-    # Whether no other node can reach it.
+    # How the node's connection ended. None if only the other nodes have reported the loss.
+    disconnect_kind: DisconnectKind | None
+    # Whether no other node can reach the node.
     is_unreachable: bool
     # Whether `is_unreachable` is only a guess, because no other node was there to confirm it. If
     # the node is back at once, its host has kept running.
     is_guess: bool
-    # The entry that was added when the others reached it again while it was still disconnected.
+    # The entry that was added when the others reached the node again, although it was disconnected.
     return_entry: _PendingEntry | None = None
 
     @property
@@ -260,7 +260,7 @@ class _Loss:
         """The most likely cause of the loss."""
         has_returned = self.return_entry is not None
         ranked = rank_causes(
-            self.ending, is_reachable=not self.is_unreachable, has_returned=has_returned
+            self.disconnect_kind, is_reachable=not self.is_unreachable, has_returned=has_returned
         )
         return IncidentKind(ranked[0])
 
@@ -276,11 +276,34 @@ class _QuorumOutage:
     entry: _PendingEntry
     # Whether the outage began with the loss of a node, or with a split.
     has_cause: bool
-    # Whether it began with the loss of a node that had quorum on its own. Otherwise, nodes that the
-    # arbitrator cannot see may have quorum.
+    # Whether the outage began with the loss of a node that had quorum on its own. Otherwise, nodes
+    # that the arbitrator cannot see may have quorum.
     lost_last_node: bool
-    # Whether it began while the arbitrator was down, or while another one was taking over.
+    # Whether the outage began while the arbitrator was down, or while another one was taking over.
     is_due_to_restart: bool = False
+
+
+@dataclass(slots=True)
+class _Restart:
+    """The arbitrator's latest stop or start. The defaults mean that there has been none."""
+
+    at: float = -inf
+    # When the arbitrator went down. After a clean stop, this is earlier than the next start.
+    down_since: float = -inf
+    # Whether the arbitrator has stopped, and has not started again yet.
+    is_stopped: bool = False
+    # The time of the first event about a node since then, or inf if there has been none.
+    first_contact_at: float = inf
+    # Whether no node has reported on its quorum since then.
+    awaits_quorum_report: bool = False
+
+    @property
+    def grace_ends_at(self) -> float:
+        """When the nodes should all have reconnected.
+
+        The grace period is cut short once any node has been in contact for the settle time.
+        """
+        return min(self.at + STARTUP_GRACE_S, self.first_contact_at + SETTLE_TIME_S)
 
 
 class _Timeline:
@@ -356,16 +379,7 @@ class _IncidentTracker:
         # Whether the device was removed from the cluster. Later disconnects are not losses.
         self._is_device_removed = False
 
-        # The arbitrator's latest restart. The times are -inf if there has been none.
-        self._is_arbitrator_stopped = False
-        self._restarted_at = -inf
-        # When it went down. This is earlier than `_restarted_at` if it was stopped cleanly.
-        self._down_since = -inf
-        # The first event about a node since the restart, or inf if there has been none.
-        self._first_contact_at = inf
-        # Whether no node has reported on its quorum since the restart.
-        self._awaits_quorum_report = False
-
+        self._restart = _Restart()
         self._finished: list[Incident] = []
         self._reset_incident(not_before=0.0)
 
@@ -406,15 +420,15 @@ class _IncidentTracker:
 
     def _on_restart(self, event: LogEvent) -> None:
         self._nodes = {}
-        self._awaits_quorum_report = self._has_quorum_events
         # In a group, `silent_s` is how long there had been no leader before this one started.
-        self._restarted_at = event.at - event.details.silent_s
-        self._first_contact_at = inf
-        if self._is_arbitrator_stopped:
-            self._down_since = min(self._down_since, self._restarted_at)
-        else:
-            self._down_since = self._restarted_at
-        self._is_arbitrator_stopped = event.event == EventKind.STOPPED
+        at = event.at - event.details.silent_s
+        previous = self._restart
+        self._restart = _Restart(
+            at=at,
+            down_since=min(previous.down_since, at) if previous.is_stopped else at,
+            is_stopped=event.event == EventKind.STOPPED,
+            awaits_quorum_report=self._has_quorum_events,
+        )
 
     def _on_device_removed(self, at: float) -> None:
         # The daemons were stopped in order to remove the device, so no node was really lost.
@@ -426,7 +440,7 @@ class _IncidentTracker:
 
     def _on_node_event(self, event: LogEvent, node_id: int) -> None:
         node = self._nodes.setdefault(node_id, _Node())
-        self._first_contact_at = min(self._first_contact_at, event.at)
+        self._restart.first_contact_at = min(self._restart.first_contact_at, event.at)
         if event.event not in (EventKind.QUORUM, EventKind.LEFT):
             self._excluded_at.pop(node_id, None)
 
@@ -449,19 +463,19 @@ class _IncidentTracker:
         if self._configured and node_id not in self._configured:
             return
 
-        ending = event.details.disconnect_kind
+        disconnect_kind = event.details.disconnect_kind
         was_alone = node.ring == {node_id}
         self._record_loss(
             node_id,
             # This is when the node was last heard from.
             at=event.at - event.details.silent_s,
             noticed_at=event.at,
-            ending=ending,
+            disconnect_kind=disconnect_kind,
             is_unreachable=was_alone,
             was_inquorate=node.quorate is False,
         )
         had_quorum_alone = was_alone and node.quorate
-        if had_quorum_alone and ending is not DisconnectKind.STOPPED:
+        if had_quorum_alone and disconnect_kind is not DisconnectKind.STOPPED:
             self._begin_outage(event.at, lost_last_node=True)
 
     def _on_new_ring(self, event: LogEvent, node_id: int) -> None:
@@ -492,7 +506,7 @@ class _IncidentTracker:
             for node_id in sorted(missing):
                 lost_at = self._estimate_loss_time(node_id, at)
                 self._record_loss(
-                    node_id, at=lost_at, noticed_at=at, ending=None, is_unreachable=True
+                    node_id, at=lost_at, noticed_at=at, disconnect_kind=None, is_unreachable=True
                 )
         for node_id in sorted(reachable - connected.keys()):
             self._record_reachable(node_id, at)
@@ -519,14 +533,9 @@ class _IncidentTracker:
         """Return when a node was lost, if all we know is that the others cannot reach it."""
         if node_id in self._excluded_at:
             return self._excluded_at[node_id]
-        # Nodes get a grace period to reconnect after a restart. It is cut short once one of them
-        # has been in contact for the settle time.
-        startup_ends_at = min(
-            self._restarted_at + STARTUP_GRACE_S, self._first_contact_at + SETTLE_TIME_S
-        )
-        if node_id not in self._nodes and now < startup_ends_at:
+        if node_id not in self._nodes and now < self._restart.grace_ends_at:
             # It has not been seen since the restart, so it was lost while the arbitrator was down.
-            return self._down_since
+            return self._restart.down_since
         return now
 
     def _record_loss(
@@ -535,7 +544,7 @@ class _IncidentTracker:
         *,
         at: float,
         noticed_at: float,
-        ending: DisconnectKind | None,
+        disconnect_kind: DisconnectKind | None,
         is_unreachable: bool,
         was_inquorate: bool = False,
     ) -> None:
@@ -548,8 +557,8 @@ class _IncidentTracker:
         if loss is None:
             entry = self._timeline.add(IncidentKind.LOST, {node_id}, at, due)
             entry.was_inquorate = was_inquorate
-            is_guess = is_unreachable and ending is not None
-            loss = _Loss(entry, ending, is_unreachable, is_guess)
+            is_guess = is_unreachable and disconnect_kind is not None
+            loss = _Loss(entry, disconnect_kind, is_unreachable, is_guess)
             entry.kind = loss.kind
             self._losses[node_id] = loss
         elif is_unreachable and not loss.is_unreachable:
@@ -574,7 +583,7 @@ class _IncidentTracker:
         loss = self._losses.get(node_id)
         if loss is None or not loss.is_unreachable:
             return
-        cause = rank_causes(loss.ending, is_reachable=True, has_returned=True)[0]
+        cause = rank_causes(loss.disconnect_kind, is_reachable=True, has_returned=True)[0]
         loss.is_unreachable = False
         loss.return_entry = self._timeline.add(
             IncidentKind(cause), {node_id}, at, due=at + SETTLE_TIME_S
@@ -594,7 +603,8 @@ class _IncidentTracker:
             return
         # A node that has come back in the meantime no longer counts as shut down.
         were_stopped = [
-            loss.ending is DisconnectKind.STOPPED and loss.return_entry is None for loss in losses
+            loss.disconnect_kind is DisconnectKind.STOPPED and loss.return_entry is None
+            for loss in losses
         ]
         if any(were_stopped) and not all(were_stopped):
             return
@@ -641,7 +651,7 @@ class _IncidentTracker:
         quorum_kinds = (IncidentKind.NO_QUORUM, IncidentKind.QUORATE)
         if any(entry.kind in quorum_kinds for entry in self._timeline.pending):
             return False
-        only_started_late = loss.ending is None
+        only_started_late = loss.disconnect_kind is None
         only_reconnected = (
             loss.entry.kind is IncidentKind.AWAY and returned_at < loss.entry.at + RECONNECT_GRACE_S
         )
@@ -684,10 +694,10 @@ class _IncidentTracker:
 
     def _update_quorum(self, connected: dict[int, _Node], at: float) -> None:
         """Begin or end a quorum outage."""
-        follows_restart = self._awaits_quorum_report
+        follows_restart = self._restart.awaits_quorum_report
         if follows_restart and all(node.quorate is None for node in connected.values()):
             return
-        self._awaits_quorum_report = False
+        self._restart.awaits_quorum_report = False
 
         quorate_rings = [node.ring for node in connected.values() if node.quorate]
         had_quorum = self._has_quorum
@@ -716,11 +726,12 @@ class _IncidentTracker:
             if entry.kind not in NON_RING_CAUSES and not entry.was_inquorate
         ]
         cause_times = [entry.at for entry in suspects if entry.at > self._quorum_since]
+        down_since = self._restart.down_since
         if follows_restart:
             # The consequences of older failures were already recorded before the restart.
-            cause_times = [time for time in cause_times if time >= self._down_since - SETTLE_TIME_S]
+            cause_times = [time for time in cause_times if time >= down_since - SETTLE_TIME_S]
 
-        began = min(cause_times, default=self._down_since if follows_restart else at)
+        began = min(cause_times, default=down_since if follows_restart else at)
         self._outage = _QuorumOutage(
             entry=self._timeline.add(IncidentKind.NO_QUORUM, (), began, due=at + SETTLE_TIME_S),
             has_cause=bool(cause_times),
