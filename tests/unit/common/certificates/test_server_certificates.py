@@ -344,7 +344,7 @@ def test_expired_ca_error_suggests_checking_the_clock(data):
 def test_damaged_file_hint_needs_no_running_container(data, tmp_path, monkeypatch, name):
     mountinfo = tmp_path / "mountinfo"
     mountinfo.write_text(f"40 21 8:1 /srv/vote {data} rw - ext4 /dev/sda1 rw\n")
-    monkeypatch.setattr("thirdvote.common.system.deployment.MOUNTINFO_PATH", mountinfo)
+    monkeypatch.setattr("thirdvote.common.system.mounts.MOUNTINFO_PATH", mountinfo)
     monkeypatch.setenv("container", "oci")
     monkeypatch.setenv("ARBITRATOR_CONTAINER", "vote")
     getattr(paths.pki_layout(data), name).write_text("damaged")

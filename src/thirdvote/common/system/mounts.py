@@ -1,0 +1,79 @@
+"""Find a container's volumes and its ID in the mount table of this process."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+MOUNTINFO_PATH = Path("/proc/self/mountinfo")
+
+# Engines mount these files from a directory on the host that is named after the container's ID.
+ENGINE_MOUNTED_FILES = frozenset({"/etc/hostname", "/etc/hosts", "/etc/resolv.conf"})
+CONTAINER_ID_IN_PATH_RE = re.compile(r"/([0-9a-f]{12})[0-9a-f]{52}/")
+
+# The directory in which an engine stores a named volume.
+VOLUME_IN_PATH_RE = re.compile(r"/volumes/([\w.-]+)/_data$")
+
+
+class _Mount(NamedTuple):
+    # The mounted directory's path within its own file system.
+    root: str
+    mount_point: str
+    fs_type: str
+
+
+def find_container_id() -> str | None:
+    """Return the short form of this container's ID, or None if the mounts do not reveal it."""
+    for mount in _iter_mounts():
+        if mount.mount_point not in ENGINE_MOUNTED_FILES:
+            continue
+        if match := CONTAINER_ID_IN_PATH_RE.search(mount.root):
+            return match[1]
+    return None
+
+
+def is_on_volume(directory: Path) -> bool:
+    """Return whether `directory` is on a volume, and not in the container's own file system."""
+    return find_volume_mount_point(directory) is not None
+
+
+def find_named_volume_mount(directory: Path) -> str | None:
+    """Return `NAME:MOUNT_POINT` if the directory is on a named volume."""
+    mount_point = find_volume_mount_point(directory)
+    for mount in _iter_mounts():
+        if mount.mount_point == mount_point and (match := VOLUME_IN_PATH_RE.search(mount.root)):
+            return f"{match[1]}:{mount_point}"
+    return None
+
+
+def find_volume_mount_point(directory: Path) -> str | None:
+    """Return the mount point of the volume that contains `directory`, ignoring / and tmpfs."""
+    volumes = {mount.mount_point for mount in _iter_mounts() if mount.fs_type != "tmpfs"} - {"/"}
+    for path in (directory, *directory.parents):
+        if str(path) in volumes:
+            return str(path)
+    return None
+
+
+def _iter_mounts() -> Iterator[_Mount]:
+    """Yield this process's mounts, or none if they cannot be read. proc(5) has the format."""
+    with suppress(OSError):
+        for line in MOUNTINFO_PATH.read_text(encoding="utf-8", errors="replace").splitlines():
+            # For example: "36 35 98:0 /srv/data /var/lib/thirdvote rw - ext4 /dev/sda1 rw"
+            mount_info, _, fs_info = line.partition(" - ")
+            match mount_info.split(" "):
+                case [_mount_id, _parent_id, _device, root, mount_point, *_]:
+                    yield _Mount(
+                        root=_unescape_mount_field(root),
+                        mount_point=_unescape_mount_field(mount_point),
+                        fs_type=fs_info.partition(" ")[0],
+                    )
+
+
+def _unescape_mount_field(field: str) -> str:
+    """Decode the three-digit octal escapes that the kernel uses for spaces and some others."""
+    head, *escaped_parts = field.split("\\")
+    return head + "".join(chr(int(part[:3], 8)) + part[3:] for part in escaped_parts)
