@@ -48,10 +48,12 @@ from thirdvote.extras.group.etcd_operations import (
     ElectionSnapshot,
 )
 from thirdvote.extras.group.file_sync import FileSynchronizer
+from thirdvote.extras.group.identity import Identity
 from thirdvote.extras.group.leaving import rejoin_group
 from thirdvote.extras.group.ledger_etcd import EtcdLedger, set_aside
 from thirdvote.extras.group.membership import REVISION_FILE, GroupKey, HighestRevision
 from thirdvote.extras.group.roster import Roster
+from thirdvote.extras.group.roster_publisher import RosterPublisher
 from thirdvote.extras.group.shared_history import SharedHistory
 
 T = TypeVar("T")
@@ -135,14 +137,18 @@ class GroupMember:
         self._highest_revision = HighestRevision(self._data_dir / REVISION_FILE)
         self._group_key = GroupKey(self._data_dir)
         name = socket.gethostname()
-        self.roster = Roster(settings, self._url, name, lambda: self.term, self._obstacle)
+        self.identity = Identity(self._data_dir)
+        self.roster = Roster(self._data_dir, self._url, self.identity, lambda: self.term)
+        self.publisher = RosterPublisher(
+            settings, self._url, name, self.identity, self.roster, lambda: self.term, self._obstacle
+        )
         self._candidate = Candidate(
             group=self._client.group,
             lease=random_lease_id(),
             lease_s=lease_ttl_s(self._url.hold_s),
             name=name,
             since="",
-            id=self.roster.id,
+            id=self.identity.id,
             hold_s=self._url.hold_s,
         )
         self.files = FileSynchronizer(settings.data, settings.ledger)
@@ -192,7 +198,7 @@ class GroupMember:
 
     def start(self) -> None:
         """Start taking part in the election. Call this in the event loop."""
-        self.roster.start()
+        self.publisher.start()
         self._election_task = spawn_task(self._tasks, self._run())
 
     @property
@@ -255,7 +261,7 @@ class GroupMember:
         self._events.put_nowait(election.ConnectionsClosed())
 
     async def close(self) -> None:
-        """Wait, for a limited time, until this arbitrator has resigned. Then stop the roster."""
+        """Wait, for a limited time, until this arbitrator has resigned. Then stop heartbeats."""
         if self._election_task is not None:
             await asyncio.wait(
                 [self._election_task], timeout=2 * REQUEST_TIMEOUT_RATIO * self._url.hold_s
@@ -265,7 +271,7 @@ class GroupMember:
         never_joined = (
             self.fatal_error is not None and not (self._data_dir / GROUP_STATE_FILE).exists()
         )
-        await run_in_thread(partial(self.roster.stop, self.will_exit or never_joined))
+        await run_in_thread(partial(self.publisher.stop, self.will_exit or never_joined))
 
     def open_group(self, closed_by: str) -> None:
         """Reopen a group that was closed by the arbitrator named `closed_by`, now lost.
@@ -288,7 +294,7 @@ class GroupMember:
         files_error = self.files.error if self.term else None
         error = (
             self.etcd_error
-            or self.roster.heartbeat_error
+            or self.publisher.heartbeat_error
             or self.roster.snapshot_error
             or files_error
         )
@@ -324,7 +330,9 @@ class GroupMember:
             "reason": self.leader_change.reason or None,
             "in_order": self.leader_change.is_clean_handover,
             "outdated_settings": list(outdated_settings),
-            **self.roster.status(has_leader=has_leader),
+            "members": self.roster.list_members(has_leader=has_leader),
+            "etcd": list(self.publisher.etcd_members.statuses),
+            "etcd_grows": self.publisher.compaction.etcd_grows,
         }
         if is_starting:
             # An empty list is displayed as "not asked yet".
@@ -370,7 +378,7 @@ class GroupMember:
                 await run_in_thread(self._reopen_closed_group)
                 return False
             finally:
-                self.roster.eligibility_known.set()
+                self.publisher.eligibility_known.set()
             await wait_with_timeout(self._ending.wait(), election.RETRY_DELAY_S)
         return False
 
@@ -384,7 +392,7 @@ class GroupMember:
     def _reopen_closed_group(self) -> None:
         """Let the others elect a leader if this arbitrator closed the group and cannot rejoin."""
         if self._closed_term:
-            closer_id = self._closer_id or self.roster.id
+            closer_id = self._closer_id or self.identity.id
             reopen = etcd_operations.open_group(self._client.group, self._closed_term, closer_id)
             with suppress(EtcdError):
                 self._client.run(reopen)
@@ -403,7 +411,7 @@ class GroupMember:
                 self._last_leader = self._previous_leader()
                 self.leader = machine.leader
                 self.on_change()
-                self.roster.request_heartbeat()
+                self.publisher.request_heartbeat()
             for effect in effects:
                 self._apply_effect(effect)
 
@@ -432,7 +440,7 @@ class GroupMember:
                     self._tasks, leader_requests.run(self._settings, term, self._pending_requests)
                 )
                 self.on_change()
-                self.roster.request_heartbeat()
+                self.publisher.request_heartbeat()
             case election.StopLeading(reason):
                 self.stop_reason = reason
                 self.on_change()
@@ -463,8 +471,9 @@ class GroupMember:
     async def _send_request(self, request: Campaign | RenewLease | Resign) -> None:
         """Execute a request in a thread, and queue the response for the election."""
         # Only a standby changes its ID, because a leader's ID is recorded in the leader key.
-        if isinstance(request, Campaign) and self.roster.clone_detector.has_clone:
-            self.roster.renew_id()
+        if isinstance(request, Campaign) and self.identity.clone_detector.has_clone:
+            self.identity.renew()
+            self.publisher.request_heartbeat()
             self.files.on_message(DUPLICATE_ID_TEXT, True)
         failure: UserError | None = None
         try:
@@ -472,7 +481,7 @@ class GroupMember:
             self._has_response = True
         except UserError as error:
             # A slow disk is a better explanation than the timeout that it causes.
-            failure = self.roster.etcd.slow_disk_error or error
+            failure = self.publisher.etcd_members.slow_disk_error or error
             response = election.RequestFailed(request.number, str(failure))
         except Exception as error:
             self._abort(error)
@@ -511,13 +520,13 @@ class GroupMember:
         return response
 
     def _campaign(self, number: int) -> Input:
-        # A standby only reads, but a slow disk delays reads too. Use the roster's measurement.
-        self._client.write_s = self.roster.etcd.write_s
+        # A standby only reads, but a slow disk delays reads too. Use the heartbeat's measurement.
+        self._client.write_s = self.publisher.etcd_members.write_s
         self._candidate = replace(
             self._candidate,
             since=format_iso(time.time()),
             highest_revision=self._highest_revision.revision,
-            id=self.roster.id,
+            id=self.identity.id,
             signer=self._group_key.get_signer(),
         )
         if self._defer_candidacy():
@@ -535,7 +544,7 @@ class GroupMember:
             )
 
         outage_s = self._outage.recent_duration_s(boot_time(), self._url.hold_s)
-        slow_reason = str(self.roster.etcd.slow_disk_error or "")
+        slow_reason = str(self.publisher.etcd_members.slow_disk_error or "")
         self.since = self._candidate.since
         self.leader_change = explain_leader_change(
             result, self._previous_leader(), self._candidate, outage_s, slow_reason

@@ -1,4 +1,4 @@
-"""Tests for `Roster`, the list of a group's arbitrators.
+"""Tests for the roster of a group's arbitrators: publishing, reading and acting on its entries.
 
 `Store` is the simulator's model of etcd, and `run_operation` executes an etcd operation against it.
 """
@@ -21,7 +21,7 @@ from thirdvote.api.group import ArbitratorState
 from thirdvote.core.settings import Settings
 from thirdvote.core.settings.etcd_url import HEALTH_HINT, parse_etcd_url
 from thirdvote.core.settings.sources import resolve
-from thirdvote.extras.group import etcd_operations, roster
+from thirdvote.extras.group import etcd_operations, roster, roster_entry, roster_publisher
 from thirdvote.extras.group.election import Leader
 from thirdvote.extras.group.etcd import EtcdError
 from thirdvote.extras.group.etcd_compaction import REVISION_RETENTION_S, CompactionTracker
@@ -34,22 +34,29 @@ from thirdvote.extras.group.etcd_operations import (
     Put,
     Transaction,
 )
+from thirdvote.extras.group.identity import CloneDetector, Identity
 from thirdvote.extras.group.member import GroupMember
 from thirdvote.extras.group.membership import load_or_create_id
 from thirdvote.extras.group.roster import (
-    ISOLATED_STEP_DOWN_S,
-    CloneDetector,
     Roster,
-    RosterEntry,
-    StoredEntry,
-    infer_state,
     median_offset_s,
-    parse_entry,
-    should_step_down,
     sort_for_display,
     without_replaced,
 )
+from thirdvote.extras.group.roster_entry import (
+    HEARTBEAT_INTERVAL_S,
+    RosterEntry,
+    StoredEntry,
+    infer_state,
+    parse_entry,
+)
+from thirdvote.extras.group.roster_publisher import RosterPublisher
 from thirdvote.extras.group.signing import Signer
+from thirdvote.extras.group.step_down import (
+    ISOLATED_STEP_DOWN_S,
+    last_contact_time,
+    should_step_down,
+)
 from thirdvote.sim.etcd import Store
 
 GROUP = Group("default")
@@ -68,7 +75,7 @@ def write_entry(store, member_id, entry=ENTRY, signer=None, last_written=None):
     """Write a member's entry, and return its key as etcd stores it."""
     lease = int(member_id, 16)
     key, _ = run_operation(
-        store, roster.write_entry(GROUP, member_id, lease, entry, signer, last_written)
+        store, roster_entry.write_entry(GROUP, member_id, lease, entry, signer, last_written)
     )
     return key
 
@@ -90,29 +97,41 @@ def snapshot_with(entry, revision):
     return ElectionSnapshot(members=(key,))
 
 
-def make_roster(data, name, url=UNREACHABLE_ETCD, term=0, **settings):
+def make_roster(data, term=0):
     """Return an arbitrator's roster. A term of 0 means that the arbitrator is a standby."""
-    return Roster(Settings(data=str(data), **settings), parse_etcd_url(url), name, lambda: term)
+    return Roster(data, parse_etcd_url(UNREACHABLE_ETCD), Identity(data), lambda: term)
 
 
-def connect_to_store(member_roster, store, local_address=""):
-    """Replace the roster's etcd client with a fake that uses `store`."""
-    member_roster._client = SimpleNamespace(
-        group=GROUP,
-        local_address=local_address,
-        run=lambda operation, limit_s: run_operation(store, operation),
-    )
+class Standby:
+    """A standby's identity, roster and publisher, with a fake etcd client that uses `store`."""
 
+    def __init__(self, data, name, store, local_address="", **settings):
+        url = parse_etcd_url(UNREACHABLE_ETCD)
+        self.identity = Identity(data)
+        self.roster = Roster(data, url, self.identity, lambda: 0)
+        self.publisher = RosterPublisher(
+            Settings(data=str(data), **settings), url, name, self.identity, self.roster, lambda: 0
+        )
+        self.publisher._client = SimpleNamespace(
+            group=GROUP,
+            revision=0,
+            write_s=0.0,
+            local_address=local_address,
+            run=lambda operation, limit_s: run_operation(store, operation),
+            close=lambda: None,
+        )
+        self._store = store
 
-def run_heartbeat(member_roster, store):
-    """Write the roster's own entry, and then read all entries."""
-    member_roster._write(member_roster._entry)
-    member_roster.on_snapshot(read_snapshot(store), time.time())
+    def run_heartbeat(self):
+        """Write the standby's own entry, and then read all entries."""
+        self.publisher._heartbeat()
+        assert self.publisher.heartbeat_error is None
+        self.roster.on_snapshot(read_snapshot(self._store), time.time())
 
 
 def list_members(member_roster, field, has_leader=False):
-    """Return one field of each member in the roster's status."""
-    return [member[field] for member in member_roster.status(has_leader=has_leader)["members"]]
+    """Return one field of each member in the roster."""
+    return [member[field] for member in member_roster.list_members(has_leader=has_leader)]
 
 
 def observe(entry=ENTRY, *, member_id="1", leader=None, is_fresh=False, is_local=False):
@@ -144,7 +163,7 @@ def test_late_request_does_not_replace_entry(is_first):
     previous = None if is_first else write_entry(store, "1", signer=SIGNER)
     # The first write also grants the lease and reads the key.
     requests_before_put = 3 if is_first else 1
-    abandoned = roster.write_entry(
+    abandoned = roster_entry.write_entry(
         GROUP, "1", lease=1, entry=ENTRY, signer=SIGNER, last_written=previous
     )
     late_request = run_operation(store, abandoned, stop_before=requests_before_put)
@@ -219,7 +238,7 @@ def test_entry_is_never_visible_before_it_is_signed():
     """This holds both for a new arbitrator and after its restart."""
     store = Store()
     for _ in range(2):
-        writing = roster.write_entry(GROUP, "1", lease=1, entry=ENTRY, signer=SIGNER)
+        writing = roster_entry.write_entry(GROUP, "1", lease=1, entry=ENTRY, signer=SIGNER)
         response = None
         with suppress(StopIteration):
             while True:
@@ -231,110 +250,109 @@ def test_entry_is_never_visible_before_it_is_signed():
 def test_members_sharing_address_get_own_dashboard_urls(tmp_path):
     """The shared address reaches any member, but a standby must link to the leader's dashboard."""
     store = Store()
-    rosters = []
+    standbys = []
     for number in range(3):
         data = tmp_path / str(number)
         data.mkdir()
-        member_roster = make_roster(
+        standby = Standby(
             data,
             f"arbiter-{number}",
-            "etcd://192.0.2.1/default",
+            store,
+            local_address=f"192.0.2.{number}",
             enroll_address="arbitrators.example.com",
             dashboard="*:5480",
         )
-        connect_to_store(member_roster, store, local_address=f"192.0.2.{number}")
-        rosters.append(member_roster)
+        standbys.append(standby)
 
-    for member_roster in rosters * 3:  # each must see that the others share its address
-        run_heartbeat(member_roster, store)
+    for standby in standbys * 3:  # each must see that the others share its address
+        standby.run_heartbeat()
 
-    members = rosters[-1].status(has_leader=False)["members"]
+    members = standbys[-1].roster.list_members(has_leader=False)
     pages = {member["name"]: member["page"] for member in members}
     assert pages == {f"arbiter-{number}": f"https://192.0.2.{number}:5480" for number in range(3)}
 
 
 @pytest.fixture
-def start_roster(tmp_path, monkeypatch):
-    """Return a factory for a directory's roster and a function that runs one heartbeat.
+def start_standby(tmp_path, monkeypatch):
+    """Return a factory for a directory's `Standby` and a function that runs one heartbeat.
 
-    All rosters share one simulated etcd.
+    All standbys share one simulated etcd.
     """
     store = Store()
     now = 0.0
-    monkeypatch.setattr(roster, "time", SimpleNamespace(monotonic=lambda: now, time=time.time))
+    clock = SimpleNamespace(monotonic=lambda: now, time=time.time)
+    monkeypatch.setattr(roster, "time", clock)
+    monkeypatch.setattr(roster_publisher, "time", clock)
 
     def start(name):
-        member_roster = make_roster(
-            tmp_path / name, name, "etcd://127.0.0.1:1/default", enroll_address=f"{name}.example"
-        )
-        connect_to_store(member_roster, store)
+        standby = Standby(tmp_path / name, name, store, enroll_address=f"{name}.example")
 
         def heartbeat():
             nonlocal now
-            now += roster.HEARTBEAT_INTERVAL_S
-            run_heartbeat(member_roster, store)
+            now += HEARTBEAT_INTERVAL_S
+            standby.run_heartbeat()
 
-        return member_roster, heartbeat
+        return standby, heartbeat
 
     return start
 
 
-def test_cloned_arbitrators_get_new_ids(start_roster, tmp_path):
+def test_cloned_arbitrators_get_new_ids(start_standby, tmp_path):
     """After a virtual machine is cloned, the copy cannot be told from the original."""
     (tmp_path / "one").mkdir()
     shared_id = load_or_create_id(tmp_path / "one")
     shutil.copytree(tmp_path / "one", tmp_path / "two")
-    original, original_heartbeat = start_roster("one")
-    clone, clone_heartbeat = start_roster("two")
+    original, original_heartbeat = start_standby("one")
+    clone, clone_heartbeat = start_standby("two")
 
     # Each notices the other's writes and renews its ID.
-    for member_roster, heartbeat in [(original, original_heartbeat), (clone, clone_heartbeat)] * 3:
+    for standby, heartbeat in [(original, original_heartbeat), (clone, clone_heartbeat)] * 3:
         heartbeat()
-        assert not member_roster.clone_detector.is_unique
-        if member_roster.clone_detector.has_clone:
-            member_roster.renew_id()
+        assert not standby.identity.clone_detector.is_unique
+        if standby.identity.clone_detector.has_clone:
+            standby.identity.renew()
     for _ in range(4):
         original_heartbeat()
         clone_heartbeat()
 
-    assert original.clone_detector.is_unique
-    assert clone.clone_detector.is_unique
-    ids = {original.id, clone.id}
+    assert original.identity.clone_detector.is_unique
+    assert clone.identity.clone_detector.is_unique
+    ids = {original.identity.id, clone.identity.id}
     assert ids == {load_or_create_id(tmp_path / "one"), load_or_create_id(tmp_path / "two")}
     assert len(ids - {shared_id}) == 2
-    assert ids <= set(list_members(original, "id"))
+    assert ids <= set(list_members(original.roster, "id"))
 
 
-def test_restarted_arbitrator_keeps_its_id(start_roster, tmp_path):
+def test_restarted_arbitrator_keeps_its_id(start_standby, tmp_path):
     """The host was renamed, and etcd executes the previous process's last request late."""
     (tmp_path / "one").mkdir()
-    _, late_heartbeat = start_roster("one")
+    _, late_heartbeat = start_standby("one")
     late_heartbeat()
     (tmp_path / "one").rename(tmp_path / "two")
-    member_roster, heartbeat = start_roster("two")
+    standby, heartbeat = start_standby("two")
     heartbeat()
     late_heartbeat()
     for _ in range(5):
         heartbeat()
-        assert not member_roster.clone_detector.has_clone
-    assert member_roster.clone_detector.is_unique
-    assert list_members(member_roster, "id") == [load_or_create_id(tmp_path / "two")]
+        assert not standby.identity.clone_detector.has_clone
+    assert standby.identity.clone_detector.is_unique
+    assert list_members(standby.roster, "id") == [load_or_create_id(tmp_path / "two")]
 
 
-def test_id_stays_confirmed_across_process_restart(start_roster, tmp_path):
+def test_id_stays_confirmed_across_process_restart(start_standby, tmp_path):
     """This happens on a reload. The settings are read first, including the environment."""
     (tmp_path / "one").mkdir()
-    member_roster, heartbeat = start_roster("one")
+    standby, heartbeat = start_standby("one")
     for _ in range(4):
         heartbeat()
 
-    member_roster.stop(is_final=False)
+    standby.publisher.stop(is_final=False)
     resolve({}, os.environ, None, str(tmp_path))
-    restarted, _ = start_roster("one")
-    started_later, _ = start_roster("one")
+    restarted, _ = start_standby("one")
+    started_later, _ = start_standby("one")
 
-    assert restarted.clone_detector.is_unique
-    assert not started_later.clone_detector.is_unique
+    assert restarted.identity.clone_detector.is_unique
+    assert not started_later.identity.clone_detector.is_unique
 
 
 @pytest.mark.parametrize(
@@ -362,7 +380,7 @@ def test_clock_offset_is_measured_between_two_polls(
     tmp_path, monkeypatch, interval_s, expected_offset_s
 ):
     """Another arbitrator, whose clock is 5 s ahead, writes halfway between two polls."""
-    member_roster = make_roster(tmp_path, "b")
+    member_roster = make_roster(tmp_path)
     now = NOON
     monkeypatch.setattr(roster, "time", SimpleNamespace(monotonic=lambda: now, time=lambda: now))
 
@@ -502,19 +520,19 @@ def test_leader_stays_if_stepping_down_would_not_help(last_contact_at, others):
 @pytest.mark.parametrize(("term", "expected"), [(0, True), (7, False)], ids=["stands by", "leads"])
 def test_only_standby_adopts_last_node_contact_time(tmp_path, term, expected):
     """A leader's own timestamp returns from the others seconds later and would look new."""
-    member_roster = make_roster(tmp_path, "a", term=term)
+    member_roster = make_roster(tmp_path, term=term)
     entry = replace(ENTRY, reached=ENTRY.at - 1)
 
     for revision in (5, 6):
         member_roster.on_snapshot(snapshot_with(entry, revision), time.time())
 
-    has_adopted = member_roster._last_contact_at > 0
+    has_adopted = member_roster.step_down_timer.last_contact_at > 0
     assert has_adopted is expected
 
 
 def test_slow_clock_does_not_revive_lost_member(tmp_path):
     """A newly started arbitrator sees another's last entry, which is dated in the future."""
-    member_roster = make_roster(tmp_path, "b")
+    member_roster = make_roster(tmp_path)
 
     def receive_future_entry(revision):
         entry = replace(ENTRY, at=time.time() + 7_200)
@@ -531,15 +549,14 @@ def test_slow_clock_does_not_revive_lost_member(tmp_path):
 def test_entry_of_replaced_arbitrator_is_removed(tmp_path):
     """The old entry would otherwise reappear whenever its replacement is off."""
     store = Store()
-    member_roster = make_roster(tmp_path, "b", "etcd://127.0.0.1:1/default")
-    connect_to_store(member_roster, store)
+    standby = Standby(tmp_path, "b", store)
     write_entry(store, "1")
     write_entry(store, "2", replace(ENTRY, at=time.time()))  # the same host, reinstalled
-    member_roster.on_snapshot(read_snapshot(store), time.time())
+    standby.roster.on_snapshot(read_snapshot(store), time.time())
 
-    member_roster.remove_replaced()
+    standby.run_heartbeat()
 
-    assert [stored.id for stored in read_entries(store)] == ["2"]
+    assert {stored.id for stored in read_entries(store)} == {"2", standby.identity.id}
 
 
 def test_compaction_retains_one_hour():
@@ -557,9 +574,9 @@ def test_last_node_contact_ignores_clock_offset():
     """The other arbitrator lost its nodes 20 s ago, and its clock may be off by an hour."""
     for ahead in (3_600.0, 0.0, -3_600.0):
         entry = replace(ENTRY, at=NOON + ahead, reached=NOON + ahead - 20)
-        assert roster.last_contact_time(entry, NOON, is_new=True) == NOON - 20
-        assert roster.last_contact_time(entry, NOON, is_new=False) <= NOON - 20
-    assert roster.last_contact_time(ENTRY, NOON, is_new=True) == 0.0
+        assert last_contact_time(entry, NOON, is_new=True) == NOON - 20
+        assert last_contact_time(entry, NOON, is_new=False) <= NOON - 20
+    assert last_contact_time(ENTRY, NOON, is_new=True) == 0.0
 
 
 class FakeRestrictedEtcd:
@@ -576,26 +593,26 @@ class FakeRestrictedEtcd:
 
 
 @pytest.mark.parametrize("auto_compacts", [False, True])
-def test_uncompacted_etcd_is_reported_after_a_day(tmp_path, auto_compacts):
-    member_roster = make_roster(tmp_path, "a", "etcd://127.0.0.1")
-    member_roster._client = FakeRestrictedEtcd(auto_compacts)
+def test_uncompacted_etcd_is_reported_after_a_day(auto_compacts):
+    tracker = CompactionTracker()
+    client = FakeRestrictedEtcd(auto_compacts)
 
     for hour in range(30):
         now = 3_600.0 * hour
         revision = 100 * hour
-        member_roster._compact_history(revision, now)
+        tracker.compact(client, revision, now, timeout_s=1.0)
 
         is_overdue = hour >= 26 and not auto_compacts
-        assert member_roster.status(has_leader=True)["etcd_grows"] is is_overdue
+        assert tracker.etcd_grows is is_overdue
 
 
 def test_no_leader_is_listed_while_etcd_is_unreachable(tmp_path):
     """The others were seen earlier. The leader has stopped, as it cannot reach etcd either."""
-    member_roster = make_roster(tmp_path, "b", "etcd://127.0.0.1")
+    member_roster = make_roster(tmp_path)
     stored = StoredEntry("1", ENTRY, revision=5, created=1)
     leader = Leader(term=3, name="a", since=STARTED_AT, id="1")
     last_seen = infer_state(stored, leader, clock_offset_s=None, is_fresh=True, is_local=False)
-    member_roster._arbitrators = (last_seen,)
+    member_roster.arbitrators = (last_seen,)
 
     assert list_members(member_roster, "state", has_leader=True) == [ArbitratorState.LEADS]
     assert list_members(member_roster, "state", has_leader=False) == [ArbitratorState.STANDS_BY]
@@ -605,13 +622,13 @@ def fail_heartbeats(monkeypatch, error):
     """Make each heartbeat raise `error`, and return a semaphore that counts the attempts."""
     attempts = threading.Semaphore(0)
 
-    def write(member_roster, entry):
+    def write(publisher, entry):
         attempts.release()
         raise error
 
-    monkeypatch.setattr(roster, "HEARTBEAT_INTERVAL_S", 0.01)
+    monkeypatch.setattr(roster_publisher, "HEARTBEAT_INTERVAL_S", 0.01)
     monkeypatch.setattr(EtcdMemberMonitor, "poll", lambda members, write_s: None)
-    monkeypatch.setattr(Roster, "_write", write)
+    monkeypatch.setattr(RosterPublisher, "_write", write)
     return attempts
 
 
@@ -628,11 +645,11 @@ def test_etcd_rejecting_writes_is_reported(tmp_path, monkeypatch, hint, expected
     member._has_response = True
     assert member.status()["problem"] is None
 
-    member.roster.start()
+    member.publisher.start()
     for _ in range(4):
         assert attempts.acquire(timeout=WAIT_TIMEOUT_S)
     status = member.status()
-    member.roster.stop(is_final=False)
+    member.publisher.stop(is_final=False)
 
     assert status["problem"] == expected_problem
     assert status["leader"] == "b"
@@ -641,18 +658,18 @@ def test_etcd_rejecting_writes_is_reported(tmp_path, monkeypatch, hint, expected
 def test_unexpected_exception_does_not_stop_roster(tmp_path, monkeypatch):
     """Otherwise a leader would decide whether to step down from outdated entries."""
     attempts = fail_heartbeats(monkeypatch, KeyError("a fault"))
-    member_roster = make_roster(tmp_path, "a")
+    publisher = Standby(tmp_path, "a", Store()).publisher
 
-    member_roster.start()
+    publisher.start()
     for _ in range(2):
         assert attempts.acquire(timeout=WAIT_TIMEOUT_S)
-    member_roster.stop(is_final=False)
+    publisher.stop(is_final=False)
 
-    assert "KeyError" in str(member_roster.heartbeat_error)
+    assert "KeyError" in str(publisher.heartbeat_error)
 
 
 def test_snapshot_error_is_reported_until_next_snapshot(tmp_path, monkeypatch):
-    member_roster = make_roster(tmp_path, "a")
+    member_roster = make_roster(tmp_path)
     monkeypatch.setattr(roster, "parse_entry", Mock(side_effect=ZeroDivisionError))
 
     member_roster.on_snapshot(snapshot_with(ENTRY, revision=5), NOON)

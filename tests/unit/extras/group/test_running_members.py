@@ -14,7 +14,7 @@ from thirdvote.common.certificates import paths
 from thirdvote.core.settings import GROUP_STATE_FILE, Settings
 from thirdvote.core.settings.etcd_url import HEALTH_HINT
 from thirdvote.errors import NotFound, UserError
-from thirdvote.extras.group import election, etcd_operations, file_sync, member, roster
+from thirdvote.extras.group import election, etcd_operations, file_sync, identity, member, step_down
 from thirdvote.extras.group.etcd import EtcdError
 from thirdvote.extras.group.member import GroupMember
 
@@ -35,7 +35,7 @@ def run_member(memory_etcd, download_files, tmp_path, monkeypatch):
     monkeypatch.setattr(election, "RETRY_DELAY_S", 0.01)
     monkeypatch.setattr(election, "RENEW_INTERVAL_RATIO", 0.01 / 60)
     # A stopping member sets this variable, which must not outlive the test.
-    monkeypatch.setenv(roster.UNIQUE_ID_ENV_VAR, "")
+    monkeypatch.setenv(identity.UNIQUE_ID_ENV_VAR, "")
 
     @asynccontextmanager
     async def run(name, **settings):
@@ -203,7 +203,7 @@ async def test_rejected_arbitrator_tells_the_others_why(run_member, download_fil
 
 
 async def test_unreachable_leader_steps_down_only_for_standby(run_member, monkeypatch):
-    monkeypatch.setattr(roster, "ISOLATED_STEP_DOWN_S", 0.0)
+    monkeypatch.setattr(step_down, "ISOLATED_STEP_DOWN_S", 0.0)
     async with run_member("a") as leader:
         await wait_for_states(leader, a="leads")
         assert not leader.roster.check_step_down(silent_s=0.0)

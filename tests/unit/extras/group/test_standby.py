@@ -75,7 +75,7 @@ async def test_status_reports_leading_only_once_port_is_open(tmp_path):
     """Otherwise a health check would direct nodes to a closed port."""
     async with run_standby(tmp_path) as (member, task):
         member.term = 8
-        member.roster = SimpleNamespace(status=lambda has_leader: {"members": ["nobody leads"]})
+        member.roster = SimpleNamespace(list_members=lambda has_leader: ["nobody leads"])
         with ControlClient(tmp_path / CONTROL_SOCKET) as client:
             response = await asyncio.to_thread(client.request, {"command": "status"})
         assert response["status"]["group"] == {
@@ -233,7 +233,7 @@ async def test_local_settings_are_resent_until_accepted(tmp_path, monkeypatch):
     monkeypatch.setattr(standby, "SETTINGS_SYNC_DELAY_S", 0.001)
     monkeypatch.setattr(standby, "SETTINGS_SYNC_RETRY_S", 0.001)
     clone_detector = SimpleNamespace(is_unique=False)
-    member = SimpleNamespace(leader=LEADER, roster=SimpleNamespace(clone_detector=clone_detector))
+    member = SimpleNamespace(leader=LEADER, identity=SimpleNamespace(clone_detector=clone_detector))
     sharing = asyncio.create_task(standby.share_settings(settings, member, log))
     await asyncio.sleep(0.05)
     assert not calls, "a possible clone must not send its settings"
