@@ -14,8 +14,8 @@ from tests.support.servers.dashboard import NOW, FakeHistoryStore, create_dashbo
 from thirdvote.api.shapes import Event, Gap, Level, RoundTrip
 from thirdvote.dashboard.app import make_app
 from thirdvote.dashboard.arbitrator_client import AsyncControlClient
+from thirdvote.dashboard.change_feed import ChangeFeed
 from thirdvote.dashboard.credentials import create_write_token
-from thirdvote.dashboard.live_state import ChangeFeed
 
 # The number of valid and of invalid requests for each operation.
 REQUESTS_PER_MODE = 2

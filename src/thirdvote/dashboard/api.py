@@ -46,8 +46,8 @@ from thirdvote.common.system.formatting import format_iso_ms
 from thirdvote.common.system.log import report_exception
 from thirdvote.core.model.node_names import names_by_id
 from thirdvote.dashboard.actions import ACTIONS, Action, ActionHandlers
+from thirdvote.dashboard.change_feed import ChangeFeed
 from thirdvote.dashboard.context import DashboardContext, get_principal
-from thirdvote.dashboard.live_state import ChangeFeed
 from thirdvote.dashboard.notify.outbox import load_delivery_states
 from thirdvote.dashboard.store_file import EventQuery
 from thirdvote.errors import NotFound, TransientError, UsageError, UserError

@@ -24,8 +24,13 @@ from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S, ArbitratorP
 from thirdvote.api.shapes import Event
 from thirdvote.common.storage import database
 from thirdvote.common.system.formatting import format_iso_ms
-from thirdvote.dashboard import poller as poller_module
-from thirdvote.dashboard.poller import HISTORY_RESET_TEXT, NO_HISTORY_TEXT, EventReader, find_gaps
+from thirdvote.dashboard import event_reader
+from thirdvote.dashboard.event_reader import (
+    HISTORY_RESET_TEXT,
+    NO_HISTORY_TEXT,
+    EventReader,
+    find_gaps,
+)
 from thirdvote.dashboard.store import FILE_NAME, Store
 from thirdvote.dashboard.store_file import EventQuery, ReadCursor
 from thirdvote.errors import UserError
@@ -113,7 +118,7 @@ async def test_missing_event_between_pages_is_a_gap(tmp_path, monkeypatch):
     assert arbitrator.kept is not None
 
     del arbitrator.kept[10]
-    monkeypatch.setattr(poller_module, "HISTORY_PAGE_SIZE", 10)
+    monkeypatch.setattr(event_reader, "HISTORY_PAGE_SIZE", 10)
     async with running_reader(tmp_path, arbitrator) as harness:
         page = await harness.wait_for_stored(24)
         assert texts(page) == [str(number) for number in range(25) if number != 10]

@@ -14,14 +14,13 @@ from tests.support.samples.clusters import (
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.support.servers.dashboard import NOW, STATUS
 from thirdvote.api.shapes import Absent, Event, Health, Level
-from thirdvote.dashboard.live_state import (
+from thirdvote.dashboard.change_feed import (
     ENCODE_BATCH_SIZE,
     MAX_BUFFERED_EVENTS,
     MAX_BUFFERED_REMOVALS,
-    Change,
     ChangeFeed,
-    LiveState,
 )
+from thirdvote.dashboard.live_state import Change, LiveState
 
 LATER = "2026-01-31T12:00:05+00:00"
 
