@@ -23,16 +23,16 @@ _DESCRIPTION = "list of tokens"
 class TokenStore:
     """A thread-safe cache of the token file.
 
-    `authority` identifies the CA that the tokens must belong to, and defaults to the current one.
+    `ca_fingerprint` identifies the CA that the tokens must belong to, by default the current one.
     """
 
-    def __init__(self, data: Path, authority: str = "") -> None:
+    def __init__(self, data: Path, ca_fingerprint: str = "") -> None:
         self._data = data
         self._path = data / TOKENS_FILE
         # Without the lock, a thread could mistake another thread's write for an external change.
         self._lock = RLock()
         self._empty = TokenList(
-            authority=authority or server_certificates.read_ca_fingerprint(data)
+            ca_fingerprint=ca_fingerprint or server_certificates.read_ca_fingerprint(data)
         )
         # The file's `stat` signature after our last read or write.
         self._file_signature = stat_signature(self._path)
@@ -62,8 +62,8 @@ class TokenStore:
                 content = files.read(self._path, _DESCRIPTION, tokens.MAX_FILE_BYTES)
                 stored = tokens.parse_token_file(content.decode("utf-8", "replace"))
                 # Earlier versions did not record the CA.
-                if stored.authority in ("", self._empty.authority):
-                    return replace(stored, authority=self._empty.authority)
+                if stored.ca_fingerprint in ("", self._empty.ca_fingerprint):
+                    return replace(stored, ca_fingerprint=self._empty.ca_fingerprint)
         except UserError as error:
             self.load_error = error
         return self._empty
@@ -75,7 +75,7 @@ class TokenStore:
             UserError: If the write fails, or the CA has been replaced.
         """
         with self._lock:
-            server_certificates.check_ca_fingerprint(self._data, updated.authority)
+            server_certificates.check_ca_fingerprint(self._data, updated.ca_fingerprint)
             files.write(self._path, updated.to_text().encode(), files.KEY_MODE, _DESCRIPTION)
             self._tokens = updated
             self._file_signature = stat_signature(self._path)
