@@ -14,7 +14,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 
 from thirdvote.api.shapes import Event, ProblemKind
-from thirdvote.common.explain.cluster_health import JOIN_GRACE_S
+from thirdvote.common.explain.cluster_state import JOIN_GRACE_S
 from thirdvote.common.system.formatting import format_iso_ms
 from thirdvote.common.system.log import report_exception
 from thirdvote.common.system.tasks import wait_with_timeout
