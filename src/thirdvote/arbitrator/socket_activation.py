@@ -14,7 +14,6 @@ import socket
 from collections.abc import Callable
 from dataclasses import replace
 
-from thirdvote.common.children.child_process import SpawnOptions
 from thirdvote.common.children.enrolment_settings import EnrolmentSettings
 from thirdvote.common.children.enrolment_sockets import (
     CONTROL_SOCKET_NAME,
@@ -22,6 +21,7 @@ from thirdvote.common.children.enrolment_sockets import (
     list_socket_names,
     open_socket,
 )
+from thirdvote.common.children.supervisor import SpawnOptions
 from thirdvote.common.net.unix_socket import close_and_unlink
 from thirdvote.common.system.tasks import wait_readable
 from thirdvote.core.model.events import EventKind, LogEvent

@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from errno import ENOENT
 from pathlib import Path
 
-from thirdvote.common.children.child_process import ChildProblem, SpawnOptions
+from thirdvote.common.children.supervisor import ChildProblem, SpawnOptions
 from thirdvote.common.net.tcp import listen_tcp
 from thirdvote.core.portable.parsing import is_loopback
 from thirdvote.core.settings import OFF, SAVED_HEARTBEAT_FILE, SAVED_TARGETS_FILE, Settings
