@@ -184,7 +184,9 @@ async def test_reads_are_bounded_and_lose_no_data():
         assert max(read_sizes) <= READ_BUDGET_BYTES
 
 
-async def test_read_is_deferred_when_cpu_budget_is_exhausted():
+async def test_read_is_deferred_when_cpu_budget_is_exhausted(monkeypatch):
+    # On a busy machine, a turn's time limit could defer a read too.
+    monkeypatch.setattr("thirdvote.arbitrator.connection.READ_BUDGET_S", WAIT_TIMEOUT_S)
     server = FakeServer()
     budget = CpuBudget(remaining_s=-1_000.0, refilled_at=monotonic())
     async with open_connection(server, budget) as (connection, peer):
