@@ -12,14 +12,7 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from thirdvote.api.codec import fields_of, members
-from thirdvote.api.shapes import (
-    Cluster,
-    ClusterChanges,
-    ClusterView,
-    Event,
-    Holder,
-    Node,
-)
+from thirdvote.api.shapes import Cluster, ClusterChanges, ClusterView, Event, Holder, Node
 from thirdvote.common.system.tasks import wait_with_timeout
 from thirdvote.dashboard.live_state import Change, LiveState
 

@@ -19,15 +19,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
-from thirdvote.api.shapes import (
-    Absent,
-    Cluster,
-    ClusterView,
-    Event,
-    Group,
-    NodeName,
-    Status,
-)
+from thirdvote.api.shapes import Absent, Cluster, ClusterView, Event, Group, NodeName, Status
 from thirdvote.common.explain.cluster_health import (
     assess_cluster,
     assess_offline_cluster,

@@ -1,6 +1,6 @@
 """Notifications: one message when a problem lasts, and one when it is resolved.
 
-`service.py` runs in the dashboard. It feeds the current problems to `rules.py`, which decides when
-to notify, has `messages.py` write the text, and queues it in `outbox.py`. A short-lived process,
-`delivery.py`, then sends it to the URLs from `targets.py`.
+`service.py` runs in the dashboard. It finds the current problems with `alerts.py`, asks `rules.py`
+when to notify, has `messages.py` write the text, and queues it in `outbox.py`. A short-lived
+process, `delivery.py`, then sends it through `apprise_client.py` to the URLs from `targets.py`.
 """

@@ -17,8 +17,9 @@ import pytest
 from tests.support.fakes.notification_servers import FakeSmtpServer
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from thirdvote.api.shapes import ProblemKind
-from thirdvote.dashboard.notify import delivery
+from thirdvote.dashboard.notify import apprise_client, delivery
 from thirdvote.dashboard.notify import outbox as outbox_module
+from thirdvote.dashboard.notify.alerts import Alert, NotificationKind
 from thirdvote.dashboard.notify.delivery import deliver
 from thirdvote.dashboard.notify.messages import MessageItem, build_test_message
 from thirdvote.dashboard.notify.outbox import (
@@ -28,7 +29,7 @@ from thirdvote.dashboard.notify.outbox import (
     Outbox,
     format_local_time,
 )
-from thirdvote.dashboard.notify.rules import Alert, AlertState, NotificationKind
+from thirdvote.dashboard.notify.rules import AlertState
 from thirdvote.dashboard.notify.targets import parse_targets
 from thirdvote.errors import UserError
 
@@ -272,7 +273,7 @@ def test_other_messages_wait_after_a_failure(outbox):
 def test_email_login_is_default_sender(query, sender):
     with FakeSmtpServer() as smtp:
         url = f"mailto://me%40home.example@127.0.0.1:{smtp.port}?to=admin@home.example{query}"
-        error = delivery.send(url, build_test_message(""))
+        error = apprise_client.send(url, build_test_message(""))
         assert error is None
 
         (mail,) = smtp.wait(1)
@@ -282,5 +283,5 @@ def test_email_login_is_default_sender(query, sender):
 
 
 def test_messages_have_no_apprise_icon():
-    (service,), _ = delivery._create_client("ntfy://127.0.0.1:1/topic?mode=private")
-    assert service.image_url(delivery.apprise.NotifyType.INFO) is None
+    (service,), _ = apprise_client._create_client("ntfy://127.0.0.1:1/topic?mode=private")
+    assert service.image_url(apprise_client.apprise.NotifyType.INFO) is None

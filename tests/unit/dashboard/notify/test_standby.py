@@ -13,8 +13,9 @@ from tests.support.servers.dashboard import create_dashboard
 from thirdvote.api.shapes import ProblemKind
 from thirdvote.dashboard.live_state import Change
 from thirdvote.dashboard.notify import rules, service
+from thirdvote.dashboard.notify.alerts import Alert, NotificationKind
 from thirdvote.dashboard.notify.outbox import Outbox
-from thirdvote.dashboard.notify.rules import Alert, AlertState, NotificationKind
+from thirdvote.dashboard.notify.rules import AlertState
 
 pytestmark = pytest.mark.usefixtures("in_process_sender")
 
