@@ -28,10 +28,9 @@ from thirdvote.common.explain.incidents import Incident, IncidentKind, TimelineE
 from thirdvote.core.settings.invalid_setting import WrongSetting
 from thirdvote.errors import UserError
 from thirdvote.extras.mqtt import publisher
-from thirdvote.extras.mqtt.publisher import (
-    ID_FILE,
+from thirdvote.extras.mqtt.messages import (
+    ARBITRATOR_ID,
     MAX_STATE_LENGTH,
-    MqttPublisher,
     Topics,
     build_arbitrator_state,
     build_cluster_state,
@@ -39,6 +38,7 @@ from thirdvote.extras.mqtt.publisher import (
     node_display_names,
     truncate_state,
 )
+from thirdvote.extras.mqtt.publisher import ID_FILE, IncidentCache, MqttPublisher
 
 TOPICS = Topics("homeassistant", "5ca1ab1e")
 # The discovery topics that Home Assistant accepts.
@@ -268,16 +268,16 @@ async def test_last_incident_is_reloaded_after_delay(tmp_path, monkeypatch):
     context = create_mqtt_dashboard(tmp_path, build_degraded_cluster()).context
     monkeypatch.setattr(context.history, "incidents", incidents)
     (view,) = context.live_state.clusters.values()
-    mqtt = MqttPublisher(context)
-    assert await mqtt._fetch_incident(view) is None
+    cache = IncidentCache(context.history)
+    assert await cache.fetch(view) is None
 
     lost = TimelineEntry(at=0.0, kind=IncidentKind.LOST, nodes=(2,))
     recorded.append(Incident(began=0.0, ended=None, timeline=(lost,), without_quorum_s=0.0))
-    assert await mqtt._fetch_incident(view) is None
+    assert await cache.fetch(view) is None
 
     later = time.time() + publisher.INCIDENT_DELAY_S
     monkeypatch.setattr(publisher, "time", SimpleNamespace(time=lambda: later))
-    assert await mqtt._fetch_incident(view) == recorded[0]
+    assert await cache.fetch(view) == recorded[0]
 
 
 async def test_reconnect_during_lookup_republishes_cluster(tmp_path, monkeypatch):
@@ -293,7 +293,7 @@ async def test_reconnect_during_lookup_republishes_cluster(tmp_path, monkeypatch
         simulate_connack(mqtt)
         return ()
 
-    mqtt._incidents.clear()
+    mqtt._incidents.forget(view.name)
     monkeypatch.setattr(context.history, "incidents", reconnect_during_lookup)
     await mqtt._publish_cluster(view.name)
 
@@ -325,7 +325,7 @@ async def test_mqtt_problem_is_not_published_to_broker(tmp_path, monkeypatch):
 
     await mqtt._publish_arbitrator()
 
-    state = json.loads(sent[mqtt._topics.state(publisher.ARBITRATOR_ID)])
+    state = json.loads(sent[mqtt._topics.state(ARBITRATOR_ID)])
     assert state["condition"] == "all well"
 
 

@@ -21,7 +21,7 @@ from thirdvote.common.explain.cluster_health import (
     assess_offline_cluster,
     needs_attention,
 )
-from thirdvote.extras.mqtt.publisher import (
+from thirdvote.extras.mqtt.messages import (
     build_arbitrator_state,
     build_cluster_state,
     truncate_state,
