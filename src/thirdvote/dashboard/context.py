@@ -85,7 +85,7 @@ class Principal:
 
 def get_principal(request: Request) -> Principal:
     """Return the principal that `AuthMiddleware` stored, or one without any permissions."""
-    principal: Principal = request.scope.get("state", {}).get("who", Principal())
+    principal: Principal = request.scope.get("state", {}).get("principal", Principal())
     return principal
 
 

@@ -21,7 +21,7 @@ from thirdvote.common.system.deployment import find_log_hint, format_host_comman
 from thirdvote.common.system.rate_limit import RateLimiter, get_source_key
 from thirdvote.core.settings.options import MIN_SECRET_LENGTH, parse_secret
 from thirdvote.dashboard.actions import FormResult
-from thirdvote.dashboard.auth import OPERATOR_PRINCIPAL_NAME, Authenticator
+from thirdvote.dashboard.auth import OPERATOR_PRINCIPAL_NAME, Authenticator, get_client
 from thirdvote.dashboard.context import (
     DashboardContext,
     get_principal,
@@ -165,7 +165,7 @@ class LoginViews:
         return render_public("logout.html", csrf=csrf)
 
     async def log_out(self, request: Request) -> Response:
-        host = request.state.caller.host
+        host = get_client(request).host
         cookies = self._auth.cookies
         response = RedirectResponse("/", HTTPStatus.SEE_OTHER)
         self._auth.sessions.end(cookies.read(request.headers, SESSION_COOKIE, host))
@@ -217,7 +217,7 @@ class LoginViews:
     def _acquire_attempt(self, request: Request) -> bool:
         """Count a login attempt, and return whether the rate limits allow it."""
         now = self._auth.now()
-        source = get_source_key(request.state.caller.address)
+        source = get_source_key(get_client(request).address)
         if not self._address_limiter.try_acquire(source, now):
             return False
         # Clients with and without read access have separate allowances, so that anonymous guessing
@@ -238,22 +238,22 @@ class LoginViews:
     ) -> Response:
         """Replace the sender's session, and return a redirect that sets the cookies."""
         principal = get_principal(request)
-        caller = request.state.caller
+        client = get_client(request)
         cookies = self._auth.cookies
         name = principal.name or OPERATOR_PRINCIPAL_NAME
         self._report.info(f"{name} has logged in to the dashboard", address=principal.address)
-        record_login_origin(self._data, caller.host, secure=caller.secure)
+        record_login_origin(self._data, client.host, secure=client.secure)
 
-        self._auth.sessions.end(cookies.read(request.headers, SESSION_COOKIE, caller.host))
+        self._auth.sessions.end(cookies.read(request.headers, SESSION_COOKIE, client.host))
         response = RedirectResponse(next_path, HTTPStatus.SEE_OTHER)
         secret = self._auth.sessions.start(name, password_id, self._auth.now(), *notices)
-        cookies.set(response, SESSION_COOKIE, caller.host, secret, None, secure=caller.secure)
+        cookies.set(response, SESSION_COOKIE, client.host, secret, None, secure=client.secure)
         if not principal.may_read:
             # Let the user keep reading after the session expires, until they log out.
             # The login succeeds without this cookie, because the disk may be full.
             with suppress(UserError):
                 cookie = self._auth.credentials.issue_read_cookie(password_id)
-                cookies.set(response, READ_COOKIE, caller.host, cookie, None, secure=caller.secure)
+                cookies.set(response, READ_COOKIE, client.host, cookie, None, secure=client.secure)
         return response
 
     def _login_page(
