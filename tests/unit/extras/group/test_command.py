@@ -8,16 +8,20 @@ import os
 import re
 import subprocess
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
 from tests.support.fakes.control_socket import fake_control_socket
 from tests.support.samples.groups import FAILED_ARBITRATOR, with_third_arbitrator
 from tests.support.servers.etcd import needs_etcd, run_etcd
+from tests.unit.extras.group.fake_etcd import URL
 from thirdvote.api.codec import to_json
 from thirdvote.cli.main import main
+from thirdvote.core.settings.etcd_url import HEALTH_HINT
 from thirdvote.errors import UsageError, UserError
 from thirdvote.extras.group import etcd_check, membership
+from thirdvote.extras.group.etcd import EtcdClient, EtcdError, MemberState
 from thirdvote.extras.group.etcd_operations import EtcdLease, Group
 from thirdvote.extras.group.membership import GroupMembership
 
@@ -175,3 +179,53 @@ def test_check_rejects_invalid_or_missing_url(tmp_path):
         run_group("check", "etcd://user:secret@host")
     with pytest.raises(UsageError, match="no etcd is named"):
         run_group("check", "--data", str(tmp_path))
+
+
+def test_check_warns_about_loopback_and_compaction(memory_etcd, tmp_path, capsys, monkeypatch):
+    monkeypatch.setattr(EtcdClient, "compact", lambda client, revision, timeout_s: False)
+
+    assert run_group("check", URL, "--data", str(tmp_path)) == 0
+
+    output = capsys.readouterr()
+    assert "etcd can be used: 1 member, version 3.5.0" in output.out
+    assert "etcd does not let this arbitrator remove old revisions" in output.err
+    assert "another host cannot reach etcd at 127.0.0.1" in output.err
+    assert not memory_etcd.store.keys
+
+
+def test_check_fails_if_etcd_rejects_writes(memory_etcd, tmp_path, capsys):
+    memory_etcd.error = EtcdError("etcd has no space left")
+
+    assert run_group("check", URL, "--data", str(tmp_path)) == 1
+    assert "etcd has no space left" in capsys.readouterr().err
+
+
+def test_check_reports_missing_majority(memory_etcd, tmp_path, capsys, monkeypatch):
+    states = [
+        MemberState("3.5.0", has_leader=False),
+        EtcdError("the second member is down", HEALTH_HINT),
+        EtcdError("the third member has no TLS", "check the port"),
+    ]
+    monkeypatch.setattr(EtcdClient, "read_member_state", Mock(side_effect=states))
+    url = "etcd://127.0.0.1:2379,127.0.0.1:2380,127.0.0.1:2381/main"
+
+    assert run_group("check", url, "--data", str(tmp_path)) == 1
+
+    stderr = capsys.readouterr().err
+    assert "error: the second member is down" in stderr
+    assert "error: the third member has no TLS" in stderr
+    assert "etcd has no majority: 1 of 3 members answer" in stderr
+
+
+def test_remove_reopens_group_closed_by_lost_member(tmp_path, capsys):
+    control = tmp_path / "control.sock"
+    group = replace(with_third_arbitrator(), closed_by="arbiter-c")
+
+    with fake_arbitrator(control, group) as requests:
+        assert run_group("remove", "arbiter-c", "--yes", "--control", str(control)) == 0
+
+    assert requests[-2:] == [
+        {"command": "open-group", "closed_by": "arbiter-c"},
+        {"command": "forget-arbitrator", "id": "c3"},
+    ]
+    assert "if arbiter-c still votes alone" in capsys.readouterr().out
