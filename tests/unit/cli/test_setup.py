@@ -193,7 +193,7 @@ def test_conflicting_or_invalid_options_are_rejected(arguments):
 
 
 def test_local_enrolment_signs_and_revokes(data):
-    enrolment = LocalEnrolment(data, control=data / "control.sock", port=5404, replaces=False)
+    enrolment = LocalEnrolment(data, control=data / "control.sock", port=5404, replace=False)
     ca_certificate = server_certificates.load_authority(data).certificate
 
     assert enrolment.fetch_authority().encode() == x509_utils.certificate_pem(ca_certificate)

@@ -38,7 +38,6 @@ from thirdvote.errors import UsageError
 @ssh_option
 @click.option(
     "--fix",
-    "fixes",
     is_flag=True,
     help="make all repairs that are safe, show each step, and check again",
 )
@@ -55,7 +54,7 @@ def doctor(
     role: str | None,
     here: bool,
     ssh: str,
-    fixes: bool,
+    fix: bool,
     quick: bool,
     wants_json: bool,
     **parameters: Any,
@@ -95,7 +94,7 @@ def doctor(
     options = DoctorOptions(
         settings, role, node_names=nodes, local_only=here, ssh=parse_ssh_command(ssh)
     )
-    return run_doctor(options, repair=fixes, as_json=wants_json)
+    return run_doctor(options, repair=fix, as_json=wants_json)
 
 
 def _print_quick_result(summary: str, *, as_json: bool) -> None:
