@@ -190,6 +190,48 @@ def test_hints_explain_how_to_open_link(tmp_path, capsys, monkeypatch):
     assert "ab:cd" in capsys.readouterr().err
 
 
+def test_link_to_stopped_dashboard_has_a_warning(tmp_path, capsys):
+    stopped = DASHBOARD_STATUS | {"pid": None, "url": "https://192.0.2.20:5480"}
+
+    assert run_dashboard(tmp_path, dashboard=stopped) == 0
+
+    out, err = capsys.readouterr()
+    assert out.startswith("https://192.0.2.20:5480/?token=")
+    assert "warning: the dashboard is not running now" in err
+
+
+def run_notes(directory, *arguments, url="https://192.0.2.20:5480", connected=True):
+    """Run `thirdvote dashboard notes` against a fake arbitrator with the cluster "story"."""
+    story = ("cluster ffsplit of nodes 1 2", "node 1 joins") if connected else ()
+    status = {"data": str(directory), "dashboard": DASHBOARD_STATUS | {"url": url}}
+    with fake_control_socket(directory / "c", story, status=status):
+        return run_thirdvote("dashboard", "notes", *arguments, "--control", directory / "c")
+
+
+@pytest.mark.parametrize("arguments", [[], ["story"]])
+def test_notes_show_a_picture_without_the_token(tmp_path, capsys, arguments):
+    assert run_notes(tmp_path, *arguments) == 0
+
+    (snippet,) = capsys.readouterr().out.splitlines()
+    assert "https://192.0.2.20:5480/" in snippet
+    assert "story" in snippet
+    assert Credentials(tmp_path).token not in snippet
+
+
+def test_notes_need_a_connected_cluster(tmp_path):
+    with pytest.raises(UserError, match="cluster attic is not connected"):
+        run_notes(tmp_path, "attic")
+    with pytest.raises(UserError, match="no cluster is connected"):
+        run_notes(tmp_path, connected=False)
+
+
+def test_notes_need_an_address_that_browsers_reach(tmp_path):
+    with pytest.raises(UserError, match="other pages cannot show a picture") as caught:
+        run_notes(tmp_path, url="http://127.0.0.1:5480")
+
+    assert "dashboard-url" in caught.value.hint
+
+
 def test_password_is_read_from_standard_input(tmp_path, monkeypatch):
     monkeypatch.setattr("sys.stdin", io.StringIO("correct horse battery\n"))
     assert run_thirdvote("dashboard", "password", "--data", tmp_path) == 0
