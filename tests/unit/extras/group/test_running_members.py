@@ -4,7 +4,7 @@ import hashlib
 import json
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -14,9 +14,19 @@ from thirdvote.common.certificates import paths
 from thirdvote.core.settings import GROUP_STATE_FILE, Settings
 from thirdvote.core.settings.etcd_url import HEALTH_HINT
 from thirdvote.errors import NotFound, UserError
-from thirdvote.extras.group import election, etcd_operations, file_sync, identity, member, step_down
+from thirdvote.extras.group import (
+    election,
+    etcd_operations,
+    file_sync,
+    identity,
+    member,
+    membership,
+    step_down,
+)
 from thirdvote.extras.group.etcd import EtcdError
+from thirdvote.extras.group.leaving import leave_group
 from thirdvote.extras.group.member import GroupMember
+from thirdvote.extras.group.membership import GroupMembership
 
 
 @pytest.fixture
@@ -238,3 +248,35 @@ async def test_closed_group_elects_leader_once_reopened(run_member, memory_etcd)
 
         await wait_until(lambda: standby.is_elected)
         assert standby.status()["elected"] == "a"
+
+
+async def test_standby_takes_new_id_if_it_has_a_clone(run_member):
+    async with run_member("a") as leader, run_member("b") as standby:
+        messages = []
+        standby.files.on_message = lambda text, is_warning: messages.append(text)
+        old_id = standby.identity.id
+
+        standby.identity.clone_detector = Mock(has_clone=True)
+
+        await wait_until(lambda: messages)
+        assert messages == [member.DUPLICATE_ID_TEXT]
+        new_id = standby.identity.id
+        assert new_id != old_id
+        await wait_until(lambda: new_id in [other["id"] for other in leader.status()["members"]])
+
+
+async def test_group_reopens_if_its_closer_cannot_rejoin(
+    run_member, memory_etcd, download_files, tmp_path
+):
+    """Otherwise no arbitrator at all could vote."""
+    data = tmp_path / "a"
+    data.mkdir()
+    membership.write(data, GroupMembership(URL))
+    leave_group(data)
+    assert GROUP.key("leader") in memory_etcd.store.keys
+    download_files.side_effect = UserError("the files are damaged")
+
+    async with run_member("a") as rejected:
+        assert rejected.stop_reason == "the files are damaged"
+
+    assert GROUP.key("leader") not in memory_etcd.store.keys

@@ -1,0 +1,101 @@
+"""Tests for what a leader trusts in the ledger, and for how it reports failures."""
+
+import pytest
+
+from tests.unit.extras.group.fake_etcd import GROUP, URL
+from tests.unit.extras.group.test_ledger_move import RECORD, WEB
+from thirdvote.arbitrator.ledger_file import LedgerError
+from thirdvote.core.settings import GROUP_KEY_FILE
+from thirdvote.core.settings.etcd_url import parse_etcd_url
+from thirdvote.extras.group.etcd import EtcdClient, EtcdError
+from thirdvote.extras.group.etcd_operations import Put, Transaction
+from thirdvote.extras.group.ledger_etcd import EtcdLedger
+from thirdvote.extras.group.membership import REVISION_FILE, HighestRevision
+
+
+@pytest.fixture
+def create_ledger(memory_etcd, tmp_path):
+    """Elect a leader, and return a function that creates an unopened ledger for its term."""
+    _, term = memory_etcd.elect("a")
+
+    def create():
+        client = EtcdClient(parse_etcd_url(URL))
+        highest_revision = HighestRevision(tmp_path / REVISION_FILE)
+        return EtcdLedger(client, GROUP, term, highest_revision, hold_s=5.0, data_dir=tmp_path)
+
+    return create
+
+
+@pytest.fixture
+def ledger(create_ledger, tmp_path):
+    """Return an open ledger that is signed, complete, and has one record."""
+    (tmp_path / GROUP_KEY_FILE).write_text("ours" * 11)
+    ledger = create_ledger()
+    ledger.open()
+    ledger.write({WEB: RECORD})
+    ledger.mark_complete()
+    return ledger
+
+
+def overwrite_record(etcd):
+    """Write a record as a client without the group key would."""
+    etcd.store.execute(Transaction((), (Put(GROUP.ledger + WEB, b"corrupt"),)))
+
+
+def test_complete_ledger_is_trusted(ledger, create_ledger):
+    reopened = create_ledger()
+
+    loaded = reopened.open()
+
+    assert loaded.records == {WEB: RECORD}
+    assert not loaded.incomplete_reason
+    assert reopened.record_count == 1
+
+
+def test_records_are_discarded_after_restore(ledger, create_ledger, memory_etcd):
+    backup = memory_etcd.store.copy()
+    ledger.write({WEB: None})
+    memory_etcd.store = backup
+
+    loaded = create_ledger().open()
+
+    assert loaded.records == {}
+    assert "restored from a backup" in loaded.incomplete_reason
+    assert GROUP.ledger + WEB not in memory_etcd.store.keys
+
+
+def test_records_are_discarded_after_unsigned_write(ledger, create_ledger, memory_etcd):
+    overwrite_record(memory_etcd)
+
+    loaded = create_ledger().open()
+
+    assert loaded.records == {}
+    assert "without the group's key" in loaded.incomplete_reason
+
+
+def test_corrupt_record_is_reported_in_group_without_key(create_ledger, memory_etcd):
+    create_ledger().open()
+    overwrite_record(memory_etcd)
+
+    with pytest.raises(LedgerError, match="cannot be read") as caught:
+        create_ledger().open()
+
+    assert "del /thirdvote/main/ledger/CLUSTER" in caught.value.hint
+
+
+def test_deposed_leader_cannot_write(ledger, memory_etcd):
+    memory_etcd.end_lease(memory_etcd.store.keys[GROUP.key("leader")].lease)
+
+    with pytest.raises(LedgerError, match="another arbitrator leads"):
+        ledger.write({WEB: None})
+
+    assert GROUP.ledger + WEB in memory_etcd.store.keys
+
+
+def test_empty_batch_detects_failed_etcd(ledger, memory_etcd):
+    memory_etcd.error = EtcdError("etcd is down", "start it")
+
+    with pytest.raises(LedgerError, match="etcd is down") as caught:
+        ledger.write({})
+
+    assert caught.value.hint == "start it"
