@@ -384,7 +384,12 @@ def _read_node_pem_files(directory: Path) -> NodeCredentials:
 
     # Return the whole files, because each holds more than one certificate during a CA rollover.
     return NodeCredentials(
-        authorities=ca_path.read_text("ascii", "replace"),
-        certificate=certificate_path.read_text("ascii"),
+        authorities=_read_pem_text(ca_path, "CA certificate"),
+        certificate=_read_pem_text(certificate_path, "cluster's certificate"),
         key=x509_utils.key_pem(key).decode(),
     )
+
+
+def _read_pem_text(path: Path, label: str) -> str:
+    # The ssl module accepts only ASCII. Other characters can occur in comments between the blocks.
+    return files.read(path, label).decode("ascii", "ignore")
