@@ -7,6 +7,8 @@ import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
+import pytest
+
 from tests.support.fakes.world import VotingWorld
 from tests.support.loop_clock import advance_loop_clock
 from tests.support.servers.arbitrator import run_arbitrator
@@ -14,6 +16,7 @@ from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.unit.arbitrator.control.helpers import join
 from thirdvote.arbitrator.qnetd_socket import QnetdSocket, format_cluster, format_status
 from thirdvote.common.net.unix_socket import listen_unix
+from thirdvote.core.model.cluster import Peer
 from thirdvote.core.settings import Limits, Settings
 from thirdvote.types import TlsSupport
 
@@ -24,7 +27,7 @@ LIMITS = Limits(
 
 
 @asynccontextmanager
-async def run_qnetd_socket(directory):
+async def run_qnetd_socket(directory, shutdown=lambda: None):
     """Yield an arbitrator with `LIMITS`, and a function that sends a request to its socket."""
     path = directory / "s"
 
@@ -40,9 +43,7 @@ async def run_qnetd_socket(directory):
 
     async with run_arbitrator() as harness:
         harness.arbitrator.limits = LIMITS
-        server = QnetdSocket(
-            harness.arbitrator, get_settings=lambda: SETTINGS, shutdown=lambda: None
-        )
+        server = QnetdSocket(harness.arbitrator, get_settings=lambda: SETTINGS, shutdown=shutdown)
         server.start(listen_unix(path, mode=0o600, backlog=10))
         try:
             yield harness, send_request
@@ -77,6 +78,26 @@ async def test_idle_client_is_disconnected(tmp_path):
         await advance_loop_clock(LIMITS.ipc_idle_s)
 
         assert await idle_request == b""
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        (b"\n", b"Error\nNo command specified\n"),
+        (b"restart\n", b"Error\nUnknown command 'restart'\n"),
+    ],
+    ids=["empty", "unknown"],
+)
+async def test_invalid_command_gets_an_error(tmp_path, line, expected):
+    async with run_qnetd_socket(tmp_path) as (_, send_request):
+        assert await send_request(line) == expected
+
+
+async def test_shutdown_is_confirmed_and_requested(tmp_path):
+    shutdown_requested = asyncio.Event()
+    async with run_qnetd_socket(tmp_path, shutdown_requested.set) as (_, send_request):
+        assert await send_request(b"shutdown\n") == b"OK\n"
+        assert shutdown_requested.is_set()
 
 
 def test_format_status():
@@ -114,3 +135,26 @@ def test_format_cluster_shows_tls_and_vote():
 
     assert "TLS active:\t\tYes (client certificate verified)\n" in text
     assert "Vote:\t\t\tAsk later (ACK)\n" in text
+
+
+def test_format_cluster_shows_optional_fields():
+    world = VotingWorld()
+    world.join(1)
+    snapshot = world.snapshot()
+    node = replace(
+        snapshot.nodes[0],
+        config_version=7,
+        config_list=(Peer(node=1), Peer(node=2, data_center=5)),
+        membership_list=(Peer(node=1),),
+        heuristics="pass",
+    )
+    cluster = replace(snapshot, nodes=(node,), tie_breaker="2", keep_active_partition=True)
+
+    text = format_cluster(cluster, verbose=False)
+
+    assert " (KAP Tie-breaker)\n" in text
+    assert "Tie-breaker:\tNode with node ID 2\n" in text
+    assert "Configuration version:\t7\n" in text
+    assert "Configured node list:\t1, 2 (5)\n" in text
+    assert "Membership node list:\t1\n" in text
+    assert "Heuristics:\t\tPass\n" in text

@@ -6,6 +6,7 @@ such as `Send` and `Close` is that ID.
 
 import asyncio
 import contextlib
+import errno
 import os
 import socket
 import time
@@ -15,16 +16,17 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.support.loop_clock import wait_until
+from tests.support.loop_clock import advance_loop_clock, wait_until
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from thirdvote.arbitrator import memory_trimmer
 from thirdvote.arbitrator.connection import READ_BUDGET_BYTES, Connection
 from thirdvote.arbitrator.deadline_timer import STALL_THRESHOLD_S
 from thirdvote.arbitrator.listener import Listener
+from thirdvote.arbitrator.scheduler import CpuBudget
 from thirdvote.arbitrator.server import Server
 from thirdvote.common.net.tcp import listen_tcp
 from thirdvote.common.system import tracebacks
-from thirdvote.common.system.log import FORMATTERS, EventLog
+from thirdvote.common.system.log import FORMATTERS, REPEAT_INTERVAL_S, EventLog
 from thirdvote.core.model.events import EventKind
 from thirdvote.core.model.reasons import Reason, ReasonCode, free_text_reason, make_reason
 from thirdvote.core.settings import Limits, Settings
@@ -559,6 +561,78 @@ async def test_stop_closes_remaining_connections():
         assert harness.voting.inputs.count(Stopping()) == 1
         assert await receive(peer) == b""
         peer.close()
+
+
+async def test_stop_aborts_connections_that_stay_open(monkeypatch):
+    """The fake state machine closes nothing, like a node that does not read its last bytes."""
+    monkeypatch.setattr("thirdvote.arbitrator.server.LINGER_S", 0.0)
+    async with run_server() as harness:
+        with await harness.connect() as peer:
+            await harness.send(peer, b"x")
+
+            await harness.server.stop()
+
+            assert await receive(peer) == b""
+            assert harness.voting.inputs[-1] == Disconnected(
+                1, ConnectionEnd.LOST, Reason(ReasonCode.SERVER_STOPS)
+            )
+
+
+async def test_failure_to_create_transport_frees_the_slot(monkeypatch):
+    async def fail(*arguments):
+        raise OSError(errno.ENOMEM, "Cannot allocate memory")
+
+    monkeypatch.setattr(asyncio.get_running_loop(), "connect_accepted_socket", fail)
+    async with run_server() as harness:
+        with await harness.connect() as peer:
+            assert await receive(peer) == b""
+
+        assert [type(event) for event in harness.voting.inputs] == [Connected, Disconnected]
+        assert harness.server.admission.connection_count == 0
+
+
+async def test_bug_in_deferred_read_closes_the_connection(monkeypatch):
+    def resume_read(connection):
+        raise ZeroDivisionError("a bug")
+
+    monkeypatch.setattr(Connection, "resume_read", resume_read)
+    monkeypatch.setattr(CpuBudget, "is_exhausted", lambda budget, now: True)
+    async with run_server() as harness:
+        with await harness.connect() as peer:
+            await asyncio.get_running_loop().sock_sendall(peer, b"x")
+            assert await receive(peer) == b""
+
+        (line,) = [line for line in harness.log_lines if "fault" in line]
+        assert "ZeroDivisionError: a bug" in line
+
+
+async def test_bug_in_any_callback_is_logged():
+    async with run_server() as harness:
+        asyncio.get_running_loop().call_soon(lambda: 1 / 0)
+        await asyncio.sleep(0)
+
+        (line,) = [line for line in harness.log_lines if "fault" in line]
+        assert "ZeroDivisionError" in line
+
+
+async def test_exhausted_resources_are_logged_as_warning():
+    async with run_server() as harness:
+        harness.server.on_resources_exhausted("too many open files")
+
+        (line,) = harness.log_lines
+        assert "warning" in line
+        assert "too many open files" in line
+
+
+async def test_suppressed_events_are_counted_in_the_log():
+    async with run_server(Limits(log_burst=1, log_per_second=0.0001)) as harness:
+        for number in range(3):
+            harness.server.on_resources_exhausted(f"failure {number}")
+        assert len(harness.log_lines) == 1
+
+        await advance_loop_clock(REPEAT_INTERVAL_S)
+
+        await wait_until(lambda: "2 more like this were not written" in harness.log_lines[-1])
 
 
 async def test_reconfigure_applies_limits_immediately():

@@ -160,6 +160,16 @@ def test_revocation_by_another_process_is_noticed(data):
         store.current.check(TOKEN, "office", time.time())
 
 
+def test_revoking_all_on_full_disk_deletes_the_file(data, monkeypatch):
+    store = store_with_token(data)
+    monkeypatch.setattr(files, "write", Mock(side_effect=UserError("the disk is full")))
+
+    store.revoke_all()
+
+    assert store.current.list_active(time.time()) == []
+    assert count_open_tokens(data) == 0
+
+
 def test_revocation_on_full_disk_is_written_later(data, monkeypatch):
     store = store_with_token(data)
     with monkeypatch.context() as disk:
