@@ -58,8 +58,11 @@ class TlsContextLoader:
             memfd_path(_read(self._certificate)) as certificate,
             memfd_path(_read(self._key)) as key,
         ):
-            # Without a password argument, OpenSSL would prompt on the terminal.
-            self.context.load_cert_chain(certificate, key, password="")
+            # Try a spare context first. OpenSSL drops its previous certificate before it checks the
+            # new key, so after a failure, a context would reject every connection.
+            for context in (ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), self.context):
+                # Without a password argument, OpenSSL would prompt on the terminal.
+                context.load_cert_chain(certificate, key, password="")
 
     def _load_error(self, error: OSError) -> UserError:
         if not isinstance(error, ssl.SSLError):
