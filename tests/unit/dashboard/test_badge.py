@@ -114,3 +114,15 @@ def test_cluster_page_contains_note(tmp_path):
     dashboard, browser = open_dashboard(tmp_path)
     page = browser.get("/clusters/office").text.replace("&amp;", "&")
     assert extract_badge_url(page) == badge_url(dashboard, "office")
+
+
+def test_badge_of_unknown_cluster_says_not_connected(tmp_path):
+    dashboard, browser = open_dashboard(tmp_path)
+    _, state = svg_texts(browser.get(badge_url(dashboard, "cellar")))
+    assert state.startswith("not connected to the arbitrator")
+
+
+def test_badge_of_unhealthy_cluster_names_the_problem(tmp_path):
+    dashboard, browser = open_dashboard(tmp_path)
+    _, state = svg_texts(browser.get(badge_url(dashboard, "attic")))
+    assert state.startswith("node 2 is offline")

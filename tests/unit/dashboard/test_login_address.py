@@ -119,3 +119,20 @@ def test_login_succeeds_on_a_full_disk(tmp_path, monkeypatch):
 
     assert response.status_code == 303
     assert find_url(tmp_path) == ""
+
+
+def test_setup_link_can_be_used_again_after_a_full_disk(tmp_path, monkeypatch):
+    def fail(descriptor):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    key = Credentials(tmp_path).create_setup_link(time.time())
+    form = {"key": key, "password": DASHBOARD_PASSWORD, "again": DASHBOARD_PASSWORD}
+    browser = open_browser(create_dashboard(tmp_path))
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fsync", fail)
+        response = browser.post("/password", data=form)
+    assert response.status_code == 503
+    assert find_url(tmp_path) == ""
+
+    browser.post("/password", data=form)
+    assert find_url(tmp_path) == ORIGIN

@@ -19,6 +19,7 @@ from tests.support.samples.tls_material import make_authority
 from tests.support.servers.dashboard import create_dashboard, log_in
 from thirdvote.api.shapes import Notified
 from thirdvote.common.certificates import files
+from thirdvote.core.settings import SAVED_HEARTBEAT_FILE
 from thirdvote.dashboard.app import make_app
 from thirdvote.dashboard.credentials import create_write_token
 from thirdvote.dashboard.notify.email_form import build_email_url
@@ -26,6 +27,7 @@ from thirdvote.dashboard.notify.messages import MessageItem
 from thirdvote.dashboard.notify.outbox import Outbox
 from thirdvote.dashboard.notify.saved_targets import add_target
 from thirdvote.dashboard.notify.targets import MAX_TARGETS, load_targets
+from thirdvote.dashboard.saved_urls import write_saved
 from thirdvote.errors import UserError
 
 pytestmark = pytest.mark.usefixtures("in_process_sender")
@@ -358,3 +360,26 @@ def test_target_is_removed_although_the_outbox_is_unusable(admin, tmp_path):
 
     assert "The target is removed" in admin.remove_first_target().text
     assert admin.target_urls() == []
+
+
+def test_unknown_form_is_rejected(admin):
+    assert admin.submit("backup").status_code == 400
+
+
+def test_heartbeat_from_the_settings_cannot_be_removed(tmp_path):
+    admin = Admin(tmp_path, heartbeat_url="http://127.0.0.1:1/secret-token")
+    page = admin.browser.get("/settings").text
+
+    assert "No heartbeat has been sent yet" in page
+    assert "remove-heartbeat" not in page
+    assert_no_secrets(page)
+
+
+def test_corrupt_heartbeat_file_can_be_removed(admin):
+    write_saved(admin.dashboard.context.settings, SAVED_HEARTBEAT_FILE, "secret-token")
+    page = admin.browser.get("/settings").text
+    assert "The saved URL cannot be read" in page
+    assert "remove-heartbeat" in page
+    assert_no_secrets(page)
+
+    assert "cannot be read" not in admin.submit("remove-heartbeat").text

@@ -161,3 +161,14 @@ def test_names_are_escaped():
     member = GROUP["members"][0] | {"page": 'https://a"><b>'}
     html = render_page(GROUP | {"leader": "<b>", "members": [member]}, "/")
     assert "<b>" not in html
+
+
+def test_badge_names_the_leader():
+    assert "arbiter-a leads" in render_page(GROUP, "/badge/office.svg")
+    assert "have no leader" in render_page(GROUP | {"leader": None}, "/badge/office.svg")
+
+
+def test_request_target_cannot_extend_the_leaders_host():
+    member = GROUP["members"][0] | {"page": "https://arbiter-a"}
+    html = render_page(GROUP | {"members": [member]}, ".example.org/")
+    assert 'href="https://arbiter-a/"' in html

@@ -14,6 +14,7 @@ from datetime import datetime
 
 import pytest
 
+from tests.support.fakes.control_socket import HISTORY
 from tests.support.samples.clusters import build_cluster, build_node_names
 from tests.support.servers.dashboard import stored_clusters
 from thirdvote.api.shapes import Gap, Level
@@ -502,3 +503,13 @@ async def test_pending_round_trips_are_bounded(tmp_path):
             1: 3 * MAX_PENDING_ROUND_TRIPS,
             2: 3 * MAX_PENDING_ROUND_TRIPS,
         }
+
+
+async def test_incidents_are_built_from_stored_events(tmp_path):
+    """In `HISTORY`, node 2 of the cluster "story" is lost, and does not come back."""
+    async with open_store(tmp_path) as (store, _):
+        await store.add(HISTORY, gaps=(), cursor=ReadCursor(after=None, known_until=NOON))
+
+        (incident,) = await store.incidents("story", since=0.0)
+        assert incident.timeline[0].nodes == (2,)
+        assert await store.incidents("other", since=0.0) == ()
