@@ -198,6 +198,10 @@ def damaged_plain_backups():
     yield "hash differs from manifest", build_tar(key, manifest=wrong_hash)
     newer_format = {"form": 2, "files": {}, "made_by": "thirdvote 9.0"}
     yield "newer format version", build_tar(manifest=newer_format)
+    yield "manifest without files", build_tar(key, manifest={"form": 1})
+    yield "file after the manifest", build_tar((MANIFEST, b'{"form": 1, "files": {}}'), key)
+    yield "no manifest", gzip.compress(bytes(tarfile.RECORDSIZE))
+    yield "data after the archive", gzip.compress(gzip.decompress(plain) + bytes(20_000) + b"x")
     yield "sparse header", build_tar(key, headers={"GNU.sparse.map": "x"})
     yield "zip file", b"PK\3\4" + bytes(100)
     yield "gzip magic number only", b"\x1f\x8b" + bytes(100)
@@ -221,6 +225,7 @@ def damaged_encrypted_backups():
     yield "truncated inside a chunk", backup[:-10]
     yield "truncated between chunks", header + first + second
     yield "truncated after the header", header
+    yield "truncated inside a chunk length", header + first + second[:2]
     yield "missing chunk", header + first + rest
     yield "swapped chunks", header + second + first + rest
     yield "extra chunk at the end", backup + b"\0\0\0\x14" + bytes(20)

@@ -444,3 +444,48 @@ def test_arbitrator_restarts_after_rolling_back_restore(tmp_path):
     with pytest.raises(TransientError, match="everything is as it was before"):
         start.serve(Settings(data=str(tmp_path)))
     assert read_tree(tmp_path).keys() == {"history.db", "lock"}
+
+
+def test_error_lists_only_the_first_files_in_the_way(tmp_path):
+    for name in "abcd":
+        (tmp_path / name).touch()
+    with pytest.raises(UserError, match=r"is not empty: there is a, b, c, …$"):
+        restore_backup(tmp_path, build_backup())
+
+
+def test_unreadable_journal_leaves_the_files_for_repair(tmp_path):
+    staging = atomic_swap.begin(tmp_path)
+    (staging / "history.db").write_text("new")
+    (staging.parent / "moves").write_text('{"new": [')
+    before = read_tree(tmp_path)
+
+    with pytest.raises(UserError, match="the old files cannot be moved back") as caught:
+        restore_backup(tmp_path, build_backup())
+
+    assert caught.value.hint.endswith(f" -r {staging.parent}")
+    assert read_tree(tmp_path) == before
+
+
+def test_restore_rebuilds_a_corrupt_inventory(tmp_path):
+    server_certificates.ensure(tmp_path, NOW)
+    cluster_certificates.sign(tmp_path, make_csr("web"), "web", NOW)
+    backup = write_backup(collect_members(tmp_path))
+    inventory.database_path(tmp_path / "pki").write_text("not a database" * 100)
+
+    result = restore_backup(tmp_path, backup, force=True)
+
+    assert result.key_source is KeySource.LOCAL
+    assert [entry.cluster for entry in inventory.load(tmp_path / "pki")] == ["web"]
+
+
+def test_corrupt_revocation_list_in_backup_is_reported(tmp_path):
+    server_certificates.ensure(tmp_path / "old", NOW)
+    (tmp_path / "old" / "pki" / revocation_list.FILE).write_text("garbage\n")
+    backup = write_backup(collect_members(tmp_path / "old"))
+    (tmp_path / "new").mkdir()
+
+    result = restore_backup(tmp_path / "new", backup)
+
+    assert result.key_source is KeySource.BACKUP
+    assert not result.revocations_preserved
+    assert revocation_list.FILE in result.revocation_error

@@ -259,3 +259,20 @@ def test_files_written_by_root_inherit_owner(tmp_path):
     owners = {path.name: _get_owner(path) for path in certificates.iterdir()}
 
     assert owners == {"ca.crt": OWNER, "ca.key": OWNER, "password": (1, 2)}
+
+
+def test_key_of_another_user_gets_a_chown_hint(tmp_path, monkeypatch):
+    key = tmp_path / "ca.key"
+    key.touch()
+    key.chmod(0o644)
+    monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + OWNER[0])
+    with pytest.raises(UserError, match=r"is open to other users \(mode 0644\)") as caught:
+        files.check_private(key, "CA key")
+    assert "as root run: chown " in caught.value.hint
+    assert caught.value.hint.endswith(f" {key} && chmod 600 {key}")
+
+
+def test_read_only_file_system_is_named_in_the_hint(tmp_path):
+    error = OSError(errno.EROFS, os.strerror(errno.EROFS))
+    hint = files.to_user_error(error, tmp_path / "pki" / "ca.key", "CA key").hint
+    assert hint.startswith(f"the file system of {tmp_path} has to be mounted for writing")

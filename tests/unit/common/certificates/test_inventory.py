@@ -504,3 +504,18 @@ def test_majority_does_not_need_the_vote():
 def test_lms_needs_the_vote_unless_all_nodes_are_present(members, expected):
     nodes = [node(node_id, cluster_size=3, members=members) for node_id in members]
     assert find_dependent_nodes(cluster(*nodes, algorithm="lms")) == expected
+
+
+def test_ambiguous_serial_prefix_selects_nothing(data):
+    entries = [make_issued_certificate(f"abcdef01{digit}") for digit in "12"]
+    inventory.add(data / "pki", entries, NOW)
+    with pytest.raises(UserError, match="2 serial numbers begin with abcdef01"):
+        revocation.resolve_target(data, "abcdef01")
+
+
+def test_certificate_to_keep_must_belong_to_the_cluster(data):
+    _sign(data, "web")
+    serial_of_db = f"{_sign(data, 'db'):x}"
+    with pytest.raises(UserError, match="is not one of the cluster 'web'"):
+        revocation.revoke_others(data, "web", serial_of_db, NOW)
+    assert _read_revocations(data) == revocation_list.RevocationList()

@@ -413,3 +413,49 @@ def test_nss_exports_the_written_key(directory, tmp_path):
     assert certificate is not None
     assert isinstance(key, SupportedPrivateKey)
     assert x509_utils.is_key_pair(certificate, key)
+
+
+@pytest.mark.parametrize(
+    ("password", "option"),
+    [("", "-L -X"), ("secret\n", "-W")],
+    ids=["empty password", "password"],
+)
+def test_old_database_gets_a_conversion_command(tmp_path, password, option):
+    (tmp_path / "cert8.db").touch()
+    (tmp_path / "pwdfile.txt").write_text(password)
+    with pytest.raises(UserError, match=r"has the old format \(cert8\.db\)") as caught:
+        nss_read.read(tmp_path)
+    assert caught.value.hint.startswith(f"convert it: certutil {option} -d sql:{tmp_path}")
+
+
+def _set_password_check(directory, salt, password_check):
+    with closing(sqlite3.connect(directory / "key4.db")) as connection:
+        connection.execute(
+            "UPDATE metaData SET item1 = ?, item2 = ? WHERE id = 'password'", (salt, password_check)
+        )
+        connection.commit()
+
+
+@pytest.fixture
+def protected_database(tmp_path):
+    """An empty database with the password `secret`."""
+    nss_write.write(tmp_path, [], tmp_path)
+    _set_password_check(tmp_path, *WRITTEN_BY_NSS_3_118)
+    return tmp_path
+
+
+def test_password_is_the_first_line_of_its_file(protected_database):
+    (protected_database / "pwdfile.txt").write_bytes(b"secret\r\nanother line\r\n")
+    assert nss_read.read(protected_database).entries == ()
+
+
+def test_missing_password_file_is_named(protected_database):
+    with pytest.raises(UserError, match=r"is not the one in .*/pwdfile\.txt") as caught:
+        nss_read.read(protected_database)
+    assert "remove the password: certutil -W" in caught.value.hint
+
+
+def test_key_database_without_password_check_is_corrupt(protected_database):
+    _set_password_check(protected_database, None, None)
+    with pytest.raises(UserError, match=r"key4\.db cannot be read: it was never set up"):
+        nss_read.read(protected_database)

@@ -364,3 +364,37 @@ def test_export_counts_revoked_certificates(stock_database, data, tmp_path):
     (first, _) = inventory.load(data / "pki")
     revocation.revoke(data, revocation.resolve_target(data, first.serial_number), "", NOW)
     assert qnetd_migration.export_stock(data, tmp_path / "back", _discard_output, NOW) == 1
+
+
+def test_import_accepts_a_file_of_the_database(stock_database, data):
+    result = qnetd_migration.import_stock(stock_database / "cert9.db", data, now=NOW)
+    assert result.clusters == ("db", "web")
+
+
+def test_import_from_empty_directory_says_what_to_copy(tmp_path, data):
+    hint = _assert_import_fails(tmp_path, data, match="there is no certificate database in")
+    assert hint.startswith("copy /etc/corosync/qnetd/nssdb from the host of corosync-qnetd")
+
+
+def test_import_reads_cluster_certificates_in_pem_format(stock_database, data):
+    path = stock_database / "cluster-web.crt"
+    path.write_bytes(x509_utils.certificate_pem(x509.load_der_x509_certificate(path.read_bytes())))
+
+    result = qnetd_migration.import_stock(stock_database, data, now=NOW)
+
+    assert result.clusters == ("db", "web")
+    assert result.skipped == ()
+
+
+def test_import_replaces_server_certificate_of_another_ca(tmp_path, data):
+    ca = signing.new_authority(signing.new_key(), NOW)
+    other_ca = signing.new_authority(signing.new_key(), NOW)
+    key = signing.new_key()
+    foreign = signing.sign_server_certificate(key.public_key(), other_ca, NOW)
+    nss_write.write(tmp_path, stock.build_server_entries(ca, foreign, key), tmp_path)
+
+    result = qnetd_migration.import_stock(tmp_path, data, now=NOW)
+
+    assert result.created_server_certificate
+    server = server_certificates.read_server(paths.pki_layout(data))
+    assert x509_utils.is_issued_by(server, ca.certificate)
