@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from http import HTTPStatus
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from starlette.requests import Request
@@ -60,8 +61,8 @@ class HeartbeatRow:
 
     host: str
     is_saved: bool
-    requested_at: str | None
-    error: str
+    requested_at: str | None = None
+    error: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +74,15 @@ class FailedForm:
     entered: Fields = field(default_factory=dict)
 
 
+class Form(NamedTuple):
+    """One of the page's forms."""
+
+    # Completes "admin asked to ..." in the log.
+    description: str
+    # Returns the notice for a success, or raises `UserError`.
+    handler: Callable[[Fields], Awaitable[str]]
+
+
 class SettingsPage:
     """Shows the page, and handles its forms. The hidden field `form` says which one was sent."""
 
@@ -82,13 +92,12 @@ class SettingsPage:
         self._outbox = Outbox(context.data)
         self._write_lock = asyncio.Lock()
         self._handle_key = secrets.token_bytes(32)
-        # Each form has a description for the log, and a handler that returns its success notice.
-        self._forms: dict[str, tuple[str, Callable[[Fields], Awaitable[str]]]] = {
-            "email": ("add an email target", self._add_email),
-            "service": ("add a notification target", self._add_service),
-            "remove-target": ("remove a notification target", self._remove_target),
-            "heartbeat": ("save the heartbeat URL", self._save_heartbeat),
-            "remove-heartbeat": ("remove the heartbeat URL", self._remove_heartbeat),
+        self._forms = {
+            "email": Form("add an email target", self._add_email),
+            "service": Form("add a notification target", self._add_service),
+            "remove-target": Form("remove a notification target", self._remove_target),
+            "heartbeat": Form("save the heartbeat URL", self._save_heartbeat),
+            "remove-heartbeat": Form("remove the heartbeat URL", self._remove_heartbeat),
         }
 
     async def show(self, request: Request) -> Response:
@@ -111,9 +120,9 @@ class SettingsPage:
         try:
             if form_name not in self._forms:
                 raise UsageError("there is no such form", "reload the page")
-            description, handler = self._forms[form_name]
-            async with audit(self._context.report, get_principal(request), description):
-                notice = await handler(fields)
+            form = self._forms[form_name]
+            async with audit(self._context.report, get_principal(request), form.description):
+                notice = await form.handler(fields)
         except UserError as error:
             values = {name: value for name, value in fields.items() if name not in SECRET_FIELDS}
             failed = FailedForm(form_name, error, values)
@@ -204,7 +213,7 @@ class SettingsPage:
             if saved_url := heartbeat.load_saved_url(self._settings):
                 rows.append(self._describe_heartbeat(saved_url, is_saved=True))
         except UserError:
-            rows.append(HeartbeatRow("", True, None, "the saved URL cannot be read"))
+            rows.append(HeartbeatRow("", is_saved=True, error="the saved URL cannot be read"))
         return rows
 
     def _describe_heartbeat(self, url: str, is_saved: bool) -> HeartbeatRow:
@@ -212,7 +221,7 @@ class SettingsPage:
         host = urlsplit(url).hostname or ""
         result = self._context.heartbeat_results.get(url)
         if result is None:
-            return HeartbeatRow(host, is_saved, None, "")
+            return HeartbeatRow(host, is_saved)
         return HeartbeatRow(host, is_saved, format_iso(result.requested_at), result.error)
 
 
