@@ -75,6 +75,9 @@ def test_hostile_cluster_names_are_escaped_everywhere(tmp_path):
         ExitStack() as stack,
     ):
         arbitrator.wait_for_log("dashboard: ", address)
+        # The first request loads the web server, which blocks the dashboard. If it were fetching a
+        # cluster at that moment, it would pause for four times as long before fetching the next.
+        fetch(arbitrator, port, "/metrics")
         for name in NAMES:
             node = stack.enter_context(arbitrator.node())
             reply = node.join(name, 1)
