@@ -170,7 +170,12 @@ class BootLab:
             wait_for_guests(node)
         self.wait_for_votes(3)
         self.move_guest(self.pve1)
-        wait_until(lambda: self.owners == ["pve1", "pve1"], "both nodes have the same copy")
+        # The owners may have agreed before the move, so they do not show that pve2 has adopted it.
+        wait_until(
+            lambda: _read_version(self.pve1) == _read_version(self.pve2),
+            "both nodes have the same copy",
+        )
+        wait_until(lambda: self.owners == ["pve1", "pve1"], "both nodes name pve1 as the owner")
 
     def boot_stale(self, *, has_guard=True):
         """Boot pve1 after pve2 has taken the guest and then failed. pve1 gets no vote."""
@@ -256,6 +261,11 @@ def boot_lab(suite, daemon, folder):
         for node in lab.nodes:
             node.power_off()
         yield BootLab(lab, daemon, exchange)
+
+
+def _read_version(node):
+    """Return the version of a node's copy of the configuration."""
+    return node.run("sqlite3", "-cmd", ".timeout 60000", DATABASE, "SELECT version FROM tree")
 
 
 def _install_files(node):
