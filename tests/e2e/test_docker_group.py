@@ -136,12 +136,22 @@ def test_keepalived_check_succeeds_only_on_the_leader(lab):
     (command,) = re.findall(r'in Docker: "(.*?)"', read_marked_blocks()["keepalived"])
     _docker_path, *arguments = command.split()
 
-    succeeded = [
-        subprocess.run(host.command("docker", *arguments), capture_output=True).returncode == 0
-        for host in lab.hosts
-    ]
+    def read_roles():
+        groups = [host.group for host in lab.hosts]
+        return [group and (group["leads"], group["term"]) for group in groups]
 
-    assert succeeded == [host.group["leads"] for host in lab.hosts]
+    def run_checks_within_one_term():
+        """Return the roles and the results, or None if the leader has changed meanwhile."""
+        roles = read_roles()
+        succeeded = [
+            subprocess.run(host.command("docker", *arguments), capture_output=True).returncode == 0
+            for host in lab.hosts
+        ]
+        return (roles, succeeded) if all(roles) and roles == read_roles() else None
+
+    roles, succeeded = wait(run_checks_within_one_term, "the leader stays the same")
+
+    assert succeeded == [leads for leads, _term in roles]
 
 
 def test_arbitrator_stops_promptly_during_takeover(lab):
