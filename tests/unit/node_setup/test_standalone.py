@@ -1,0 +1,127 @@
+"""Tests for the command line of the program that nodes download. No task is really run."""
+
+import os
+from unittest.mock import Mock
+
+import pytest
+
+from thirdvote.core.portable.bootstrap_command import TOKEN_ENV_VAR
+from thirdvote.core.portable.join_url import JoinUrl, Token
+from thirdvote.node_setup import standalone
+from thirdvote.node_setup.console import DeclinedError
+from thirdvote.node_setup.join_common import JoinOptions
+from thirdvote.node_setup.runner import AccessOptions
+from thirdvote.node_setup.steps import Interrupted
+
+TOKEN = Token(bytes(8), bytes(16), bytes(32))
+URL = JoinUrl("192.0.2.9", 6443, TOKEN).text
+URL_WITHOUT_TOKEN = "https://192.0.2.9:6443/join"
+
+
+@pytest.fixture(autouse=True)
+def runner(monkeypatch):
+    """Pretend to be root, and return a mock that replaces the functions of `runner`."""
+    runner = Mock()
+    for name in ("run_task", "join_task", "tune_task", "remove_task"):
+        monkeypatch.setattr(standalone, name, getattr(runner, name))
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    return runner
+
+
+def test_default_is_to_join_the_host_in_the_url(runner):
+    assert standalone.main(URL, []) == standalone.EXIT_OK
+
+    _, options = runner.join_task.call_args.args
+    assert options == JoinOptions("192.0.2.9", install_packages=True)
+    access, task, _ = runner.run_task.call_args.args
+    assert access == AccessOptions(nodes=None, ssh=("ssh",), dry_run=False)
+    assert task is runner.join_task.return_value
+
+
+def test_options_reach_the_join(runner):
+    join_arguments = ["--host", "[2001:db8::9]", "--timeout", "2.5s", "--force", "--replace"]
+
+    standalone.main(URL, [*join_arguments, "--dry-run", "--by-hand", "--ssh", "ssh -i 'my key'"])
+
+    _, options = runner.join_task.call_args.args
+    assert options == JoinOptions(
+        "2001:db8::9", 2_500, force=True, replace_device=True, install_packages=True
+    )
+    access, _, _ = runner.run_task.call_args.args
+    assert access == AccessOptions(None, ("ssh", "-i", "my key"), dry_run=True, by_hand=True)
+
+
+def test_token_is_taken_out_of_the_environment(runner, monkeypatch):
+    monkeypatch.setenv(TOKEN_ENV_VAR, TOKEN.text)
+
+    standalone.main(URL_WITHOUT_TOKEN, ["tune", "--timeout", "default"])
+
+    runner.tune_task.assert_called_once_with(10_000, 6443)
+    assert TOKEN_ENV_VAR not in os.environ, "child processes would inherit the token"
+
+
+def test_only_removal_works_without_a_token(runner, capsys):
+    assert standalone.main(URL_WITHOUT_TOKEN, ["join"]) == standalone.EXIT_FAILURE
+    assert "there is no token" in capsys.readouterr().err
+    runner.run_task.assert_not_called()
+
+    assert standalone.main(URL_WITHOUT_TOKEN, ["remove"]) == standalone.EXIT_OK
+    runner.remove_task.assert_called_once_with(purge=True, port=6443)
+
+
+def test_other_users_can_only_read_the_help(runner, monkeypatch, capsys):
+    monkeypatch.setattr(os, "geteuid", lambda: 1_000)
+
+    assert standalone.main(URL, ["--help"]) == standalone.EXIT_OK
+    assert standalone.main(URL, []) == standalone.EXIT_FAILURE
+
+    stdout, stderr = capsys.readouterr()
+    assert stdout == standalone.HELP
+    assert stderr.startswith("error: only root can change a cluster\nhint: become root first")
+    runner.run_task.assert_not_called()
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (["--dry"], "unrecognized arguments: --dry"),
+        (["--timeout", "soon"], "which is neither a number of ms nor 'default'"),
+        (["--host", "192.0.2"], "which is not a whole address"),
+        (["--host", "192.0.2.9:5403"], "leave out the port: --host 192.0.2.9."),
+        (["--host", "two words"], "--host is 'two words', but must be"),
+    ],
+    ids=["abbreviation", "timeout", "partial address", "port", "not an address"],
+)
+def test_invalid_option_is_a_usage_error(runner, capsys, arguments, message):
+    assert standalone.main(URL, arguments) == standalone.EXIT_USAGE
+    assert message in capsys.readouterr().err
+    runner.run_task.assert_not_called()
+
+
+def test_declining_is_not_reported_as_an_error(runner, capsys):
+    runner.run_task.side_effect = DeclinedError("")
+
+    assert standalone.main(URL, []) == standalone.EXIT_FAILURE
+
+    stdout, stderr = capsys.readouterr()
+    assert stdout.endswith("nothing was changed. To do it later, paste the command again\n")
+    assert stderr == ""
+
+
+def test_interrupted_run_has_its_own_exit_status(runner):
+    runner.run_task.side_effect = Interrupted("interrupted")
+    assert standalone.main(URL, []) == standalone.EXIT_INTERRUPTED
+
+
+def test_bug_shows_a_traceback_only_on_request(runner, monkeypatch, capsys):
+    runner.run_task.side_effect = ValueError("two\nlines")
+
+    assert standalone.main(URL, []) == standalone.EXIT_INTERNAL_ERROR
+    error, hint, alternatives = capsys.readouterr().err.splitlines()
+    assert error == "error: this is a bug in thirdvote (ValueError: two lines)"
+    assert "THIRDVOTE_DEBUG=1" in hint
+    assert alternatives == standalone.ALTERNATIVES_HINT
+
+    monkeypatch.setenv("THIRDVOTE_DEBUG", "1")
+    with pytest.raises(ValueError, match="two"):
+        standalone.main(URL, [])
