@@ -1,12 +1,14 @@
 """Tests for the options of `thirdvote node`."""
 
+import os
 from unittest.mock import Mock
 
 import pytest
 
 from thirdvote.cli.main import main
-from thirdvote.errors import UsageError
-from thirdvote.extras.node_daemon import service
+from thirdvote.errors import UsageError, UserError
+from thirdvote.extras.node_daemon import command, service
+from thirdvote.extras.node_daemon.configuration import NoDeviceError
 
 
 @pytest.fixture
@@ -70,3 +72,27 @@ def test_invalid_option_is_reported(run_node, arguments, message):
         run_node(*arguments)
     assert message in str(error.value)
     assert error.value.hint
+
+
+def test_missing_device_has_its_own_exit_status(monkeypatch, tmp_path, capfd):
+    monkeypatch.setattr(service, "run", Mock(side_effect=NoDeviceError()))
+
+    status = main(["node", "--set", f"lock_file={tmp_path}/lock"], lambda settings, reload: None)
+
+    assert status == command.EXIT_NOT_CONFIGURED
+    assert "Corosync on this node has no quorum device" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("user_id", "hint"),
+    [(0, "stop the other device daemon first"), (1_000, "run this command as root")],
+    ids=["root", "other user"],
+)
+def test_hint_for_a_failed_lock_depends_on_the_user(run_node, monkeypatch, user_id, hint):
+    monkeypatch.setattr(command, "lock_pid_file", Mock(side_effect=UserError("it is locked")))
+    monkeypatch.setattr(os, "geteuid", lambda: user_id)
+
+    with pytest.raises(UserError, match="it is locked") as raised:
+        run_node()
+
+    assert raised.value.hint.startswith(hint)

@@ -15,6 +15,7 @@ from tests.support.loop_clock import wait_until
 from tests.support.servers.arbitrator import run_arbitrator
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from thirdvote.common.qdevice.advanced import AdvancedSettings
+from thirdvote.errors import UserError
 from thirdvote.extras.node_daemon import corosync_services, daemon
 from thirdvote.extras.node_daemon.address_cache import AddressCache
 from thirdvote.extras.node_daemon.corosync_services import InfoFlags, _Node, _RingId
@@ -117,11 +118,12 @@ class FakeCmap(FakeLibrary):
 
 
 class FakeVotequorum(FakeLibrary):
-    """A fake libvotequorum in which node 1 and the device have one vote each."""
+    """A fake libvotequorum in which each node has `node_votes` votes."""
 
     def __init__(self):
         super().__init__()
         self.flags = InfoFlags(0)
+        self.node_votes = 1
 
     def trackstart(self, _context, _flags):
         self.form_ring(sequence=4, members=[1, 2])
@@ -139,7 +141,7 @@ class FakeVotequorum(FakeLibrary):
 
     def getinfo(self, _node, info):
         info._obj.state = NodeState.MEMBER
-        info._obj.votes = 1
+        info._obj.votes = self.node_votes
         info._obj.expected_votes = 3
         info._obj.flags = self.flags
 
@@ -194,6 +196,9 @@ def corosync(monkeypatch, tmp_path):
     votequorum = FakeVotequorum()
     cpg = FakeCpg()
     libraries = (cmap, votequorum, cpg)
+    # The fakes never hang, but a busy machine may take longer than the real timeouts.
+    monkeypatch.setattr(corosync_services, "CALL_TIMEOUT_S", WAIT_TIMEOUT_S)
+    monkeypatch.setattr(corosync_services, "CMAP_CALL_TIMEOUT_S", WAIT_TIMEOUT_S)
     monkeypatch.setattr(corosync_services, "_libcmap", lambda: cmap)
     monkeypatch.setattr(corosync_services, "_libvotequorum", lambda: votequorum)
     monkeypatch.setattr(corosync_services, "_libcpg", lambda: cpg)
@@ -288,3 +293,44 @@ async def test_daemon_reports_ready_while_waiting_for_peer(corosync, monkeypatch
         votequorum.form_ring(sequence=8, members=[1, 2])
         await starting
     await node_daemon.close()
+
+
+async def test_ffsplit_does_not_start_with_weighted_nodes(corosync):
+    _, votequorum, _ = corosync
+    votequorum.node_votes = 2
+    node_daemon = create_daemon(emit_event=lambda event: None)
+    try:
+        with pytest.raises(UserError, match="node 1 has 2 votes, but ffsplit needs"):
+            await node_daemon.start()
+    finally:
+        await node_daemon.close()
+    assert votequorum.flags == InfoFlags(0), "the device must not stay registered"
+
+
+async def test_node_that_gains_a_vote_is_reported(corosync):
+    _, votequorum, _ = corosync
+    async with running_daemon(corosync) as (node_daemon, events, _):
+        votequorum.node_votes = 2
+        votequorum.queue_event(lambda: votequorum.callbacks.expected_votes(0, 0, 5))
+
+        await wait_until(lambda: any("node 1 has 2 votes" in event.text for event in events))
+
+        assert node_daemon.expected_votes == 5
+        assert not node_daemon.ended.is_set()
+
+
+async def test_failure_to_unregister_is_logged(corosync, monkeypatch):
+    async with running_daemon(corosync) as (node_daemon, events, _):
+        monkeypatch.setattr(FakeVotequorum, "qdevice_unregister", lambda *_: CsError.TRY_AGAIN)
+        node_daemon.stop()
+    assert any("Corosync was not informed" in event.text for event in events)
+
+
+async def test_start_retries_while_corosync_is_busy(corosync, monkeypatch):
+    replies = [CsError.TRY_AGAIN, CsError.TRY_AGAIN]
+    monkeypatch.setattr(daemon, "RETRY_DELAY_S", 0.0)
+    monkeypatch.setattr(
+        FakeVotequorum, "qdevice_master_wins", lambda *_: replies.pop() if replies else None
+    )
+    async with running_daemon(corosync):
+        assert replies == []

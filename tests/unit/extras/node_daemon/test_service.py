@@ -16,6 +16,7 @@ import sys
 from contextlib import contextmanager
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -165,6 +166,44 @@ def test_configuration_error_on_first_start_is_fatal(tmp_path, monkeypatch, erro
     with pytest.raises(type(error)):
         daemon.run_service()
     assert daemon.close_count == 2
+
+
+class RemovedDeviceDaemon(FakeDaemon):
+    """A daemon that starts once, and then finds that its device has been removed."""
+
+    is_device_removed = True
+
+    async def wait(self):
+        self.errors.append(NoDeviceError())
+
+
+@pytest.mark.parametrize(
+    ("error", "message"),
+    [
+        (None, "thirdvote-node.service does not start at boot any more"),
+        (FileNotFoundError("no systemctl"), "thirdvote-node.service still starts at boot"),
+    ],
+    ids=["disabled", "systemctl fails"],
+)
+def test_unit_is_disabled_after_device_is_removed(tmp_path, monkeypatch, error, message):
+    daemon = RemovedDeviceDaemon(monkeypatch, tmp_path)
+    log = EventLog(daemon.log_lines.append, FORMATTERS["text"], LEVELS["info"], Limits())
+    run_program = Mock(side_effect=error)
+    monkeypatch.setattr(subprocess, "run", run_program)
+    monkeypatch.setattr(service, "open_log", lambda *_: (log, Mock()))
+    monkeypatch.setattr(service, "gc", Mock())  # `gc.freeze` would affect later tests.
+    monkeypatch.setattr(service, "has_old_libraries", lambda: False)
+    monkeypatch.setenv(UNIT_ENV_VAR, "thirdvote-node.service")
+    advanced = AdvancedSettings(local_socket_file=str(tmp_path / "s"))
+
+    status = service.run(NodeOptions(advanced, real_time=False))
+
+    assert status == EXIT_OK
+    assert run_program.call_args.args == (
+        ["systemctl", "disable", "--quiet", "thirdvote-node.service"],
+    )
+    assert any("the quorum device was removed" in line for line in daemon.log_lines)
+    assert message in daemon.log_lines[-1]
 
 
 def can_load(library):
