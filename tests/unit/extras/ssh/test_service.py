@@ -29,6 +29,7 @@ from thirdvote.common.certificates import (
 from thirdvote.common.children.enrolment_settings import EnrolmentSettings
 from thirdvote.common.net.accept_queue import AcceptQueue
 from thirdvote.common.system import tracebacks
+from thirdvote.enrolment.ssh_windows import AUTH_BURST
 from thirdvote.errors import UserError
 from thirdvote.extras.ssh import connection as ssh_connection
 from thirdvote.extras.ssh import service as ssh
@@ -484,3 +485,68 @@ def test_corrupt_host_key_is_not_replaced(tmp_path):
     with pytest.raises(UserError, match="is not a private key") as caught:
         load_host_keys(tmp_path)
     assert "rm " in str(caught.value.hint)
+
+
+async def test_right_password_is_rejected_during_lockout(tmp_path):
+    async with run_ssh_service(tmp_path) as server:
+        password = await server.open(for_s=3_600)
+        for _ in range(AUTH_BURST):
+            with pytest.raises(asyncssh.PermissionDenied):
+                await server.connect("wrong")
+        assert "(1 more try before a pause)" in server.texts()
+        assert "(the next try has to wait)" in server.texts()
+
+        with pytest.raises(asyncssh.PermissionDenied):
+            await server.connect(password)
+        assert "too many wrong passwords: try again in" in server.texts()
+
+        server.now[0] += 600
+        async with server.connect(password) as connection:
+            assert (await connection.run("true")).exit_status == 0
+
+
+async def test_only_root_can_log_in(tmp_path):
+    async with run_ssh_service(tmp_path) as server:
+        password = await server.open()
+        with pytest.raises(asyncssh.DisconnectError, match="log in as root, not as 'admin'"):
+            await server.connect(password, user="admin")
+
+
+async def query_status(directory, qnetd_socket):
+    """Run `corosync-qnetd-tool -sv` over SSH, and return the result."""
+    async with run_ssh_service(directory, qnetd_socket=qnetd_socket) as server:
+        password = await server.open()
+        async with server.connect(password) as connection:
+            return await connection.run("corosync-qnetd-tool -sv")
+
+
+@pytest.mark.parametrize(
+    ("reply", "stdout", "message"),
+    [
+        (b"OK\nConnected clients: 2\n", "Connected clients: 2\n", ""),
+        (b"Error\nit is busy\n", "", "the arbitrator refuses: it is busy"),
+    ],
+    ids=["ok", "error"],
+)
+async def test_tool_request_is_passed_to_the_arbitrator(tmp_path, reply, stdout, message):
+    requests = set()
+
+    async def handle_request(reader, writer):
+        requests.add(await reader.readline())
+        writer.write(reply)
+        writer.close()
+
+    async with await asyncio.start_unix_server(handle_request, tmp_path / "s"):
+        result = await query_status(tmp_path, str(tmp_path / "s"))
+
+    assert requests == {b"status verbose \n"}
+    assert result.stdout == stdout
+    assert message in result.stderr
+    assert (result.exit_status != 0) == bool(message)
+
+
+async def test_tool_reports_a_stopped_arbitrator(tmp_path):
+    result = await query_status(tmp_path, str(tmp_path / "missing"))
+
+    assert result.exit_status != 0
+    assert "the arbitrator does not answer" in result.stderr

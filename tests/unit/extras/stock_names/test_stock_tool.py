@@ -146,3 +146,66 @@ def test_certutil_in_container_creates_no_second_ca(tmp_path, monkeypatch, capfd
     assert run_certutil(["-i"], tmp_path / "corosync" / "qnetd" / "nssdb") == 1
     assert "`thirdvote enroll open`" in capfd.readouterr().err
     assert not (tmp_path / "corosync").exists()
+
+
+@pytest.fixture
+def database(tmp_path):
+    """Return the path of a certificate database that does not exist yet."""
+    (tmp_path / "corosync" / "qnetd").mkdir(parents=True)
+    return tmp_path / "corosync" / "qnetd" / "nssdb"
+
+
+@pytest.mark.parametrize("arguments", [[], ["-i", "-h"]], ids=["no operation", "help"])
+def test_certutil_prints_usage_and_changes_nothing(database, arguments, capfd):
+    assert run_certutil(arguments, database) == 0
+    assert "[-i|-s] [-c certificate] [-G] [-n cluster_name]" in capfd.readouterr().out
+    assert not database.exists()
+
+
+@pytest.mark.parametrize(
+    ("arguments", "status", "message"),
+    [
+        (["-x"], 1, "Invalid option: -x\n"),
+        (["-s", "-c"], 1, "Option -c requires an argument.\n"),
+        (["-s", "-n", "web", "-c", "missing"], 2, "Can't open certificate file missing\n"),
+        (["-s", "-c", "request"], 2, "You have to specify cluster name\n"),
+        (["-s", "-n", "web", "-c", "request"], 1, "Certificate database doesn't exists."),
+    ],
+    ids=["unknown option", "no value", "no request", "no cluster", "no database"],
+)
+def test_certutil_reports_what_is_missing(
+    database, tmp_path, monkeypatch, capfd, arguments, status, message
+):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "request").touch()
+
+    assert run_certutil(arguments, database) == status
+    assert capfd.readouterr().err.startswith(message)
+
+
+def test_cluster_name_is_escaped_in_the_request(tmp_path):
+    with fake_daemon(tmp_path / "s", b"OK\n") as requests:
+        assert run_query_tool(QNETD_TOOL, ["-p", str(tmp_path / "s"), "-lv", "-c", 'a"b\\c']) == 0
+    assert requests == [b'list verbose cluster "a\\"b\\\\c" \n']
+
+
+def test_unknown_option_sends_no_request(tmp_path, capfd):
+    with fake_daemon(tmp_path / "s", b"OK\n") as requests:
+        assert run_query_tool(QDEVICE_TOOL, ["-p", str(tmp_path / "s"), "-H", "-x"]) == 1
+    assert requests == []
+    assert capfd.readouterr() == (USAGE[QDEVICE_TOOL], f"{QDEVICE_TOOL}: invalid option -- 'x'\n")
+
+
+@pytest.mark.parametrize(
+    ("response", "status", "message"),
+    [
+        (b"Error\nNo such cluster\n", 4, "Error: No such cluster\n"),
+        (b"Maybe\n", 3, f"{QNETD_TOOL}: Unknown status line returned by IPC server\n"),
+        (b"A" * 5_000, 2, f"{QNETD_TOOL}: Internal error during IPC status line read\n"),
+    ],
+    ids=["error", "unknown status", "overlong status"],
+)
+def test_exit_status_depends_on_the_reply(tmp_path, capfd, response, status, message):
+    with fake_daemon(tmp_path / "s", response):
+        assert run_query_tool(QNETD_TOOL, ["-p", str(tmp_path / "s"), "-s"]) == status
+    assert capfd.readouterr() == ("", message)
