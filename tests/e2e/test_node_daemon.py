@@ -454,7 +454,7 @@ def test_daemon_acts_like_stock_daemon_with_stock_server(real_nodes, tmp_path):
         plan = run_thirdvote(first, "plan")
         assert "now: n1 and n2 have quorum with 3 of 3 votes, and the arbitrator votes" in plan
         forecast_pattern = (
-            "if n2 fails: +n1 takes over with 2 of 3 votes +then the cluster can lose neither "
+            "if n2 fails: +n1 regains quorum with 2 of 3 votes +then the cluster can lose neither "
             "another node nor the arbitrator"
         )
         assert re.search(forecast_pattern, plan)

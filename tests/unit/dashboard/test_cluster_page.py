@@ -251,11 +251,11 @@ def test_failure_outcomes_do_not_mention_votes():
     failures = forecast_failures(build_cluster(bounds=bounds))
 
     texts = {failure.title: failure.text for failure in failures}
-    assert texts["node 1 fails"] == "node 2 takes over within 9 s"
+    assert texts["node 1 fails"] == "node 2 regains quorum within 9 s"
     assert texts["the arbitrator fails"] == "node 1 and node 2 keep running"
     assert (
         texts["node 1 and node 2 lose contact"]
-        == "node 1 takes over within 9 s, node 2 loses quorum"
+        == "node 1 regains quorum within 9 s, node 2 loses quorum"
     )
     assert not any(failure.stops for failure in failures)
 
@@ -280,8 +280,8 @@ def test_next_failure_is_one_that_needs_the_vote():
     two_nodes = describe_next_failure(build_view(build_cluster()))
     four_nodes = describe_next_failure(build_view(build_four_node_cluster()))
 
-    assert two_nodes == "if a node fails, the other one takes over within 17 s"
-    assert four_nodes == "if 2 nodes fail, the others take over within 17 s"
+    assert two_nodes == "if a node fails, the other one regains quorum within 17 s"
+    assert four_nodes == "if 2 nodes fail, the others regain quorum within 17 s"
 
 
 def make_event(event_id, *, minutes_ago, kind, text="", node=1):

@@ -112,8 +112,8 @@ class _Wording(NamedTuple):
     """How much detail the text of an outcome has."""
 
     shows_votes: bool
-    # Appended to "takes over", such as " within 8 s".
-    takeover_suffix: str = ""
+    # Appended to "regains quorum", such as " within 8 s".
+    time_suffix: str = ""
 
 
 def describe_outcome(
@@ -121,20 +121,20 @@ def describe_outcome(
     step: NextFailure,
     names: NodeNames,
     before: ClusterState,
-    takeover_suffix: str | None = None,
+    time_suffix: str | None = None,
 ) -> str:
     """Describe what each partition does after a step from the state `before`.
 
-    The text has either vote counts, or the time of a takeover, depending on `takeover_suffix`:
+    The text has either vote counts, or the failover time, depending on `time_suffix`:
 
-        None             pve2 takes over with 2 of 3 votes
-        " within 8 s"    pve2 takes over within 8 s
-        ""               pve2 takes over
+        None             pve2 regains quorum with 2 of 3 votes
+        " within 8 s"    pve2 regains quorum within 8 s
+        ""               pve2 regains quorum
     """
-    if takeover_suffix is None:
+    if time_suffix is None:
         wording = _Wording(shows_votes=True)
     else:
-        wording = _Wording(shows_votes=False, takeover_suffix=takeover_suffix)
+        wording = _Wording(shows_votes=False, time_suffix=time_suffix)
     if _is_split_into_groups(step):
         return _describe_split_outcome(setup, step, names, before, wording)
     return _describe_each_partition(setup, step, names, before, wording)
@@ -143,7 +143,7 @@ def describe_outcome(
 def _describe_each_partition(
     setup: QuorumSetup, step: NextFailure, names: NodeNames, before: ClusterState, wording: _Wording
 ) -> str:
-    """Return a text such as "pve1 takes over, pve2 loses quorum"."""
+    """Return a text such as "pve1 regains quorum, pve2 loses quorum"."""
     if not step.state.partitions:
         return "the cluster loses quorum: no node is left"
 
@@ -187,7 +187,7 @@ def _describe_survival(
     *,
     is_singular: bool,
 ) -> str:
-    """Return "takes over" or "keeps running" for a partition that ends up with quorum."""
+    """Return "regains quorum" or "keeps running" for a partition that ends up with quorum."""
     node_votes = count_votes(setup, replace(partition, voted=frozenset()))
     needs_vote = node_votes < setup.quorum <= count_votes(setup, partition)
     is_unchanged = any(
@@ -195,7 +195,7 @@ def _describe_survival(
     )
     # A new partition that needs the arbitrator's vote has no quorum until that is granted.
     if needs_vote and not is_unchanged:
-        return f"{'takes' if is_singular else 'take'} over{wording.takeover_suffix}"
+        return f"{'regains' if is_singular else 'regain'} quorum{wording.time_suffix}"
     return f"{'keeps' if is_singular else 'keep'} running"
 
 

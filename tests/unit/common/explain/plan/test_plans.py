@@ -45,12 +45,12 @@ def test_small_cluster_plan_names_nodes():
     assert describe_steps(uniform_setup(2, FFSPLIT)) == [
         (
             "pve1 fails",
-            "pve2 takes over with 2 of 3 votes",
+            "pve2 regains quorum with 2 of 3 votes",
             "then the cluster can lose neither another node nor the arbitrator",
         ),
         (
             "pve2 fails",
-            "pve1 takes over with 2 of 3 votes",
+            "pve1 regains quorum with 2 of 3 votes",
             "then the cluster can lose neither another node nor the arbitrator",
         ),
         (
@@ -60,7 +60,7 @@ def test_small_cluster_plan_names_nodes():
         ),
         (
             "pve1 and pve2 lose contact",
-            "pve1 takes over with 2 of 3 votes, pve2 loses quorum with 1",
+            "pve1 regains quorum with 2 of 3 votes, pve2 loses quorum with 1",
             "then the cluster can lose any one more node, but not the arbitrator",
         ),
     ]
@@ -77,7 +77,7 @@ def test_equivalent_nodes_are_named_together():
 
 @pytest.mark.parametrize(
     ("has_ha_guests", "outcome"),
-    [(False, "pve2 takes over with 2 of 3 votes"), (True, "pve2 still has no quorum")],
+    [(False, "pve2 regains quorum with 2 of 3 votes"), (True, "pve2 still has no quorum")],
 )
 def test_ha_guests_prevent_takeover_after_split(has_ha_guests, outcome):
     """On Proxmox VE, node 2 does not know which HA guests node 1 has started since the split."""
@@ -103,7 +103,7 @@ def test_large_cluster_plan_counts_nodes():
     failure, outcome, _ = even_split
     assert failure == "split 3|3"
     assert outcome == (
-        "the side with the lowest node id takes over with 4 of 7 votes, the other loses "
+        "the side with the lowest node id regains quorum with 4 of 7 votes, the other loses "
         "quorum with 3"
     )
 
@@ -251,7 +251,7 @@ def test_scenes_form_a_tree():
         "after": "0",
         "event": {"kind": "node", "any_of": [1], "sizes": None},
         "title": "pve1 fails",
-        "text": "pve2 takes over with 2 of 3 votes",
+        "text": "pve2 regains quorum with 2 of 3 votes",
         "margin": "then the cluster can lose neither another node nor the arbitrator",
         "may_still_fail": 0,
         "arbitrator": True,
