@@ -14,8 +14,8 @@ from thirdvote.cli.doctor.observations import (
     ArbitratorFacts,
     CertificateSummary,
     ControlSocketState,
+    DaemonFacts,
     DatabaseFacts,
-    DeviceFacts,
     FileSystem,
     NodeFacts,
     ProbeResult,
@@ -72,7 +72,7 @@ quorum {
 }
 """
 
-DEVICE = DeviceFacts(
+DEVICE = DaemonFacts(
     "Connected", True, "192.0.2.20:5403", "Fifty-Fifty split", "Supported", 2500, "", "now"
 )
 
@@ -81,7 +81,7 @@ PROBE = ProbeResult(
     server_tls="required",
     used_tls=True,
     round_trip_s=0.001,
-    server=SERVER,
+    server_certificate=SERVER,
     server_has_trusted_issuer=True,
 )
 
@@ -127,26 +127,26 @@ def make_node_facts(**changes):
     """Return the facts of a healthy node, with these fields changed."""
     healthy = NodeFacts(
         where="n1",
-        conf="/etc/corosync/corosync.conf",
+        conf_path="/etc/corosync/corosync.conf",
         conf_text=CONF,
         units=UNITS,
-        in_force={
+        runtime_conf={
             "totem.config_version": "5",
             "quorum.device.net.host": "192.0.2.20",
             "quorum.device.votes": "1",
         },
         quorum=make_quorum_status("A,V,NMW", "A,V,NMW"),
-        device=DEVICE,
+        daemon=DEVICE,
         database=DatabaseFacts(
             True,
             0o770,
             authorities=(AUTHORITY,),
-            cluster=CLUSTER,
+            certificate=CLUSTER,
             has_key=True,
             has_trusted_issuer=True,
         ),
         addresses=("192.0.2.1",),
-        resolved=("192.0.2.20",),
+        arbitrator_addresses=("192.0.2.20",),
         probe=PROBE,
     )
     return replace(healthy, **changes)
@@ -156,14 +156,14 @@ def make_arbitrator_facts(**changes):
     """Return the facts of a healthy arbitrator, with these fields changed."""
     healthy = ArbitratorFacts(
         where="this host",
-        stock=False,
-        data="/var/lib/thirdvote",
-        answer=ControlSocketState.ANSWERS,
+        is_stock=False,
+        data_dir="/var/lib/thirdvote",
+        control_state=ControlSocketState.RESPONDING,
         status=STATUS,
         clusters=(build_cluster(),),
         listen_port=5403,
         file_system=FileSystem(1 << 40, "ext4", False),
-        certificates=(AUTHORITY.fingerprint, SERVER.fingerprint),
+        fingerprints=(AUTHORITY.fingerprint, SERVER.fingerprint),
         addresses=("192.0.2.20",),
         may_be_node=True,
     )

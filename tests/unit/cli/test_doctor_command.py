@@ -64,7 +64,7 @@ def test_healthy_node_prints_all_well(examiner, capsys):
 
 def test_failure_has_evidence_and_a_remedy(examiner, capsys):
     node = make_node_facts(
-        device=None, quorum=make_quorum_status("NR", "A,V,NMW"), device_problem="no socket"
+        daemon=None, quorum=make_quorum_status("NR", "A,V,NMW"), daemon_problem="no socket"
     )
     examiner.results = [make_observations(node)]
 
@@ -114,7 +114,7 @@ def exposed_key_facts(path):
     """Create a world-readable key file, and return observations that report it."""
     path.touch()
     path.chmod(0o644)
-    key = FileFacts(str(path), mode=0o644, user=0, is_folder=False, is_secret=True)
+    key = FileFacts(str(path), mode=0o644, owner_uid=0, is_directory=False, is_secret=True)
     return make_observations(arbitrators=(make_arbitrator_facts(where="n1", files=(key,)),))
 
 

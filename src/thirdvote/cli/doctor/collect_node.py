@@ -10,7 +10,7 @@ import re
 import time
 from dataclasses import replace
 
-from thirdvote.cli.doctor.observations import CONNECTED, DeviceFacts, NodeFacts, SystemdUnit
+from thirdvote.cli.doctor.observations import CONNECTED, DaemonFacts, NodeFacts, SystemdUnit
 from thirdvote.cli.doctor.remote import (
     COMMAND_TIMEOUT_S,
     EXIT_TIMEOUT,
@@ -55,7 +55,7 @@ _UNIT_PROPERTIES = ("-p", "Id", "-p", "LoadState", "-p", "ActiveState", "-p", "U
 # A key of the running configuration in corosync-cmapctl, such as `totem.token (u32) = 3000`.
 _CMAP_ENTRY_RE = re.compile(r"^(\S+) \(\w+\) = (.*)$", re.MULTILINE)
 # A field in corosync-qdevice-tool, such as `State: Connected`.
-_DEVICE_FIELD_RE = re.compile(r"^([A-Z][\w ()-]*?):[ \t]+(.*?)[ \t]*$", re.MULTILINE)
+_DAEMON_FIELD_RE = re.compile(r"^([A-Z][\w ()-]*?):[ \t]+(.*?)[ \t]*$", re.MULTILINE)
 # A link's address in corosync-cfgtool, if it is a loopback address: `addr = 127.0.1.1`.
 _LOOPBACK_LINK_RE = re.compile(r"^\s*(?:addr|id)\s*=\s*(127\.[0-9.]+|::1)\s*$", re.MULTILINE)
 # An address in the output of `ip address`, such as `inet 192.0.2.11`.
@@ -76,7 +76,7 @@ def collect(host: RemoteHost, is_this_host: bool) -> NodeFacts:
     check_is_root(host)
     clock_ahead_s = None if is_this_host else _measure_clock_offset(host)
     node = _collect_basics(host, COMMAND_TIMEOUT_S)
-    is_proxmox = node.conf == PROXMOX_CONF_PATH
+    is_proxmox = node.conf_path == PROXMOX_CONF_PATH
 
     cmap_text = _read_output(host, "corosync-cmapctl")
     ordering = _read_output(host, "systemctl", "show", "-p", "Before", QDEVICE_UNIT)
@@ -89,12 +89,12 @@ def collect(host: RemoteHost, is_this_host: bool) -> NodeFacts:
 
     node = replace(
         node,
-        old_version=running_cluster.parse_version_error(_read_output(host, "corosync", "-v")),
+        version_problem=running_cluster.parse_version_error(_read_output(host, "corosync", "-v")),
         conf_problem=running_cluster.parse_conf_error(
             _read_output(host, *running_cluster.CONF_TEST_COMMAND)
         ),
         missing_programs=tuple(_run_script(host, FIND_MISSING_SCRIPT, *PROGRAMS).split()),
-        in_force=dict(_CMAP_ENTRY_RE.findall(cmap_text)),
+        runtime_conf=dict(_CMAP_ENTRY_RE.findall(cmap_text)),
         addresses=query_addresses(host),
         clock_ahead_s=clock_ahead_s,
         clock_synchronized=is_clock_synchronized(host),
@@ -183,13 +183,13 @@ def _collect_basics(host: Host, timeout_s: float) -> NodeFacts:
     loopback_match = _LOOPBACK_LINK_RE.search(run("corosync-cfgtool", "-s").text)
     node = NodeFacts(
         where=host.name,
-        conf=conf_path,
+        conf_path=conf_path,
         conf_text=conf.text if conf.status == 0 else None,
         units=units,
-        loopback=loopback_match[1] if loopback_match else "",
+        loopback_address=loopback_match[1] if loopback_match else "",
     )
     node = _with_quorum(node, run("corosync-quorumtool", "-s"))
-    return _with_device(node, host, run("corosync-qdevice-tool", "-s", "-v"))
+    return _with_daemon(node, host, run("corosync-qdevice-tool", "-s", "-v"))
 
 
 def _with_quorum(node: NodeFacts, result: CommandResult) -> NodeFacts:
@@ -202,34 +202,34 @@ def _with_quorum(node: NodeFacts, result: CommandResult) -> NodeFacts:
         return replace(node, quorum_problem=str(error))
 
 
-def _with_device(node: NodeFacts, host: Host, result: CommandResult) -> NodeFacts:
-    device = _parse_device_status(result.text) if result.status == 0 else None
-    if device is not None and device.state == CONNECTED:
-        return replace(node, device=device)
+def _with_daemon(node: NodeFacts, host: Host, result: CommandResult) -> NodeFacts:
+    daemon = _parse_daemon_status(result.text) if result.status == 0 else None
+    if daemon is not None and daemon.state == CONNECTED:
+        return replace(node, daemon=daemon)
 
-    log_lines = _read_device_log(host) if node.units else []
-    if device is not None:
+    log_lines = _read_daemon_log(host) if node.units else []
+    if daemon is not None:
         connection_lines = [line for line in log_lines if "connect" in line.lower()]
-        return replace(node, device=device, device_log=_last_line(connection_lines or log_lines))
+        return replace(node, daemon=daemon, daemon_log=_last_line(connection_lines or log_lines))
     return replace(
         node,
-        device_hangs=result.status == EXIT_TIMEOUT,
-        is_device_tool_missing=result.status == EXIT_NOT_FOUND,
-        device_problem=result.last_line,
-        device_log=_last_line(log_lines),
+        daemon_hangs=result.status == EXIT_TIMEOUT,
+        is_daemon_tool_missing=result.status == EXIT_NOT_FOUND,
+        daemon_problem=result.last_line,
+        daemon_log=_last_line(log_lines),
     )
 
 
-def _parse_device_status(text: str) -> DeviceFacts | None:
+def _parse_daemon_status(text: str) -> DaemonFacts | None:
     """Parse the output of `corosync-qdevice-tool -sv`. Return None if it is not recognized."""
     general_text, _, net_text = text.partition("Qdevice-net information")
-    general = dict(_DEVICE_FIELD_RE.findall(general_text))
-    net = dict(_DEVICE_FIELD_RE.findall(net_text))
+    general = dict(_DAEMON_FIELD_RE.findall(general_text))
+    net = dict(_DAEMON_FIELD_RE.findall(net_text))
     if "State" not in net:
         return None
     interval = general.get("HB interval", "")
     poll_timer = net.get("Poll timer running", "")
-    return DeviceFacts(
+    return DaemonFacts(
         state=net["State"],
         is_casting=("cast vote" in poll_timer) if poll_timer.startswith("Yes") else None,
         qnetd_host=net.get("QNetd host", ""),
@@ -241,7 +241,7 @@ def _parse_device_status(text: str) -> DeviceFacts | None:
     )
 
 
-def _read_device_log(host: Host) -> list[str]:
+def _read_daemon_log(host: Host) -> list[str]:
     units = ("-u", QDEVICE_UNIT, "-u", NODE_DAEMON_UNIT)
     log = _read_output(host, "journalctl", *units, "-n", str(LOG_LINES), "-o", "cat", "--no-pager")
     return log.strip().splitlines()
@@ -283,7 +283,7 @@ def _with_connection(node: NodeFacts, host: RemoteHost, conf: ConfigMap) -> Node
         node = replace(
             node,
             database=credentials.database,
-            resolved=resolved,
+            arbitrator_addresses=resolved,
             is_in_hosts_file=is_in_hosts_file(host, device.host),
         )
         if not resolved:
@@ -293,7 +293,7 @@ def _with_connection(node: NodeFacts, host: RemoteHost, conf: ConfigMap) -> Node
         address = device.host
         if len(resolved) > 1:
             address = find_reachable_address(host, device.host, device.port)
-            node = replace(node, always_first=find_fixed_first_address(host, device.host))
+            node = replace(node, fixed_first_address=find_fixed_first_address(host, device.host))
         cluster_name = conf.value("totem.cluster_name") or ""
         result = probe.probe(host, address, device.port, cluster_name, tls, credentials)
         return replace(node, probe=result)

@@ -23,7 +23,7 @@ from thirdvote.node_setup.sbd import SbdConfig
 if TYPE_CHECKING:
     from thirdvote.common.explain.arbitrator_health import ArbitratorProblem
 
-# The value of `DeviceFacts.state` while the daemon is connected to the arbitrator.
+# The value of `DaemonFacts.state` while the daemon is connected to the arbitrator.
 CONNECTED = "Connected"
 
 
@@ -54,7 +54,7 @@ class DatabaseFacts:
     # The CAs that the node trusts.
     authorities: tuple[CertificateSummary, ...] = ()
     # The cluster's client certificate, and whether its private key is present.
-    cluster: CertificateSummary | None = None
+    certificate: CertificateSummary | None = None
     has_key: bool = False
     # Whether one of `authorities` issued the cluster's certificate.
     has_trusted_issuer: bool = False
@@ -83,7 +83,7 @@ class ProbeResult:
     used_tls: bool = False
     round_trip_s: float | None = None
     # The arbitrator's certificate, and whether a CA that the node trusts issued it.
-    server: CertificateSummary | None = None
+    server_certificate: CertificateSummary | None = None
     server_has_trusted_issuer: bool = False
 
 
@@ -99,7 +99,7 @@ class SystemdUnit:
 
 
 @dataclass(frozen=True, slots=True)
-class DeviceFacts:
+class DaemonFacts:
     """The status of the device's daemon, as shown by `corosync-qdevice-tool -sv`."""
 
     # "Connected", "Connecting", "Connect failed" or "Disconnected".
@@ -122,19 +122,19 @@ class NodeFacts:
 
     where: str
     # The path of corosync.conf. On Proxmox VE, this is the editable file in /etc/pve.
-    conf: str
+    conf_path: str
     # None if the file cannot be read.
     conf_text: str | None = None
     # Why Corosync would not start with this file.
     conf_problem: str = ""
     # An error message if the installed Corosync is too old.
-    old_version: str = ""
+    version_problem: str = ""
     missing_programs: tuple[str, ...] = ()
     units: tuple[SystemdUnit, ...] = ()
     # Corosync's runtime configuration (cmap). Empty if Corosync is not running.
-    in_force: Mapping[str, str] = field(default_factory=dict)
+    runtime_conf: Mapping[str, str] = field(default_factory=dict)
     # The loopback address that Corosync uses for a link, if any.
-    loopback: str = ""
+    loopback_address: str = ""
 
     # The output of corosync-quorumtool, or why there is none.
     quorum: QuorumStatus | None = None
@@ -142,21 +142,21 @@ class NodeFacts:
     quorum_hangs: bool = False
 
     # The output of corosync-qdevice-tool, or why there is none.
-    device: DeviceFacts | None = None
-    device_problem: str = ""
-    device_hangs: bool = False
+    daemon: DaemonFacts | None = None
+    daemon_problem: str = ""
+    daemon_hangs: bool = False
     # corosync-qdevice-tool is not installed, so the daemon could not be queried.
-    is_device_tool_missing: bool = False
+    is_daemon_tool_missing: bool = False
     # A recent line of the daemon's log, if the daemon is stopped or disconnected.
-    device_log: str = ""
+    daemon_log: str = ""
 
     database: DatabaseFacts | None = None
     # The node's own addresses.
     addresses: tuple[str, ...] = ()
     # The addresses to which quorum.device.net.host resolves on this node.
-    resolved: tuple[str, ...] = ()
+    arbitrator_addresses: tuple[str, ...] = ()
     # The address that the resolver always returns first, if there are several.
-    always_first: str = ""
+    fixed_first_address: str = ""
     # Whether the name resolves without a name server.
     is_in_hosts_file: bool = False
     resolve_problem: str = ""
@@ -177,7 +177,7 @@ class NodeFacts:
     outdated_guard_files: tuple[str, ...] = ()
 
     # The command to run on the local host to set the timeouts of this node's cluster.
-    tune: str = "thirdvote tune"
+    tune_command: str = "thirdvote tune"
 
     @property
     def document(self) -> ConfigDocument | None:
@@ -196,8 +196,8 @@ class FileFacts:
 
     path: str
     mode: int
-    user: int
-    is_folder: bool
+    owner_uid: int
+    is_directory: bool
     # True if it holds a private key, or is a socket that controls the arbitrator.
     is_secret: bool
 
@@ -214,12 +214,12 @@ class FileSystem:
 class ControlSocketState(Enum):
     """The outcome of querying an arbitrator over its local socket."""
 
-    ANSWERS = auto()
+    RESPONDING = auto()
     NOT_RUNNING = auto()
     # The current user has no permission to use the socket.
-    CLOSED = auto()
+    PERMISSION_DENIED = auto()
     # The arbitrator seems to be running, but does not respond.
-    SILENT = auto()
+    UNRESPONSIVE = auto()
     # The arbitrator responds, but is not the leader of its group.
     STANDBY = auto()
 
@@ -243,11 +243,11 @@ class ArbitratorFacts:
 
     where: str
     # True for corosync-qnetd, for which most of the fields below keep their defaults.
-    stock: bool
+    is_stock: bool
     # The path of the data directory.
-    data: str
+    data_dir: str
     # Whether the arbitrator responded to our query.
-    answer: ControlSocketState
+    control_state: ControlSocketState
     # The error message, if the arbitrator did not respond.
     error_message: str = ""
     # The settings that `doctor` loaded. The running arbitrator may use different ones.
@@ -258,7 +258,7 @@ class ArbitratorFacts:
     clusters: tuple[Cluster, ...] = ()
     stock_clusters: tuple[StockCluster, ...] = ()
     # The name and condition of each known cluster that has no connected node.
-    absent: tuple[tuple[str, Condition], ...] = ()
+    offline_clusters: tuple[tuple[str, Condition], ...] = ()
 
     # None stands for all addresses.
     listen_host: str | None = None
@@ -266,25 +266,25 @@ class ArbitratorFacts:
     # Why the port does not respond.
     port_problem: str = ""
     # The ID of the process that holds the lock on the data directory.
-    holder: int | None = None
+    lock_owner_pid: int | None = None
     # If the arbitrator is not running: another program that listens on its port.
-    port_user: str = ""
+    port_listener: str = ""
     # The data directory of that program, if it is an arbitrator too.
-    running_data: str = ""
+    listener_data_dir: str = ""
 
     files: tuple[FileFacts, ...] = ()
     # The user ID that owns the data directory.
-    user: int = 0
+    owner_uid: int = 0
     # None if there is no data directory.
     file_system: FileSystem | None = None
     ledger_problem: str = ""
 
     # The fingerprints of the arbitrator's server and CA certificates.
-    certificates: tuple[str, ...] = ()
+    fingerprints: tuple[str, ...] = ()
     # Problems that the next start would have. If thirdvote responds, they are in `status` instead.
     certificate_problems: tuple[ArbitratorProblem, ...] = ()
     # The serial numbers of revoked cluster certificates.
-    revoked: tuple[str, ...] = ()
+    revoked_serials: tuple[str, ...] = ()
 
     units: tuple[SystemdUnit, ...] = ()
     # The addresses of the local host.

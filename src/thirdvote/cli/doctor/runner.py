@@ -116,7 +116,7 @@ def examine(options: DoctorOptions, connections: SshMultiplexer) -> CollectedDat
                 continue
             host, node = result
             if options.node_names:
-                node = replace(node, tune=_remote_tune_command(options))
+                node = replace(node, tune_command=_remote_tune_command(options))
             hosts[host.name] = host
             nodes.append(node)
 
@@ -126,7 +126,7 @@ def examine(options: DoctorOptions, connections: SshMultiplexer) -> CollectedDat
         now=datetime.now(UTC),
         arbitrators=tuple(arbitrators),
         nodes=tuple(nodes),
-        not_reached=unreachable,
+        unreachable_nodes=unreachable,
         clock_synchronized=clock_synchronized,
         where=THIS_HOST,
         dependencies=node_dependencies,
@@ -174,7 +174,7 @@ def _is_unused(arbitrator: ArbitratorFacts) -> bool:
     This is common on nodes: the package starts an arbitrator, and its data outlives the service.
     """
     is_enabled = any(unit.is_enabled for unit in arbitrator.units)
-    return arbitrator.answer is ControlSocketState.NOT_RUNNING and not is_enabled
+    return arbitrator.control_state is ControlSocketState.NOT_RUNNING and not is_enabled
 
 
 def _nothing_to_examine_error(options: DoctorOptions) -> UserError:
@@ -212,7 +212,7 @@ def _list_peers(
     if document is None:
         return []
     local_entry = _find_nodelist_entry(node)
-    is_proxmox = node.conf == running_cluster.PROXMOX_CONF_PATH
+    is_proxmox = node.conf_path == running_cluster.PROXMOX_CONF_PATH
     return [
         _RemoteNode(
             entry.label, partial(connect_to_node, entry, options.ssh, is_proxmox, connections)
@@ -263,7 +263,7 @@ def _find_dependencies(
 
     examined_entries = [node_host.node for node_host in examined]
     unexamined = tuple(entry for entry in cluster.nodes if entry not in examined_entries)
-    is_proxmox = nodes[0].conf == running_cluster.PROXMOX_CONF_PATH
+    is_proxmox = nodes[0].conf_path == running_cluster.PROXMOX_CONF_PATH
     running = RunningCluster(cluster, "", is_proxmox, tuple(examined), unexamined)
     try:
         return (

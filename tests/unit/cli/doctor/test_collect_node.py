@@ -14,7 +14,7 @@ from tests.unit.node_setup.test_running_cluster import DEVICE as MEMBERS
 from tests.unit.node_setup.test_running_cluster import QUORUM_HEADER
 from thirdvote.cli.doctor import collect_node
 from thirdvote.cli.doctor.collect_node import collect
-from thirdvote.cli.doctor.observations import DatabaseFacts, DeviceFacts, ProbeStage, SystemdUnit
+from thirdvote.cli.doctor.observations import DaemonFacts, DatabaseFacts, ProbeStage, SystemdUnit
 from thirdvote.cli.doctor.probe import (
     private_temp_directory,
     read_certificates,
@@ -106,7 +106,7 @@ def test_collects_healthy_node(tmp_path):
     host = fake_host(tmp_path)
     node = collect(host, is_this_host=True)
     assert node.where == "n1"
-    assert node.conf == "/etc/corosync/corosync.conf"
+    assert node.conf_path == "/etc/corosync/corosync.conf"
     assert node.clock_ahead_s is None
     assert node.clock_synchronized is False
     assert node.conf_text == (host.root / "corosync/corosync.conf").read_text()
@@ -114,13 +114,13 @@ def test_collects_healthy_node(tmp_path):
         SystemdUnit("corosync", is_active=True, is_enabled=True),
         SystemdUnit("corosync-qdevice", is_active=False, is_enabled=False, has_failed=True),
     )
-    assert node.in_force == {"quorum.device.votes": "1", "totem.cluster_name": "my office"}
+    assert node.runtime_conf == {"quorum.device.votes": "1", "totem.cluster_name": "my office"}
     assert node.quorum.total_votes == 3
     assert node.addresses == ("192.0.2.1", "2001:db8::1")
-    assert node.resolved == ("127.0.0.1",)
+    assert node.arbitrator_addresses == ("127.0.0.1",)
 
     last_poll = "2026-11-24T04:13:14 (cast vote)"
-    assert node.device == DeviceFacts(
+    assert node.daemon == DaemonFacts(
         state="Connected",
         is_casting=True,
         qnetd_host="192.0.2.20:5403",
@@ -142,7 +142,7 @@ def test_poll_timer_without_vote_is_parsed(tmp_path, timer, is_casting):
 
     node = collect_node.collect_quick(host)
 
-    assert node.device.is_casting is is_casting
+    assert node.daemon.is_casting is is_casting
 
 
 @pytest.mark.parametrize(
@@ -154,7 +154,7 @@ def test_loopback_ring_address_is_detected(tmp_path, address, expected):
 
     node = collect_node.collect_quick(host)
 
-    assert node.loopback == expected
+    assert node.loopback_address == expected
 
 
 def test_collects_errors_of_stopped_daemons(tmp_path):
@@ -168,10 +168,10 @@ def test_collects_errors_of_stopped_daemons(tmp_path):
     assert node.quorum is None
     assert node.quorum_problem == "Cannot initialize"
     assert node.quorum_hangs is False
-    assert node.device is None
-    assert node.device_problem == "no socket"
-    assert node.device_hangs is False
-    assert node.device_log == "the vote is lost"
+    assert node.daemon is None
+    assert node.daemon_problem == "no socket"
+    assert node.daemon_hangs is False
+    assert node.daemon_log == "the vote is lost"
 
 
 def test_non_root_user_is_reported_as_the_cause(tmp_path):
@@ -192,8 +192,8 @@ def test_collects_last_connection_error_from_log(tmp_path):
 
     node = collect_node.collect_quick(host)
 
-    assert node.device.state == "Connect failed"
-    assert node.device_log == "no connection: refused"
+    assert node.daemon.state == "Connect failed"
+    assert node.daemon_log == "no connection: refused"
 
 
 def test_hung_daemons_time_out(tmp_path, monkeypatch):
@@ -204,8 +204,8 @@ def test_hung_daemons_time_out(tmp_path, monkeypatch):
 
     assert node.quorum is None
     assert node.quorum_hangs is True
-    assert node.device is None
-    assert node.device_hangs is True
+    assert node.daemon is None
+    assert node.daemon_hangs is True
 
 
 @pytest.mark.parametrize(
@@ -244,7 +244,7 @@ def test_proxmox_conf_takes_precedence(tmp_path):
     (host.root / "pve/corosync.conf").write_text("other\n")
     node = collect(host, is_this_host=True)
 
-    assert node.conf == "/etc/pve/corosync.conf"
+    assert node.conf_path == "/etc/pve/corosync.conf"
     assert node.conf_text == "other\n"
     assert node.probe is None, "the file names no arbitrator"
     assert node.database is None, "the file names no arbitrator"
@@ -257,13 +257,13 @@ def test_local_conf_is_read_if_pmxcfs_hangs(tmp_path):
 
     node = collect_node.collect_quick(host)
 
-    assert node.conf == "/etc/corosync/corosync.conf"
+    assert node.conf_path == "/etc/corosync/corosync.conf"
     assert "office" in node.conf_text
 
 
 def test_unresolvable_name_is_reported(tmp_path):
     node = collect(fake_host(tmp_path, getent="exit 2"), is_this_host=True)
-    assert node.resolved == ()
+    assert node.arbitrator_addresses == ()
     assert node.resolve_problem == "status 2"
     assert node.probe is None
 
@@ -296,7 +296,7 @@ def test_cmap_is_used_if_conf_is_invalid(tmp_path):
     (host.root / "corosync/corosync.conf").write_text("quorum {\n  two_node: 1 # broken since\n}\n")
     node = collect(host, is_this_host=True)
 
-    assert node.resolved == ("127.0.0.1",)
+    assert node.arbitrator_addresses == ("127.0.0.1",)
     assert node.probe.passed == ProbeStage.NOTHING
 
 
@@ -333,7 +333,7 @@ def test_reads_node_certificates(tmp_path, with_certificate):
         problem="",
         hint="",
         authorities=(summarize_certificate(authority.certificate),),
-        cluster=summary,
+        certificate=summary,
         has_key=with_certificate,
         has_trusted_issuer=with_certificate,
     )

@@ -67,9 +67,9 @@ def test_healthy_cluster_has_its_vote():
             VoteStatus.NOT_EVERYWHERE,
             "but n2 would have no quorum alone",
         ),
-        ({"device": None}, VoteStatus.NOT_EVERYWHERE, "but n1 would have no quorum alone"),
+        ({"daemon": None}, VoteStatus.NOT_EVERYWHERE, "but n1 would have no quorum alone"),
         (
-            {"device": None, "is_device_tool_missing": True, "units": (THIRDVOTE_UNIT,)},
+            {"daemon": None, "is_daemon_tool_missing": True, "units": (THIRDVOTE_UNIT,)},
             VoteStatus.HEALTHY,
             "the cluster has its third vote",
         ),
@@ -106,7 +106,7 @@ def test_healthy_cluster_has_its_vote():
             VoteStatus.UNKNOWN,
             "corosync is running but does not answer",
         ),
-        ({"quorum": None, "device": None}, VoteStatus.UNKNOWN, "corosync is not running"),
+        ({"quorum": None, "daemon": None}, VoteStatus.UNKNOWN, "corosync is not running"),
     ],
     ids=[
         "device with three votes",
@@ -151,7 +151,7 @@ def test_wait_for_all_is_explained():
 
 
 def test_deliberately_lone_node_gets_no_remedy():
-    status = node_status(quorum=LONE_NODE_QUORUM, device=None)
+    status = node_status(quorum=LONE_NODE_QUORUM, daemon=None)
     assert "runs alone on purpose" in dict(status.details)["why"]
     assert status.remedy == ()
 
@@ -190,7 +190,7 @@ def test_deliberately_lone_node_gets_no_remedy():
 def test_missing_vote_is_explained(flags, device, reason, row_text):
     status = node_status(
         quorum=replace(make_quorum_status(flags, "A,V,NMW"), total_votes=2, device_votes=0),
-        device=replace(DEVICE, **device),
+        daemon=replace(DEVICE, **device),
     )
     details = dict(status.details)
 
@@ -203,7 +203,7 @@ def test_missing_vote_is_explained(flags, device, reason, row_text):
 def test_stopped_daemon_is_shown_with_its_log():
     without_vote = replace(make_quorum_status("NR", "A,V,NMW"), total_votes=2, device_votes=0)
     status = node_status(
-        quorum=without_vote, device=None, device_log="invalid option", units=(THIRDVOTE_UNIT,)
+        quorum=without_vote, daemon=None, daemon_log="invalid option", units=(THIRDVOTE_UNIT,)
     )
 
     assert "thirdvote-node is not running" in dict(status.details)["why"]

@@ -48,7 +48,7 @@ class FakeHosts:
         )
         monkeypatch.setattr(collect_arbitrator, "is_stock_arbitrator", lambda: self.has_stock)
         monkeypatch.setattr(
-            collect_arbitrator, "collect_stock", lambda host: make_arbitrator_facts(stock=True)
+            collect_arbitrator, "collect_stock", lambda host: make_arbitrator_facts(is_stock=True)
         )
         monkeypatch.setattr(collect_node, "is_node", lambda host: host.name in self.nodes)
         monkeypatch.setattr(collect_node, "collect", self._collect)
@@ -111,7 +111,7 @@ def test_both_arbitrators_of_a_host_are_examined(hosts):
     hosts.has_arbitrator = hosts.has_stock = True
     observations = run_examine().observations
 
-    assert [host.stock for host in observations.arbitrators] == [False, True]
+    assert [host.is_stock for host in observations.arbitrators] == [False, True]
     assert observations.nodes == ()
     assert observations.clock_synchronized is True
 
@@ -150,7 +150,7 @@ def test_node_finds_itself_in_node_list(hosts, changes):
     observations = run_examine().observations
 
     assert [host.where for host in observations.nodes] == ["n1 (this host)"]
-    hints = {name: error.hint for name, error in observations.not_reached.items()}
+    hints = {name: error.hint for name, error in observations.unreachable_nodes.items()}
     assert hints == {"n2": "copy a key"}
 
 
@@ -166,8 +166,8 @@ def test_named_nodes_replace_local_node(hosts):
     observations = run_examine("a", "b").observations
 
     assert [host.where for host in observations.nodes] == ["a"]
-    assert [*observations.not_reached] == ["b"]
-    assert observations.nodes[0].tune == "thirdvote tune a b", "this host is in no cluster"
+    assert [*observations.unreachable_nodes] == ["b"]
+    assert observations.nodes[0].tune_command == "thirdvote tune a b", "this host is in no cluster"
 
 
 def test_role_limits_what_is_examined(hosts):
@@ -185,7 +185,7 @@ def test_unused_arbitrator_on_node_is_skipped(hosts, monkeypatch):
     enabled = SystemdUnit("thirdvote", is_enabled=True, is_active=False)
     for unit, count in ((disabled, 0), (enabled, 1)):
         stopped = make_arbitrator_facts(
-            answer=ControlSocketState.NOT_RUNNING, status={}, units=(unit,)
+            control_state=ControlSocketState.NOT_RUNNING, status={}, units=(unit,)
         )
         monkeypatch.setattr(
             collect_arbitrator, "collect", lambda host, settings, stopped=stopped: stopped
@@ -205,7 +205,7 @@ DEBIAN_DEFAULT_CONF = (
 def test_default_corosync_on_arbitrator_is_not_a_node(hosts, changes):
     hosts.nodes = {
         "this host": make_node_facts(
-            where="this host", conf_text=DEBIAN_DEFAULT_CONF, in_force={}, **changes
+            where="this host", conf_text=DEBIAN_DEFAULT_CONF, runtime_conf={}, **changes
         )
     }
     assert len(run_examine().observations.nodes) == 1
@@ -220,14 +220,14 @@ def test_stopped_arbitrator_without_unit_is_examined(hosts, monkeypatch):
     hosts.has_arbitrator = True
     hosts.nodes = {
         "this host": make_node_facts(
-            where="this host", conf_text=DEBIAN_DEFAULT_CONF, in_force={}, quorum=None
+            where="this host", conf_text=DEBIAN_DEFAULT_CONF, runtime_conf={}, quorum=None
         )
     }
     monkeypatch.setattr(
         collect_arbitrator,
         "collect",
         lambda host, settings: make_arbitrator_facts(
-            answer=ControlSocketState.NOT_RUNNING, status={}, units=()
+            control_state=ControlSocketState.NOT_RUNNING, status={}, units=()
         ),
     )
     observations = run_examine().observations
