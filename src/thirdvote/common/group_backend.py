@@ -85,10 +85,10 @@ class GroupBackend(Protocol):
     def share_files(self, data: Path, ledger: str, term: int) -> None:
         """Store changed certificates and tokens where the next leader will find them."""
 
-    def create_invitation(self, data: Path, ledger: str, authority_mark: str) -> dict[str, Any]:
+    def create_invitation(self, data: Path, ledger: str, ca_fingerprint: str) -> dict[str, Any]:
         """Return the ledger URL and the keys for an arbitrator that joins.
 
-        `authority_mark` is a CA's fingerprint. The call fails if that CA has been replaced.
+        The call fails if the CA with the fingerprint `ca_fingerprint` has been replaced.
         """
 
 
@@ -137,7 +137,7 @@ class NoGroup(GroupBackend):
     def share_files(self, data: Path, ledger: str, term: int) -> None:
         pass
 
-    def create_invitation(self, data: Path, ledger: str, authority_mark: str) -> dict[str, Any]:
+    def create_invitation(self, data: Path, ledger: str, ca_fingerprint: str) -> dict[str, Any]:
         raise UserError(
             "this arbitrator has its ledger for itself, so no other can join",
             "run `thirdvote enroll arbitrator` on the leader of a group",

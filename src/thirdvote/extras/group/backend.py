@@ -93,7 +93,7 @@ class EtcdGroup(GroupBackend):
 
         SharedFiles(data, ledger).share(term)
 
-    def create_invitation(self, data: Path, ledger: str, authority_mark: str) -> dict[str, Any]:
+    def create_invitation(self, data: Path, ledger: str, ca_fingerprint: str) -> dict[str, Any]:
         from thirdvote.extras.group import group_join
 
-        return group_join.create_invitation(data, ledger, authority_mark)
+        return group_join.create_invitation(data, ledger, ca_fingerprint)
