@@ -14,7 +14,9 @@ from typing import TYPE_CHECKING, Any
 
 from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Cluster, Condition, Group
+from thirdvote.core.model.node_names import NodeNames
 from thirdvote.core.settings import Settings
+from thirdvote.node_setup.cluster import parse_nodes
 from thirdvote.node_setup.corosync_conf import ConfError, ConfigDocument
 from thirdvote.node_setup.running_cluster import QuorumStatus
 from thirdvote.node_setup.sbd import SbdConfig
@@ -188,6 +190,14 @@ class NodeFacts:
             return ConfigDocument(self.conf_text)
         except ConfError:
             return None
+
+    @property
+    def configured_names(self) -> NodeNames:
+        """The name of each node in corosync.conf, by ID. A name may be empty."""
+        document = self.document
+        if document is None:
+            return {}
+        return {entry.node_id: entry.name or "" for entry in parse_nodes(document)}
 
 
 @dataclass(frozen=True, slots=True)

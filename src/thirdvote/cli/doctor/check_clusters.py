@@ -1,0 +1,305 @@
+"""Check the clusters that an arbitrator serves, as the arbitrator sees them.
+
+thirdvote describes its connected `clusters` and its `offline_clusters` in detail. corosync-qnetd
+lists only the nodes and votes of its `stock_clusters`. All three are empty if the arbitrator did
+not respond, or is a standby.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
+
+from thirdvote.api.codec import from_json
+from thirdvote.api.shapes import Cluster, Condition, Hazard, ProblemKind, Refused
+from thirdvote.cli.doctor.observations import (
+    ArbitratorFacts,
+    ControlSocketState,
+    StockCluster,
+)
+from thirdvote.cli.doctor.remedies import hint_to_remedy
+from thirdvote.common.explain.cluster_health import assess_cluster, needs_attention
+from thirdvote.common.explain.failover_estimates import (
+    describe_contradicting_settings,
+    describe_outdated_timeouts,
+)
+from thirdvote.common.explain.findings import Finding, FindingKind
+from thirdvote.common.explain.proxies import describe_proxy_risk, get_proxy_remedy
+from thirdvote.core.model.node_names import NodeNames, format_node, join_words, names_by_id
+from thirdvote.core.model.reasons import SERVER_CERTIFICATE_REJECTED
+from thirdvote.core.portable.bootstrap_command import TUNE_HINT
+from thirdvote.core.portable.parsing import is_loopback
+from thirdvote.core.portable.quorum_device import ARBITRATOR, Dependency
+from thirdvote.core.portable.quoting import format_command
+from thirdvote.core.settings.options import specific_address
+from thirdvote.types import format_cluster_name, strip_port
+
+# Far above the latency of any network on which one-second heartbeats work.
+MAX_ROUND_TRIP_S = 0.5
+
+FINDINGS_BY_PROBLEM = {
+    ProblemKind.QUORUM: FindingKind.VOTE_WAITS,
+    ProblemKind.SPLIT: FindingKind.NODE_WITHOUT_VOTE,
+    ProblemKind.LOST: FindingKind.NODE_NOT_CONNECTED,
+    ProblemKind.DEVICE: FindingKind.NODE_NOT_CONNECTED,
+    ProblemKind.VOTE: FindingKind.NODE_WITHOUT_VOTE,
+    ProblemKind.CLUSTER: FindingKind.NODE_NOT_CONNECTED,
+}
+
+# A hazard endangers a cluster's guests, and takes precedence over its problems.
+FINDINGS_BY_HAZARD = {
+    Hazard.STALE_NODE: FindingKind.TAKEOVER_UNFINISHED,
+    Hazard.GUEST_RUNS_TWICE: FindingKind.GUEST_MAY_RUN_TWICE,
+}
+
+
+def check(arbitrator: ArbitratorFacts) -> Iterator[Finding]:
+    """Yield the findings about the clusters, their settings, and the nodes that were refused."""
+    yield from _check_health(arbitrator)
+    yield from _check_cluster_settings(arbitrator)
+    yield from _check_refused_nodes(arbitrator)
+
+
+def check_dependencies(
+    where: str, dependencies: Iterable[Dependency], names: NodeNames
+) -> Iterator[Finding]:
+    """Yield a finding for each service that the vote depends on and that fails with a node."""
+    for dependency in dependencies:
+        if dependency.takes_the_vote:
+            kind = FindingKind.ARBITRATOR_ON_ITS_NODE
+        else:
+            kind = FindingKind.ARBITRATOR_BY_NAME
+        message = dependency.sentence(format_node(dependency.node or 0, names))
+        yield Finding(kind, where, message, remedy=hint_to_remedy(dependency.remedy))
+
+
+def _cluster_location(name: str) -> str:
+    return f"cluster {name}" if name else "cluster ''"
+
+
+def _check_health(arbitrator: ArbitratorFacts) -> Iterator[Finding]:
+    has_clusters = arbitrator.clusters or arbitrator.stock_clusters or arbitrator.offline_clusters
+    if arbitrator.control_state is ControlSocketState.RESPONDING and not has_clusters:
+        yield _no_cluster_finding(arbitrator)
+
+    for name, condition in arbitrator.offline_clusters:
+        yield from _check_condition(name, condition)
+        # Just after the arbitrator's start, a cluster that has yet to reconnect has no problem.
+        if not condition.problems and condition.hazard is None:
+            yield Finding(
+                FindingKind.CLUSTER_AWAITED,
+                _cluster_location(name),
+                condition.sentence,
+                remedy=("# try again in a few seconds",),
+            )
+
+    for cluster in arbitrator.clusters:
+        yield from _check_connected_cluster(cluster)
+        # If the nodes have not reported what their vote depends on, guess from their addresses
+        # whether the arbitrator runs on one of them. `direct` is False if they have reported a
+        # proxy, which hides their addresses.
+        if cluster.dependencies is None and cluster.direct is not False:
+            addresses = {node.node: strip_port(node.address) for node in cluster.nodes}
+            yield from _check_runs_on_node(arbitrator, addresses, names_by_id(cluster.names))
+
+    for stock_cluster in arbitrator.stock_clusters:
+        yield from _check_stock_cluster(stock_cluster)
+        yield from _check_runs_on_node(arbitrator, stock_cluster.addresses, names={})
+
+
+def _no_cluster_finding(arbitrator: ArbitratorFacts) -> Finding:
+    port = arbitrator.status.get("vote_port", arbitrator.listen_port)
+    evidence = f"nodes need port {port}"
+    bound_address = specific_address(arbitrator.listen_host)
+    addresses = arbitrator.addresses if bound_address is None else (bound_address,)
+    # In a container, the host's addresses are unknown.
+    if addresses:
+        evidence += f" at an address of this host: {' or '.join(addresses)}"
+
+    if arbitrator.has_ssh:
+        remedy = ["thirdvote doctor NODE   # looks at a node that should be connected"]
+    else:
+        remedy = ["corosync-qdevice-tool -s   # on a node that should be connected"]
+    # Only an explicit null means "disabled". A missing key does not.
+    status = arbitrator.status
+    is_enrolment_disabled = "enrolment" in status and status["enrolment"] is None
+    if not arbitrator.is_stock and not is_enrolment_disabled:
+        remedy.append("thirdvote enroll open   # connects a new cluster")
+    return Finding(
+        FindingKind.NO_CLUSTER_CONNECTED,
+        arbitrator.where,
+        "no cluster is connected",
+        evidence=evidence,
+        remedy=tuple(remedy),
+    )
+
+
+def _check_condition(cluster_name: str, condition: Condition) -> Iterator[Finding]:
+    """Report a cluster's worst problem, as the dashboard and notifications do."""
+    if not needs_attention(condition):
+        return
+    if condition.hazard is not None:
+        kind = FINDINGS_BY_HAZARD[condition.hazard]
+    else:
+        kind = FINDINGS_BY_PROBLEM[condition.problems[0].kind]
+    yield Finding(
+        kind,
+        _cluster_location(cluster_name),
+        condition.sentence,
+        remedy=hint_to_remedy(condition.to_do),
+    )
+
+
+def _check_connected_cluster(cluster: Cluster) -> Iterator[Finding]:
+    where = _cluster_location(cluster.name)
+    names = names_by_id(cluster.names)
+    # Refused nodes are reported by `_check_refused_nodes`.
+    yield from _check_condition(cluster.name, assess_cluster(replace(cluster, refused=())))
+    yield from check_dependencies(where, cluster.dependencies or (), names)
+
+    for node in cluster.nodes:
+        if node.round_trip_s is not None and node.round_trip_s > MAX_ROUND_TRIP_S:
+            yield Finding(
+                FindingKind.PATH_SLOW,
+                where,
+                f"the network between {format_node(node.node, names)} and the arbitrator is slow, "
+                "so votes move late",
+                evidence=f"round trip {1000 * node.round_trip_s:.0f} ms",
+                remedy=(format_command("ping", strip_port(node.address)),),
+            )
+
+    yield from _check_failover_bounds(cluster)
+    yield from _check_proxy(cluster)
+
+
+def _check_failover_bounds(cluster: Cluster) -> Iterator[Finding]:
+    """Report a possible overlap, and timeouts that make the failover estimates unreliable.
+
+    An *overlap* is a time in which two partitions are quorate. None means that it has no limit.
+    """
+    where = _cluster_location(cluster.name)
+    overlap_s = cluster.bounds.overlap_s
+    if overlap_s is None or overlap_s > 0:
+        duration = "without a time limit" if overlap_s is None else f"for {overlap_s:.1f} s"
+        yield Finding(
+            FindingKind.OVERLAP_POSSIBLE,
+            where,
+            f"when a node is cut off, both sides can have quorum {duration}",
+            remedy=hint_to_remedy(cluster.bounds.advice),
+        )
+    if message := describe_outdated_timeouts(cluster):
+        yield Finding(
+            FindingKind.TIMES_OUTDATED,
+            where,
+            f"{message}, so the forecasts for it may be wrong",
+            remedy=(f"# {TUNE_HINT}",),
+        )
+    if message := describe_contradicting_settings(cluster):
+        yield Finding(
+            FindingKind.SETTINGS_CONTRADICT_CLUSTER,
+            where,
+            message,
+            remedy=(
+                f"# {TUNE_HINT}",
+                "# this reports the timeouts in effect, and shows which settings to remove here",
+            ),
+        )
+
+
+def _check_proxy(cluster: Cluster) -> Iterator[Finding]:
+    if message := describe_proxy_risk(cluster):
+        names = names_by_id(cluster.names)
+        sources = [
+            f"{format_node(node.node, names)} connects from {strip_port(node.address)}"
+            for node in cluster.nodes
+        ]
+        yield Finding(
+            FindingKind.NODES_BEHIND_PROXY,
+            _cluster_location(cluster.name),
+            message,
+            evidence=", ".join(sources),
+            remedy=hint_to_remedy(get_proxy_remedy(cluster)),
+        )
+
+
+def _check_stock_cluster(cluster: StockCluster) -> Iterator[Finding]:
+    where = _cluster_location(cluster.name)
+    remedy = ("# run `corosync-qdevice-tool -s` on that node, if it is up",)
+    for node_id in cluster.missing:
+        message = f"{format_node(node_id, {})} is not connected to the arbitrator"
+        yield Finding(FindingKind.NODE_NOT_CONNECTED, where, message, remedy=remedy)
+    for node_id, vote in cluster.without_vote.items():
+        if vote:
+            reason = f"corosync-qnetd-tool shows its vote as {vote}"
+        else:
+            reason = "it has not been told anything yet"
+        message = f"{format_node(node_id, {})} does not have the vote: {reason}"
+        yield Finding(FindingKind.NODE_WITHOUT_VOTE, where, message, remedy=remedy)
+
+
+def _check_runs_on_node(
+    arbitrator: ArbitratorFacts, addresses: Mapping[int, str], names: NodeNames
+) -> Iterator[Finding]:
+    """Report an arbitrator that seems to run on a node of the cluster that it serves."""
+    if not arbitrator.may_be_node:
+        return
+    local_ids = [
+        node_id
+        for node_id, address in addresses.items()
+        if is_loopback(address) or address in arbitrator.addresses
+    ]
+    # A proxy or tunnel on this host makes all nodes look local, so a local address counts only if
+    # the other nodes connect from elsewhere.
+    if len(local_ids) == 1 and len(addresses) > 1:
+        (node_id,) = local_ids
+        (finding,) = check_dependencies(arbitrator.where, [Dependency(ARBITRATOR, node_id)], names)
+        evidence = f"{format_node(node_id, names)} connects from {addresses[node_id]}"
+        yield replace(finding, evidence=evidence)
+
+
+def _check_cluster_settings(arbitrator: ArbitratorFacts) -> Iterator[Finding]:
+    """Report settings for unknown clusters, since a misspelled name is otherwise ignored."""
+    if arbitrator.control_state is not ControlSocketState.RESPONDING:
+        return
+    known_names = set(arbitrator.enrolled_clusters)
+    known_names.update(cluster.name for cluster in arbitrator.clusters)
+    known_names.update(name for name, _ in arbitrator.offline_clusters)
+    configured_names = map(format_cluster_name, arbitrator.settings.clusters)
+    unknown_names = [repr(name) for name in configured_names if name not in known_names]
+    if unknown_names:
+        yield Finding(
+            FindingKind.SETTINGS_OF_UNKNOWN_CLUSTER,
+            arbitrator.where,
+            f"the settings have a section for {join_words(unknown_names)}, "
+            "but no such cluster is known",
+            evidence=f"known: {join_words(sorted(known_names)) or 'none'}",
+            remedy=(
+                "# correct the name in the settings, unless the cluster will be connected later",
+            ),
+        )
+
+
+def _check_refused_nodes(arbitrator: ArbitratorFacts) -> Iterator[Finding]:
+    records = list(arbitrator.status.get("refused", ()))
+    # "Strangers" are unauthenticated peers, including port scanners. The latest one is reported
+    # only if it rejected the arbitrator's certificate.
+    strangers = arbitrator.status.get("strangers")
+    if strangers and strangers["latest"].get("why") in SERVER_CERTIFICATE_REJECTED:
+        records.append(strangers["latest"])
+
+    for record in records:
+        refused = from_json(Refused, record)
+        as_node = "" if refused.node is None else f" as node {refused.node}"
+        if refused.count == 1:
+            evidence = f"tried once, at {refused.last}"
+        else:
+            evidence = f"tried {refused.count} times, last at {refused.last}"
+        if refused.rival:
+            evidence += f"; {refused.rival} is connected as that node"
+        yield Finding(
+            FindingKind.NODE_REFUSED,
+            arbitrator.where if refused.cluster is None else _cluster_location(refused.cluster),
+            f"{refused.address} is refused{as_node}: {refused.text}",
+            evidence=evidence,
+            remedy=hint_to_remedy(refused.remedy),
+        )

@@ -1,0 +1,29 @@
+"""The parts of remedies that several checks share.
+
+A finding's `remedy` is a sequence of *steps*: shell lines for the user, with instructions written
+as `#` comments. Its `fix`, if any, is the argument list of a command that `doctor --fix` runs.
+"""
+
+from __future__ import annotations
+
+from thirdvote.common.explain import split_trailing_command
+
+ON_ARBITRATOR_COMMENT = "   # on the arbitrator"
+
+RELOAD_STEP = "corosync-cfgtool -R"
+RESTART_COROSYNC_STEP = (
+    "systemctl restart corosync   "
+    "# one node at a time. With Pacemaker, stop the whole cluster first"
+)
+RESTART_QDEVICE_STEP = "systemctl restart corosync-qdevice   # one node after the other"
+
+
+def hint_to_remedy(hint: str | None) -> tuple[str, ...]:
+    """Split a hint into lines that can be pasted into a shell: a comment, then its command."""
+    prose, command = split_trailing_command(hint or "")
+    lines = []
+    if prose:
+        lines.append(f"# {prose}")
+    if command:
+        lines.append(command)
+    return tuple(lines)
