@@ -317,7 +317,7 @@ def _parse_manifest(text: bytes) -> Manifest:
         manifest = json.loads(text)
         format_version = int(manifest["form"])
         hashes = dict(manifest["files"])
-    except (ValueError, KeyError, TypeError, RecursionError):
+    except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
         raise _invalid_backup_error("is damaged") from None
     if format_version > FORMAT_VERSION:
         raise UserError(
@@ -412,7 +412,7 @@ def _derive_key(kdf_line: bytes, passphrase: str) -> bytes:
         n, r, p = (int(parameters[name]) for name in ("n", "r", "p"))
         salt = bytes.fromhex(parameters["salt"])
         kdf = parameters["kdf"]
-    except (ValueError, KeyError, TypeError, RecursionError):
+    except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
         raise _invalid_backup_error("is damaged") from None
 
     is_power_of_two = n.bit_count() == 1

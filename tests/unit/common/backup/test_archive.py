@@ -199,6 +199,7 @@ def damaged_plain_backups():
     newer_format = {"form": 2, "files": {}, "made_by": "thirdvote 9.0"}
     yield "newer format version", build_tar(manifest=newer_format)
     yield "manifest without files", build_tar(key, manifest={"form": 1})
+    yield "infinite format version", build_tar((MANIFEST, b'{"form": 1e999, "files": {}}'))
     yield "file after the manifest", build_tar((MANIFEST, b'{"form": 1, "files": {}}'), key)
     yield "no manifest", gzip.compress(bytes(tarfile.RECORDSIZE))
     yield "data after the archive", gzip.compress(gzip.decompress(plain) + bytes(20_000) + b"x")
@@ -234,6 +235,7 @@ def damaged_encrypted_backups():
     yield "empty header", MAGIC + b"{}\n" + body
     yield "unterminated header", MAGIC + b"{" * 10_000
     yield "excessive scrypt cost", backup.replace(b'"n": 2', b'"n": 1073741824')
+    yield "infinite scrypt cost", backup.replace(b'"n": 2', b'"n": 1e999')
     yield "wrong passphrase", other
 
 
