@@ -10,8 +10,9 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WrongSetting:
-    """A mistake in a setting that the vote does not need. `effect` says what does not work because
-    of it, `text` what is wrong.
+    """An invalid setting that voting does not depend on.
+
+    `text` describes the error, and `effect` says what does not work as a result.
     """
 
     effect: str
