@@ -1,8 +1,10 @@
 """Value types for the nodes that a handover of the vote has to wait for.
 
-* A *holder* is a node that was granted the vote and may still be quorate through it.
-* A *blocker* is a node outside the winning partition that may still be quorate. It need not be a
-  holder. The winners get the vote once all blockers have been *released*.
+* A *holder* is a node that may have the vote, usually because we granted it. `HolderKind` lists the
+  other cases.
+* A *blocker* is a node outside the winning partition that the winners must wait for, usually
+  because it may still be quorate. It need not be a holder. The winners get the vote once all
+  blockers have been *released*.
 * A `NodeLoss` records how we lost contact with a node. `release_time` uses it to compute how long
   the node can stay quorate.
 """
@@ -78,7 +80,7 @@ class NodeLoss:
 
 
 def assume_lost(since: float, kind: LossKind = LossKind.DROPPED) -> NodeLoss:
-    """Return the loss of a node about which we only know that we have not heard from it `since`."""
+    """Return the loss to assume for a node that we have not heard from since the given time."""
     return NodeLoss(kind, at=since, answered_echo_at=since, last_echo_at=since, last_alive_at=None)
 
 

@@ -156,7 +156,7 @@ def check_unknown_certificate(
 
 
 def _shares_ring(connected_node: Node, node_id: NodeId, ring_id: RingId | None) -> bool:
-    """Return whether the connected node is in this ring, and its membership allows for the ID."""
+    """Return whether the connected node is in this ring, and lists the ID or no members yet."""
     if connected_node.ring_id != ring_id:
         return False
     members = connected_node.view.membership_list
