@@ -77,7 +77,9 @@ def test_grouped_cases_match_brute_force(setup):
         state = apply_failure(setup, initial, case.failure)
         quorate = [partition.nodes for partition in quorate_partitions(setup, state)]
         partitions = [partition.nodes for partition in state.partitions]
-        planned[make_outcome(setup, case.failure.arbitrator, partitions, quorate)] += case.count
+        planned[make_outcome(setup, case.failure.arbitrator_fails, partitions, quorate)] += (
+            case.count
+        )
 
     assert planned == Counter(brute_force_outcomes(setup))
 

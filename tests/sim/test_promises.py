@@ -57,7 +57,7 @@ def draw_next_failure(rng, nodes, fault):
     others = frozenset(map(NodeId, nodes)) - {node}
     failures = [
         (PowerCut(at=0.0, host=node), Failure(failed_nodes)),
-        (PowerCut(at=0.0, host=ARBITRATOR), Failure(arbitrator=True)),
+        (PowerCut(at=0.0, host=ARBITRATOR), Failure(arbitrator_fails=True)),
     ]
     if not isinstance(fault, Split):
         failures.append(

@@ -67,9 +67,9 @@ class FailureCase:
     count: int
 
     @property
-    def down(self) -> int:
+    def down_count(self) -> int:
         """The number of nodes that are down."""
-        return len(self.failure.dead)
+        return len(self.failure.down)
 
 
 class _Outcome(NamedTuple):
@@ -156,8 +156,8 @@ def build_failure_table(setup: QuorumSetup) -> FailureTable:
     outcomes = [
         _Outcome(case, apply_failure(setup, healthy, case.failure)) for case in iter_cases(setup)
     ]
-    arbitrator_up = [outcome for outcome in outcomes if not outcome.case.failure.arbitrator]
-    arbitrator_down = [outcome for outcome in outcomes if outcome.case.failure.arbitrator]
+    arbitrator_up = [outcome for outcome in outcomes if not outcome.case.failure.arbitrator_fails]
+    arbitrator_down = [outcome for outcome in outcomes if outcome.case.failure.arbitrator_fails]
     return FailureTable(
         setup,
         with_arbitrator=_build_levels(setup, arbitrator_up),
@@ -172,15 +172,15 @@ def build_failure_table(setup: QuorumSetup) -> FailureTable:
 def _build_levels(setup: QuorumSetup, outcomes: list[_Outcome]) -> tuple[NodesDown, ...]:
     if not outcomes:
         return ()
-    return tuple(_build_level(setup, down, outcomes) for down in range(len(setup.votes)))
+    return tuple(_build_level(setup, count, outcomes) for count in range(len(setup.votes)))
 
 
-def _build_level(setup: QuorumSetup, down: int, outcomes: list[_Outcome]) -> NodesDown:
+def _build_level(setup: QuorumSetup, down_count: int, outcomes: list[_Outcome]) -> NodesDown:
     combination_count = 0
     quorate_count = 0
     winners_by_sizes: dict[tuple[int, int], set[Winner]] = {}
     for case, state in outcomes:
-        if case.down != down:
+        if case.down_count != down_count:
             continue
         sizes = case.failure.sizes
         if sizes is None:
@@ -194,7 +194,7 @@ def _build_level(setup: QuorumSetup, down: int, outcomes: list[_Outcome]) -> Nod
         Split(sizes, tuple(winner for winner in Winner if winner in winners))
         for sizes, winners in sorted(winners_by_sizes.items())
     )
-    return NodesDown(down, quorate_count, combination_count, splits)
+    return NodesDown(down_count, quorate_count, combination_count, splits)
 
 
 def _find_winner(setup: QuorumSetup, state: ClusterState) -> Winner:
@@ -221,19 +221,19 @@ def _find_tie_breaker(setup: QuorumSetup, nodes: Nodes) -> NodeId:
 def iter_cases(setup: QuorumSetup) -> Iterator[FailureCase]:
     """Yield cases that together represent every possible failure exactly once."""
     arbitrator_states = (False, True) if setup.device is not None else (False,)
-    for arbitrator_fails, down in product(arbitrator_states, range(len(setup.votes) + 1)):
-        for dead, loss_count in _iter_node_losses(setup, setup.all_nodes, down):
-            yield FailureCase(Failure(dead, arbitrator_fails), loss_count)
-            survivors = setup.all_nodes - dead
+    for arbitrator_fails, down_count in product(arbitrator_states, range(len(setup.votes) + 1)):
+        for down, loss_count in _iter_node_losses(setup, setup.all_nodes, down_count):
+            yield FailureCase(Failure(down, arbitrator_fails), loss_count)
+            survivors = setup.all_nodes - down
             for parts, split_count in _iter_splits(setup, survivors, connected=survivors):
-                yield FailureCase(Failure(dead, arbitrator_fails, parts), loss_count * split_count)
+                yield FailureCase(Failure(down, arbitrator_fails, parts), loss_count * split_count)
 
 
 def _iter_node_losses(setup: QuorumSetup, nodes: Nodes, count: int) -> Iterator[tuple[Nodes, int]]:
     """Yield each distinct way to lose `count` of these nodes, and how many ways it represents."""
     if not setup.has_interchangeable_nodes:
-        for dead in combinations(sorted(nodes), count):
-            yield frozenset(dead), 1
+        for down in combinations(sorted(nodes), count):
+            yield frozenset(down), 1
         return
 
     # All that matters is whether the tie-breaker is among the lost nodes.
@@ -287,8 +287,8 @@ def count_tolerated_failures(setup: QuorumSetup, state: ClusterState) -> int:
         group for partition in state.partitions for group in _group_by_connection(partition, state)
     ]
     for count in range(len(state.nodes) + 1):
-        for dead in _iter_losses_across_groups(setup, groups, count):
-            if not _survives(setup, state, Failure(dead)):
+        for down in _iter_losses_across_groups(setup, groups, count):
+            if not _survives(setup, state, Failure(down)):
                 # If the cluster does not even survive the loss of no node, this is `NO_QUORUM`.
                 return count - 1
     return len(state.nodes)
@@ -305,9 +305,9 @@ def find_indispensable_nodes(setup: QuorumSetup, state: ClusterState) -> Nodes:
 
 def needs_arbitrator(setup: QuorumSetup, state: ClusterState) -> bool:
     """Return whether the failure of the arbitrator alone would cost the cluster its quorum."""
-    if not state.arbitrator or not quorate_partitions(setup, state):
+    if not state.is_arbitrator_up or not quorate_partitions(setup, state):
         return False
-    return not _survives(setup, state, Failure(arbitrator=True))
+    return not _survives(setup, state, Failure(arbitrator_fails=True))
 
 
 def _survives(setup: QuorumSetup, state: ClusterState, failure: Failure) -> bool:
@@ -323,7 +323,10 @@ def _group_by_connection(partition: PlannedPartition, state: ClusterState) -> li
 def _iter_losses_across_groups(
     setup: QuorumSetup, groups: Sequence[Nodes], count: int
 ) -> Iterator[Nodes]:
-    """Yield each distinct way to lose `count` nodes, if nodes of different groups differ."""
+    """Yield each distinct way to lose `count` nodes.
+
+    A node is interchangeable only with the others in its group.
+    """
     if not groups:
         yield frozenset()
         return
@@ -331,9 +334,9 @@ def _iter_losses_across_groups(
     min_from_first = max(0, count - sum(len(group) for group in others))
     max_from_first = min(count, len(first))
     for from_first in range(min_from_first, max_from_first + 1):
-        for dead, _ in _iter_node_losses(setup, first, from_first):
-            for other_dead in _iter_losses_across_groups(setup, others, count - from_first):
-                yield dead | other_dead
+        for down, _ in _iter_node_losses(setup, first, from_first):
+            for other_down in _iter_losses_across_groups(setup, others, count - from_first):
+                yield down | other_down
 
 
 class FailureKind(StrEnum):
@@ -380,8 +383,8 @@ def _build_steps(setup: QuorumSetup, state: ClusterState, depth: int) -> tuple[N
     if depth == 0:
         return ()
     next_failures = list(_iter_node_steps(setup, state, depth))
-    if state.arbitrator:
-        next_failures.append(_build_step(setup, state, depth, Failure(arbitrator=True)))
+    if state.is_arbitrator_up:
+        next_failures.append(_build_step(setup, state, depth, Failure(arbitrator_fails=True)))
     next_failures += _iter_split_steps(setup, state, depth)
     return tuple(next_failures)
 
@@ -393,7 +396,7 @@ def _build_step(
     failure: Failure,
     nodes: Nodes = frozenset(),
 ) -> NextFailure:
-    if failure.arbitrator:
+    if failure.arbitrator_fails:
         kind = FailureKind.ARBITRATOR
     elif failure.parts is None:
         kind = FailureKind.NODE
@@ -402,9 +405,9 @@ def _build_step(
 
     new_state = apply_failure(setup, state, failure)
     without_arbitrator = None
-    if new_state.arbitrator:
+    if new_state.is_arbitrator_up:
         without_arbitrator = count_tolerated_failures(
-            setup, apply_failure(setup, new_state, Failure(arbitrator=True))
+            setup, apply_failure(setup, new_state, Failure(arbitrator_fails=True))
         )
     return NextFailure(
         kind=kind,

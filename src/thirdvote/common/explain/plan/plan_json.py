@@ -148,7 +148,7 @@ def _iter_scenes(
 def _state_to_json(setup: QuorumSetup, state: ClusterState, names: NodeNames) -> dict[str, Any]:
     partitions = sorted(state.partitions, key=lambda partition: min(partition.nodes))
     return {
-        "arbitrator": state.arbitrator,
+        "arbitrator": state.is_arbitrator_up,
         "down": sorted(setup.all_nodes - state.nodes),
         "partitions": [_partition_to_json(setup, partition, names) for partition in partitions],
     }

@@ -241,7 +241,7 @@ def describe_margin(step: NextFailure) -> str:
     """Describe what else may fail after a step, or return "" if quorum is already lost."""
     if step.may_still_fail == NO_QUORUM:
         return ""
-    has_arbitrator = step.state.arbitrator
+    has_arbitrator = step.state.is_arbitrator_up
     needs_arbitrator = step.without_arbitrator == NO_QUORUM
 
     if step.may_still_fail == 0:

@@ -6,12 +6,12 @@ votes. The simulation uses Corosync's arithmetic (`VoteCount`) and the arbitrato
 `apply_failure` leads from one state to the next. Nodes, the arbitrator and the network can all fail
 in the same step. The result is the settled state: the rings have changed, the remaining nodes have
 reported them, the algorithm has decided, and the vote has moved. In reality, that takes some time
-under the `safe` handover policy (see docs/how-it-works.md). A node that nobody can reach counts as
-dead, although it may still be running without quorum.
+under the `safe` handover policy (see docs/how-it-works.md). A node that no other host can reach
+counts as down, although it may still be running without quorum.
 
 A device that loses its arbitrator stops voting, with two exceptions that keep the vote until the
 ring changes: 2nodelms, and lms with wait_for_all on a quorate node. This is how corosync-qdevice
-behaves. With thirdvote-node, their vote also ends when its lease expires.
+behaves. With thirdvote-node, such a vote also ends when its lease expires.
 """
 
 from __future__ import annotations
@@ -225,9 +225,9 @@ def _test_algorithm_error() -> UserError:
 class Failure:
     """One or more things that fail at the same time."""
 
-    dead: Nodes = frozenset()
-    # Whether the arbitrator fails.
-    arbitrator: bool = False
+    # The nodes that fail.
+    down: Nodes = frozenset()
+    arbitrator_fails: bool = False
     # The two groups of surviving nodes between which the network is cut, if it is.
     parts: tuple[Nodes, Nodes] | None = None
 
@@ -256,16 +256,15 @@ class ClusterState:
     """A settled state of the simulated cluster. Nodes that are in no partition are down."""
 
     partitions: tuple[PlannedPartition, ...]
-    # Whether the arbitrator is up.
-    arbitrator: bool
+    is_arbitrator_up: bool
     # The nodes that can get the arbitrator's vote while it is up.
     connected: Nodes = frozenset()
-    # What ffsplit remembers from its last decision.
-    winner: Nodes = frozenset()
-    # What lms and 2nodelms remember from theirs.
+    # The partition that ffsplit chose in its last decision.
+    ffsplit_winner: Nodes = frozenset()
+    # The state of each node after the last decision of lms or 2nodelms.
     vote_states: Mapping[NodeId, VoteState] = field(default_factory=dict)
     # The sequence number from which new ring IDs continue.
-    sequence: int = RING_SEQUENCE_STEP
+    ring_sequence: int = RING_SEQUENCE_STEP
 
     @property
     def nodes(self) -> Nodes:
@@ -301,21 +300,21 @@ def quorate_partitions(setup: QuorumSetup, state: ClusterState) -> list[PlannedP
 
 def healthy_state(setup: QuorumSetup) -> ClusterState:
     """Return the state in which all nodes are together, and the arbitrator, if any, is up."""
-    return state_with_nodes(setup, setup.all_nodes, arbitrator=setup.device is not None)
+    return state_with_nodes(setup, setup.all_nodes, is_arbitrator_up=setup.device is not None)
 
 
-def state_with_nodes(setup: QuorumSetup, nodes: Nodes, arbitrator: bool) -> ClusterState:
+def state_with_nodes(setup: QuorumSetup, nodes: Nodes, is_arbitrator_up: bool) -> ClusterState:
     """Return the settled state in which only these nodes are up, in one partition."""
     partition = _new_partition(setup, nodes, RING_SEQUENCE_STEP)
-    state = ClusterState((partition,), arbitrator, connected=nodes)
+    state = ClusterState((partition,), is_arbitrator_up, connected=nodes)
     return _arbitrate(setup, state, changed=nodes)
 
 
 def apply_failure(setup: QuorumSetup, state: ClusterState, failure: Failure) -> ClusterState:
     """Return the state in which the cluster settles after a failure."""
-    arbitrator_fails = failure.arbitrator or bool(failure.dead & setup.loses_arbitrator)
-    has_arbitrator = state.arbitrator and not arbitrator_fails
-    sequence = state.sequence + RING_SEQUENCE_STEP
+    arbitrator_fails = failure.arbitrator_fails or bool(failure.down & setup.loses_arbitrator)
+    is_arbitrator_up = state.is_arbitrator_up and not arbitrator_fails
+    sequence = state.ring_sequence + RING_SEQUENCE_STEP
 
     partitions = []
     changed: set[NodeId] = set()
@@ -324,19 +323,19 @@ def apply_failure(setup: QuorumSetup, state: ClusterState, failure: Failure) -> 
             if nodes != partition.nodes:
                 changed |= nodes
                 partitions.append(_new_partition(setup, nodes, sequence))
-            elif setup.device is None or has_arbitrator:
+            elif setup.device is None or is_arbitrator_up:
                 partitions.append(partition)
             else:
                 partitions.append(_without_arbitrator(setup, partition))
 
-    connected = state.connected - failure.dead
+    connected = state.connected - failure.down
     undecided = ClusterState(
         tuple(partitions),
-        arbitrator=has_arbitrator,
+        is_arbitrator_up=is_arbitrator_up,
         connected=connected,
-        winner=state.winner,
+        ffsplit_winner=state.ffsplit_winner,
         vote_states=state.vote_states,
-        sequence=sequence,
+        ring_sequence=sequence,
     )
     decided = _arbitrate(setup, undecided, changed=connected & changed)
     return _exclude_stale_nodes(setup, decided)
@@ -344,7 +343,7 @@ def apply_failure(setup: QuorumSetup, state: ClusterState, failure: Failure) -> 
 
 def _split_survivors(partition: PlannedPartition, failure: Failure) -> Iterable[Nodes]:
     """Return the non-empty sets of nodes into which a failure breaks a partition."""
-    survivors = partition.nodes - failure.dead
+    survivors = partition.nodes - failure.down
     parts = [survivors] if failure.parts is None else [survivors & part for part in failure.parts]
     return [part for part in parts if part]
 
@@ -357,9 +356,9 @@ def _new_partition(setup: QuorumSetup, nodes: Nodes, sequence: int) -> PlannedPa
 
 def _without_arbitrator(setup: QuorumSetup, partition: PlannedPartition) -> PlannedPartition:
     """Return what becomes of a partition with an unchanged ring while the arbitrator is down."""
-    is_waiting_lms = setup.algorithm is Algorithm.LMS and setup.wait_for_all
+    is_lms_with_wait_for_all = setup.algorithm is Algorithm.LMS and setup.wait_for_all
     keeps_vote = setup.algorithm is Algorithm.TWO_NODE_LMS or (
-        is_waiting_lms and is_quorate(setup, partition)
+        is_lms_with_wait_for_all and is_quorate(setup, partition)
     )
     if partition.voted and keeps_vote:
         return PlannedPartition(
@@ -386,14 +385,14 @@ class _Decision(NamedTuple):
     """An algorithm's verdicts, and what it remembers for its next decision."""
 
     verdicts: Mapping[NodeId, Verdict]
-    winner: Nodes
+    ffsplit_winner: Nodes
     vote_states: Mapping[NodeId, VoteState]
 
 
 def _arbitrate(setup: QuorumSetup, state: ClusterState, changed: Nodes) -> ClusterState:
     """Let the arbitrator decide, if it can. `changed` are the nodes that have a new ring."""
     device = setup.device
-    if device is None or not state.arbitrator or not state.connected:
+    if device is None or not state.is_arbitrator_up or not state.connected:
         return state
     decision = _run_algorithm(device, _build_voting_view(setup, device, state), state, changed)
     partitions = tuple(
@@ -401,11 +400,11 @@ def _arbitrate(setup: QuorumSetup, state: ClusterState, changed: Nodes) -> Clust
     )
     return ClusterState(
         partitions,
-        arbitrator=True,
+        is_arbitrator_up=True,
         connected=state.connected,
-        winner=decision.winner,
+        ffsplit_winner=decision.ffsplit_winner,
         vote_states=decision.vote_states,
-        sequence=state.sequence,
+        ring_sequence=state.ring_sequence,
     )
 
 
@@ -428,13 +427,13 @@ def _run_algorithm(
     device: Device, view: VotingView, state: ClusterState, changed: Nodes
 ) -> _Decision:
     if device.algorithm is Algorithm.FFSPLIT:
-        decision = ffsplit.decide(view, state.winner)
+        decision = ffsplit.decide(view, state.ffsplit_winner)
         if isinstance(decision, ffsplit.Undecided):
             raise AssertionError(f"everybody has reported, and yet {decision.reason}")
         return _Decision(decision.verdicts, decision.winner, vote_states={})
 
     # A node in a new ring waits until all nodes have reported theirs. The decision is triggered by
-    # the last report, or else by the end of a dead node's connection.
+    # the last report, or else by the end of a failed node's connection.
     vote_states = {
         node_id: VoteState.WAITING if node_id in changed else previous
         for node_id, previous in state.vote_states.items()
@@ -442,7 +441,9 @@ def _run_algorithm(
     last_reporter = max(changed, default=None)
     decide = lms.decide if device.algorithm is Algorithm.LMS else two_node_lms.decide
     lms_decision = decide(view, vote_states, last_reporter)
-    return _Decision(lms_decision.verdicts, winner=frozenset(), vote_states=lms_decision.states)
+    return _Decision(
+        lms_decision.verdicts, ffsplit_winner=frozenset(), vote_states=lms_decision.states
+    )
 
 
 def _apply_verdicts(
@@ -540,11 +541,13 @@ def _build_observed_state(setup: QuorumSetup, nodes: Sequence[Node], unsure: Nod
 
     return ClusterState(
         tuple(partitions),
-        arbitrator=True,
+        is_arbitrator_up=True,
         connected=setup.all_nodes.intersection(vote_states),
-        winner=next((partition.nodes for partition in partitions if partition.voted), frozenset()),
+        ffsplit_winner=next(
+            (partition.nodes for partition in partitions if partition.voted), frozenset()
+        ),
         vote_states=vote_states,
-        sequence=max((partition.ring_id.sequence for partition in partitions), default=0),
+        ring_sequence=max((partition.ring_id.sequence for partition in partitions), default=0),
     )
 
 

@@ -97,7 +97,7 @@ def test_excess_device_votes_make_arbitrator_essential():
 def test_failure_margin_after_split():
     setup = uniform_setup(2, FFSPLIT)
     split = apply_failure(setup, healthy_state(setup), Failure(parts=(ids(1), ids(2))))
-    split_without_arbitrator = apply_failure(setup, split, Failure(arbitrator=True))
+    split_without_arbitrator = apply_failure(setup, split, Failure(arbitrator_fails=True))
 
     assert count_tolerated_failures(setup, split) == 1
     assert count_tolerated_failures(setup, split_without_arbitrator) == -1

@@ -115,7 +115,7 @@ def test_plan_describes_total_loss_of_quorum():
 
 def test_plan_describes_loss_of_all_nodes():
     setup = uniform_setup(2, FFSPLIT)
-    state = apply_failure(setup, healthy_state(setup), Failure(dead=ids(1, 2)))
+    state = apply_failure(setup, healthy_state(setup), Failure(down=ids(1, 2)))
     assert plans.describe_state(setup, state, {}) == "the cluster has no quorum: no node is left"
 
 

@@ -31,7 +31,7 @@ LMS = Algorithm.LMS
 TWO_NODE_LMS = Algorithm.TWO_NODE_LMS
 ONE_NODE = {NodeId(1): 1}
 TWO_NODES = {NodeId(1): 1, NodeId(2): 1}
-ARBITRATOR_DOWN = Failure(arbitrator=True)
+ARBITRATOR_DOWN = Failure(arbitrator_fails=True)
 SPLIT = Failure(parts=(ids(1), ids(2)))
 
 
@@ -108,7 +108,7 @@ def test_two_nodes_do_not_survive_two_failures():
     setup = uniform_setup(2, FFSPLIT)
     assert quorate_node_sets(setup, node_failure(2), node_failure(1)) == []
     assert quorate_node_sets(setup, node_failure(2), ARBITRATOR_DOWN) == []
-    assert quorate_node_sets(setup, Failure(dead=ids(2), arbitrator=True)) == []
+    assert quorate_node_sets(setup, Failure(down=ids(2), arbitrator_fails=True)) == []
 
 
 def test_plain_lms_loses_its_vote_with_the_arbitrator():
@@ -158,7 +158,9 @@ def test_some_devices_keep_their_vote_until_the_ring_changes(setup):
 
 
 def test_cluster_may_run_without_its_arbitrator():
-    (partition,) = state_with_nodes(uniform_setup(2, FFSPLIT), ids(1), arbitrator=False).partitions
+    (partition,) = state_with_nodes(
+        uniform_setup(2, FFSPLIT), ids(1), is_arbitrator_up=False
+    ).partitions
     assert partition.voted == ids()
     assert partition.reason == ARBITRATOR_DOWN_REASON
 
@@ -181,7 +183,7 @@ def test_split_is_derived_from_snapshot():
     assert winner.voted == ids(1)
     assert loser.nodes == ids(2)
     assert loser.voted == ids()
-    assert state.winner == ids(1)
+    assert state.ffsplit_winner == ids(1)
     assert loser.ring_id.sequence == 0xE  # from the sample's ring "2.e"
 
 
