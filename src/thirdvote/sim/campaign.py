@@ -159,16 +159,16 @@ def shrink(outcome: Outcome, run: Run = run) -> Outcome:
     assert outcome.failure is not None
     invariant = outcome.failure.invariant
     runs = 0
-    progress = True
-    while progress and runs < MAX_SHRINK_RUNS:
-        progress = False
+    has_shrunk = True
+    while has_shrunk and runs < MAX_SHRINK_RUNS:
+        has_shrunk = False
         failed_at = outcome.failure.at if outcome.failure else 0.0
         for candidate in _simplify(outcome.schedule, failed_at):
             runs += 1
             result = run(candidate)
             if result.failure is not None and result.failure.invariant is invariant:
                 outcome = result
-                progress = True
+                has_shrunk = True
                 break
             if runs >= MAX_SHRINK_RUNS:
                 break

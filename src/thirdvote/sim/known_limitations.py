@@ -90,7 +90,7 @@ class KnownLimitations:
     def is_excused(self, pair: tuple[int, int]) -> bool:
         """Return whether a known limitation explains the current overlap of these two nodes."""
         return (
-            self.reports.is_quorate_without_device(pair)
+            self.reports.is_quorate_without_device(pair)  # Case 1.
             or self._has_staggered_ring_change()
             or self._was_granted_before_safe(pair)
             or any(
@@ -138,7 +138,7 @@ class KnownLimitations:
             self._unreachable_since.setdefault(node, self.engine.now)
 
     def _has_staggered_ring_change(self) -> bool:
-        """Check for case 2."""
+        """Return whether the partitions may have changed rings at different times (case 2)."""
         faults = self.applied[self._first_active_fault :]
         # Only a loss between two nodes counts. Their hosts are above those of the arbitrators.
         has_one_way_loss = any(
@@ -154,14 +154,14 @@ class KnownLimitations:
         return self.setup.tells_token and all(change.token_ms is not None for change in changes)
 
     def _counts_delayed_vote(self, node: int) -> bool:
-        """Check for case 3."""
+        """Return whether the node's Corosync counts a delayed vote that is excused (case 3)."""
         corosync = self.nodes[node].corosync
         return corosync.counts_delayed_vote and (
             node not in self.setup.own_daemons or corosync.delayed_vote_was_awaited
         )
 
     def _failed_unseen(self, node: int) -> bool:
-        """Check for case 4."""
+        """Return whether a daemon's unnoticed failure prolongs the node's quorum (case 4)."""
         ring = self.nodes[node].corosync.ring
         # A new ring waits for every member's poll, so any member's daemon can prolong the node's
         # old quorum.
@@ -209,7 +209,7 @@ class KnownLimitations:
         return has_exited_cleanly and unreachable_since < daemon.previous_exited_at
 
     def _was_granted_before_safe(self, pair: tuple[int, int]) -> bool:
-        """Check for case 5."""
+        """Return whether the latest grant predates the change to `safe` (case 5)."""
         handover = self.setup.handover
         for fault in self.applied:
             if isinstance(fault, ChangeSettings):
@@ -226,7 +226,7 @@ class KnownLimitations:
         return latest is not None and not latest.under_safe
 
     def _awaits_slow_token(self, node: int) -> bool:
-        """Check for case 6."""
+        """Return whether the node waits for a token that is slower than assumed (case 6)."""
         setup = self.setup
         token_is_known = self._token_is_configured or setup.tells_times or node in setup.own_daemons
         if token_is_known or setup.token_ms <= DEFAULT_TOKEN_MS:

@@ -213,14 +213,14 @@ class ConnectAttempt:
             network.engine.after(round_trip, lambda: self._on_syn_reply(address_index))
 
     def _is_current(self, address_index: int) -> bool:
+        """Return whether the attempt is still waiting for the reply from this address."""
         return not self._is_finished and address_index == self._address_index
 
     def _on_syn_reply(self, address_index: int) -> None:
         network = self._network
         arbitrator = self._arbitrators[address_index]
-        if not self._is_current(address_index) or not network.can_communicate(
-            self._host, arbitrator
-        ):
+        is_reachable = network.can_communicate(self._host, arbitrator)
+        if not self._is_current(address_index) or not is_reachable:
             return
         if network.listeners[arbitrator].is_listening():
             self._is_finished = True
@@ -308,7 +308,7 @@ class Connection:
         `close_client`, `close_server`   A last message arrives after all earlier data.
         `abort_client`                   A reset arrives, unless the link is down.
         `lose_host`                      Nothing is sent. The peer gets a reset only if its data
-                                         reaches the host after that is on again.
+                                         arrives after the host is powered on again.
 
     Attributes:
         client: The node's end, or None if it is closed. Its kernel may still be sending.

@@ -35,7 +35,7 @@ class NodeDaemon(Daemon):
         # The arbitrators' addresses. They are saved on disk, so they survive a restart.
         self._saved_addresses: tuple[str, ...] = ()
         # Connections that the daemon no longer uses, but leaves open for a while.
-        self._abandoned: list[Connection] = []
+        self._abandoned_connections: list[Connection] = []
 
     @property
     def session(self) -> ClientSession | None:
@@ -61,13 +61,13 @@ class NodeDaemon(Daemon):
         self._apply_effects(self._core.start(self.clock.now()))
 
     def lose_power(self) -> None:
-        self._abandoned.clear()
+        self._abandoned_connections.clear()
         super().lose_power()
 
     def _on_exit(self) -> None:
         self._core = None
-        while self._abandoned:
-            self._abandoned.pop().abort_client()
+        while self._abandoned_connections:
+            self._abandoned_connections.pop().abort_client()
 
     def _shut_down(self) -> None:
         self._log("ends in order")
@@ -123,8 +123,8 @@ class NodeDaemon(Daemon):
         # After a ring change, the ring cannot finish synchronising without this poll, so its vote
         # is never withheld.
         awaits_first_poll = self._polled_ring not in (None, ring_id)
-        is_new = cast and not corosync.casting and not awaits_first_poll
-        must_withhold = is_new and (ring.stalled or bool(ring.waiting))
+        is_new_vote = cast and not corosync.casting and not awaits_first_poll
+        must_withhold = is_new_vote and (ring.stalled or bool(ring.waiting))
         if corosync.poll(ring_id, cast=cast and not must_withhold):
             self._polled_ring = ring_id
         elif corosync.running:
@@ -173,17 +173,17 @@ class NodeDaemon(Daemon):
         connection = self._connection
         self._connection = None
         if connection is not None and after_s:
-            self._abandoned.append(connection)
+            self._abandoned_connections.append(connection)
             self.clock.after(after_s, partial(self._reset_abandoned, connection))
         elif connection is not None:
             connection.close_client(Payload.GOODBYE)
 
     def _reset_abandoned(self, connection: Connection) -> None:
-        if connection in self._abandoned:
-            self._abandoned.remove(connection)
+        if connection in self._abandoned_connections:
+            self._abandoned_connections.remove(connection)
             connection.abort_client()
 
-    def _on_message(self, connection: Connection, kind: Payload, data: bytes) -> None:
+    def _handle_message(self, connection: Connection, kind: Payload, data: bytes) -> None:
         if connection is not self._connection:
             return
         connection_id = self._connection_id

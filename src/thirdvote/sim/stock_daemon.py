@@ -45,17 +45,28 @@ class StockDaemon(Daemon):
 
     def _init_state(self) -> None:
         self.vote = Vote.ASK_LATER
+        # Set while the daemon polls periodically, which it does if `vote` is ACK or NACK.
         self._poll_timer: Timer | None = None
+        # Suppresses the polls while the heuristics for a new ring run.
         self._polling_paused = False
-        self._heuristics_run = 0
-        # The callbacks that wait for the current run of the heuristics.
-        self._heuristics_callbacks: list[Callback] = []
-        self._sequence_number = INITIAL_SEQUENCE_NUMBER
+
+        # Corosync's state, as last delivered to this daemon.
         self._ring_id = self.corosync.ring.ring_id
         self._members: tuple[NodeInfo, ...] = ()
-        self._heuristics = Heuristics.PASS if self.setup.heuristics_s else Heuristics.UNDEFINED
         self._quorate = False
-        self._quorum: tuple[NodeInfo, ...] = ()
+        self._quorum_list: tuple[NodeInfo, ...] = ()
+
+        # Simulated heuristics take time, but never fail.
+        self._heuristics_result = (
+            Heuristics.PASS if self.setup.heuristics_s else Heuristics.UNDEFINED
+        )
+        # The runs are numbered, so that the result of a superseded run can be ignored.
+        self._latest_heuristics_run = 0
+        # The callbacks that wait for the current run of the heuristics.
+        self._heuristics_callbacks: list[Callback] = []
+
+        # Within one process, message numbers continue from one connection to the next.
+        self._sequence_number = INITIAL_SEQUENCE_NUMBER
         self._awaiting_echo_reply = False
 
     def _on_start(self) -> None:
@@ -88,12 +99,12 @@ class StockDaemon(Daemon):
 
     def on_ring_changed(self) -> None:
         ring = self.corosync.ring
-        self._run_soon(partial(self._on_ring_changed, ring.ring_id, ring.node_infos))
+        self._run_soon(partial(self._handle_ring_change, ring.ring_id, ring.node_infos))
 
     def on_quorum_changed(self) -> None:
-        self._run_soon(self._on_quorum_changed)
+        self._run_soon(self._handle_quorum_change)
 
-    def _on_ring_changed(self, ring_id: RingId, members: tuple[NodeInfo, ...]) -> None:
+    def _handle_ring_change(self, ring_id: RingId, members: tuple[NodeInfo, ...]) -> None:
         self._ring_id = ring_id
         self._members = members
         if not self.connected and self.vote is Vote.ACK:
@@ -104,26 +115,28 @@ class StockDaemon(Daemon):
     def _report_membership(self) -> None:
         self._polling_paused = False
         if self.session is not None:
-            connected = self.connected
+            was_connected = self.connected
             self._handle_outputs(
-                self.session.on_membership_changed(self._ring_id, self._members, self._heuristics)
+                self.session.on_membership_changed(
+                    self._ring_id, self._members, self._heuristics_result
+                )
             )
-            if connected:
+            if was_connected:
                 self._set_vote(Vote.WAIT_FOR_REPLY)
                 return
         if self.vote is Vote.ACK:
             self._set_vote(Vote.NACK)
 
-    def _on_quorum_changed(self) -> None:
+    def _handle_quorum_change(self) -> None:
         self._read_quorum()
         if self.session is not None:
-            self._handle_outputs(self.session.on_quorum_changed(self._quorum, self._quorate))
+            self._handle_outputs(self.session.on_quorum_changed(self._quorum_list, self._quorate))
         if not self.connected and self.vote is Vote.ACK:
             self._set_vote(Vote.NACK)
 
     def _read_quorum(self) -> None:
         self._quorate = self.corosync.report.quorate
-        self._quorum = self.corosync.quorum_list()
+        self._quorum_list = self.corosync.quorum_list()
 
     def _run_heuristics(self, callback: Callback) -> None:
         """Restart the heuristics. All waiting callbacks run when the newest run finishes."""
@@ -132,11 +145,11 @@ class StockDaemon(Daemon):
             return
         if callback not in self._heuristics_callbacks:
             self._heuristics_callbacks.append(callback)
-        self._heuristics_run += 1
-        self._after_heuristics(partial(self._on_heuristics_done, self._heuristics_run))
+        self._latest_heuristics_run += 1
+        self._after_heuristics(partial(self._on_heuristics_done, self._latest_heuristics_run))
 
     def _on_heuristics_done(self, run: int) -> None:
-        if run == self._heuristics_run:
+        if run == self._latest_heuristics_run:
             waiting = self._heuristics_callbacks
             self._heuristics_callbacks = []
             for callback in waiting:
@@ -161,20 +174,20 @@ class StockDaemon(Daemon):
         self.vote = vote
         if vote in (Vote.ACK, Vote.NACK):
             if self._poll_timer is None:
-                self._arm_poll()
+                self._schedule_poll()
             self._poll()
         elif self._poll_timer is not None:
             self._poll_timer.cancel()
             self._poll_timer = None
 
-    def _arm_poll(self) -> None:
+    def _schedule_poll(self) -> None:
         self._poll_timer = self.clock.after(
             self.setup.poll_s, partial(self._run_or_queue, self._on_poll_timer, is_timer=True)
         )
 
     def _on_poll_timer(self) -> None:
         if self._poll_timer is not None:
-            self._arm_poll()
+            self._schedule_poll()
             self._poll()
 
     def _poll(self) -> None:
@@ -189,16 +202,16 @@ class StockDaemon(Daemon):
             ring_id=self._ring_id,
             config=self._configured_nodes,
             members=self._members,
-            quorum=self._quorum,
+            quorum=self._quorum_list,
             quorate=self._quorate,
             config_version=1,
-            heuristics=self._heuristics,
+            heuristics=self._heuristics_result,
         )
         self.session = client_session.ClientSession(
             self._identity, corosync_state, self.clock.now(), self._sequence_number
         )
         self._awaiting_echo_reply = False
-        self._arm_session()
+        self._set_session_alarm()
         self._connect_attempt = self.network.dial(
             self.node,
             lambda connection: self._run_or_queue(partial(self._on_connect_result, connection)),
@@ -212,7 +225,7 @@ class StockDaemon(Daemon):
         self._connection = connection
         self._handle_outputs(self.session.start())
 
-    def _on_message(self, connection: Connection, kind: Payload, data: bytes) -> None:
+    def _handle_message(self, connection: Connection, kind: Payload, data: bytes) -> None:
         session = self.session
         if connection is not self._connection or session is None:
             return
@@ -255,7 +268,7 @@ class StockDaemon(Daemon):
                     self._on_disconnected(action, reason)
                 case _:
                     assert_never(output)
-        self._arm_session()
+        self._set_session_alarm()
 
     def _send_initial_state(self) -> None:
         if self.session is not None and self.session.state is SessionState.JOINED:
@@ -288,7 +301,7 @@ class StockDaemon(Daemon):
         else:
             self._connect()
 
-    def _arm_session(self) -> None:
+    def _set_session_alarm(self) -> None:
         self._alarm.set(self.session.deadline() if self.session is not None else None)
 
     def _on_alarm(self) -> None:
@@ -298,7 +311,7 @@ class StockDaemon(Daemon):
             return
         now = self.clock.now()
         if now < deadline:
-            self._arm_session()
+            self._set_session_alarm()
         elif session.state in (SessionState.JOINED, SessionState.RUNNING):
             self._on_echo_timer(session, now)
         else:
@@ -306,11 +319,8 @@ class StockDaemon(Daemon):
 
     def _on_echo_timer(self, session: client_session.ClientSession, now: float) -> None:
         # With lms and wait_for_all, a quorate node only logs a missing echo reply.
-        if (
-            self._awaiting_echo_reply
-            and self.setup.algorithm is Algorithm.LMS
-            and not self._should_give_up_vote()
-        ):
+        ignores_silence = self.setup.algorithm is Algorithm.LMS and not self._should_give_up_vote()
+        if self._awaiting_echo_reply and ignores_silence:
             self._alarm.set(now + self.setup.heartbeat_s)
             return
         outputs = session.on_timer(now)
