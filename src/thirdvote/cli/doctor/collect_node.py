@@ -18,7 +18,7 @@ from thirdvote.cli.doctor.remote import (
     run_with_timeout,
 )
 from thirdvote.errors import UserError
-from thirdvote.node_setup import corosync_conf, node_files, running_cluster, sbd
+from thirdvote.node_setup import corosync_conf, running_cluster, sbd
 from thirdvote.node_setup.cluster import parse_device
 from thirdvote.node_setup.corosync_conf import ConfigMap
 from thirdvote.node_setup.host import (
@@ -73,6 +73,9 @@ def collect(host: RemoteHost, is_this_host: bool) -> NodeFacts:
     Raises:
         UserError: If we have no root access to the node, or lose the connection to it.
     """
+    # Imported late, because `collect_quick` does not need it.
+    from thirdvote.node_setup import node_files
+
     check_is_root(host)
     clock_ahead_s = None if is_this_host else _measure_clock_offset(host)
     node = _collect_basics(host, COMMAND_TIMEOUT_S)
