@@ -15,6 +15,7 @@ from anyio.from_thread import start_blocking_portal
 from starlette.routing import Router
 
 from tests.support.samples.certificate_requests import make_csr
+from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.support.servers.dashboard import DASHBOARD_PASSWORD, create_dashboard, create_test_client
 from thirdvote.common.certificates import cluster_certificates, server_certificates
 from thirdvote.dashboard import credentials, setup_code
@@ -71,6 +72,8 @@ class LoginHarness:
 
 @pytest.fixture
 def harness(tmp_path, capfd, monkeypatch):
+    # On a busy machine, the login page could otherwise appear before its code is in the log.
+    monkeypatch.setattr("thirdvote.common.system.log.SHUTDOWN_FLUSH_TIMEOUT_S", WAIT_TIMEOUT_S)
     harness = LoginHarness(tmp_path, capfd)
     monkeypatch.setattr(ArbitratorClient, "request", harness.answer)
     return harness
