@@ -6,6 +6,7 @@ from contextlib import closing, contextmanager
 import pytest
 
 from tests.support.fakes.control_socket import fake_control_socket
+from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.support.servers.etcd import needs_etcd, run_etcd
 from thirdvote.core.settings import ENROLMENT_SOCKET, GROUP_KEY_FILE, Settings
 from thirdvote.errors import UserError
@@ -16,7 +17,7 @@ from thirdvote.extras.group import (
     membership,
     shared_settings,
 )
-from thirdvote.extras.group.etcd_operations import Group, Put, Range, Transaction
+from thirdvote.extras.group.etcd_operations import GrantLease, Group, Put, Range, Transaction
 from thirdvote.extras.group.leader_client import LeaderClient, handle_pending
 from thirdvote.extras.group.membership import GroupMembership
 from thirdvote.extras.group.shared_settings import LocalSettings
@@ -171,6 +172,10 @@ def send_rejected_request(pair, *terms):
 
 def test_deposed_leader_executes_nothing(pair, monkeypatch):
     monkeypatch.setattr(leader_requests, "REQUEST_TTL_S", 1)
+    # Shorten only the client's wait. A short lease could expire before the request is stored.
+    monkeypatch.setattr(
+        leader_requests, "GrantLease", lambda lease, _: GrantLease(lease, int(WAIT_TIMEOUT_S))
+    )
 
     error = send_rejected_request(pair, pair.term - 1)
 
