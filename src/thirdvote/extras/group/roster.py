@@ -69,8 +69,9 @@ class _Observation:
 class Roster:
     """The group's arbitrators, as of the election's last snapshot.
 
-    The thread that runs the election's request calls `on_snapshot`. Any thread can read the roster
-    without a lock, because `arbitrators` and `replaced_ids` are replaced as a whole.
+    The thread that runs the election's request calls `on_snapshot`, and a worker thread calls
+    `forget`. Any thread can read the roster without a lock, because `arbitrators` and
+    `replaced_ids` are replaced as a whole.
 
     `get_term` returns this arbitrator's term, or 0 on a standby.
     """

@@ -19,6 +19,9 @@ class StepDownTimer:
 
     A standby learns that time from the roster's entries. The leader measures it, and publishes it
     in its own entry.
+
+    There is no lock. The thread that runs the election's request calls `record_entry`, the event
+    loop calls `check`, and the heartbeat's thread reads `last_contact_at`.
     """
 
     def __init__(self) -> None:
