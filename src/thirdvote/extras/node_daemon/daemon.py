@@ -73,7 +73,6 @@ RELOAD_IN_PROGRESS_KEY = "config.totemconfig_reload_in_progress"
 # Keys that `corosync-cmapctl` can change without a reload, and keys that are derived from them.
 TRACKED_PREFIXES = ("nodelist.", "quorum.device.", "logging.", TOKEN_TIMEOUT_KEY)
 
-
 # If a membership change is in progress at startup, Corosync reports the ring only afterwards.
 FIRST_RING_TIMEOUT_S = 30.0
 
@@ -81,7 +80,6 @@ FIRST_RING_TIMEOUT_S = 30.0
 # Two nodes that start together find each other within 1.2 token timeouts.
 PEER_WAIT_S = 3.0
 PEER_WAIT_TOKENS = 1.5
-
 
 _T = TypeVar("_T")
 _ConnectionT = TypeVar("_ConnectionT", bound=CorosyncConnection)
