@@ -55,9 +55,6 @@ class ImmediateHandover(HandoverStrategy):
 class GrantAllHandover(ImmediateHandover):
     """The `test` algorithm, which grants the vote to every node. Never use it in production."""
 
-    # Keep pytest from collecting this class.
-    __test__ = False
-
     def on_membership_changed(self, node: Node) -> Verdict:
         return Verdict(Vote.ACK, Reason(ReasonCode.TEST))
 
