@@ -42,6 +42,10 @@ MAX_INDIVIDUAL_REFRESHES = 16
 # arbitrator thus spends at most a fifth of its time on these requests.
 BACKOFF_FACTOR = 4
 
+# Caps both of these delays. A refresh also takes long if the disk stalls or the process is
+# suspended, which must not delay alerts many times over.
+MAX_BACKOFF_S = 120.0
+
 RETRY_INTERVAL_S = 1.0
 
 # The number of distinct internal errors that are reported as events.
@@ -140,7 +144,7 @@ class StatePoller:
             # Just after the arbitrator starts, offline clusters are *awaited*: they may still
             # reconnect, and are not reported yet. That phase is brief, so poll faster during it.
             interval_s = STATUS_INTERVAL_S if self._state.awaited else FULL_REFRESH_INTERVAL_S
-            backoff_s = FULL_REFRESH_BACKOFF_FACTOR * (time.monotonic() - started_at)
+            backoff_s = _compute_backoff_s(FULL_REFRESH_BACKOFF_FACTOR, started_at)
             await asyncio.sleep(max(interval_s, backoff_s))
 
     async def _poll_changed_clusters(self) -> None:
@@ -160,7 +164,7 @@ class StatePoller:
                 self._changed |= names
                 self._has_changed.set()
                 raise
-            await asyncio.sleep(BACKOFF_FACTOR * (time.monotonic() - started_at))
+            await asyncio.sleep(_compute_backoff_s(BACKOFF_FACTOR, started_at))
 
     async def _update(self, names: Iterable[str]) -> None:
         """Fetch and apply a snapshot of each of the named clusters."""
@@ -199,6 +203,10 @@ class StatePoller:
             return
         if not any(problem.kind is ProblemKind.SPLIT for problem in view.condition.problems):
             asyncio.get_running_loop().call_later(JOIN_GRACE_S, self._mark_changed, name)
+
+
+def _compute_backoff_s(factor: float, started_at: float) -> float:
+    return min(factor * (time.monotonic() - started_at), MAX_BACKOFF_S)
 
 
 async def poll_group(arbitrator: ArbitratorClient, state: LiveState) -> None:
