@@ -52,7 +52,7 @@ class OpenedWindow(TypedDict):
     port: int
     # The fingerprints of the SSH host keys, by key type.
     host_keys: dict[str, str]
-    # None if the password is the one in the settings.
+    # None if the password is the one in the settings, or if the SSH endpoint is unavailable.
     password: str | None
     # The port on which the arbitrator serves nodes.
     vote_port: NotRequired[int]
