@@ -14,11 +14,11 @@ from thirdvote.api import shapes
 from thirdvote.api.operations import NAME, NO_ARBITRATOR, NO_CLUSTER, Operation, Parameter, Place, T
 
 # Error responses that these operations share, by HTTP status.
-MAY_NOT = {403: "this token may only look, or the request came from a page of another site"}
+MAY_NOT = {403: "the token is read-only, or this is a cross-site request"}
 NOT_DONE = {
     **MAY_NOT,
     **NO_ARBITRATOR,
-    409: "it was not done; `detail` says why, `hint` what to do",
+    409: "the operation failed; `detail` says why, and `hint` says what to do",
 }
 
 
@@ -42,7 +42,7 @@ CLOSE_WINDOWS = Act(
     name="close-windows",
     method="DELETE",
     path="/enrolment/windows",
-    about="Closes all windows, or one. Nodes that are connected there are disconnected",
+    about="Closes one enrolment window or all of them, and ends their sessions",
     parameters=(Parameter(name="window", about="The number of the window", kind=int, least=1),),
     answer=shapes.ClosedWindows,
 )
@@ -70,7 +70,7 @@ RELEASE = Act(
 NAME_NODE = Act(
     name="name-node",
     path="/clusters/{cluster}/names",
-    about="Gives a node a name for people, as `thirdvote name` does",
+    about="Sets a node's display name, as `thirdvote name` does",
     parameters=(NAME,),
     body=shapes.NameNode,
     answer=shapes.Named,

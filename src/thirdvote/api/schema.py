@@ -80,7 +80,7 @@ def _operation_object(operation: AnyOperation) -> dict[str, Any]:
             "content": {"application/json": {"schema": schema_of(operation.body)}},
         }
 
-    responses = {"200": {"description": "the answer", "content": _success_content(operation)}}
+    responses = {"200": {"description": "success", "content": _success_content(operation)}}
     error_content = {PROBLEM_TYPE: {"schema": schema_of(shapes.Problem)}}
     errors = {**ALWAYS, **operation.problems}
     for status, description in sorted(errors.items()):
