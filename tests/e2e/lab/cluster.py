@@ -91,9 +91,9 @@ class Cluster(Generic[ArbitratorT]):
     def start_nodes(self):
         """Start whatever is not running on any node.
 
-        Where Corosync had to be started, the daemon starts only once all nodes are in one ring. A
-        daemon that registers while the ring is forming can crash Corosync 3.1.7 on the other node:
-        "Assertion `sender_node != NULL' failed".
+        Where Corosync had to be started, the daemon starts only once all nodes have synchronized
+        one ring. A daemon that registers earlier can crash Corosync 3.1.7 on another node that has
+        just started: "Assertion `sender_node != NULL' failed".
         """
         newly_started = [node for node in self.nodes if self._ensure_corosync(node)]
         for node in self.nodes:
@@ -101,10 +101,14 @@ class Cluster(Generic[ArbitratorT]):
                 self._ensure_daemon(node)
         node_ids = frozenset(node.number for node in self.nodes)
         if newly_started:
+            # Corosync reports `ring` when the synchronization starts, and `members` when it ends.
             self.watch.wait(
-                lambda states: all(states[node_id].ring == node_ids for node_id in node_ids),
+                lambda states: all(
+                    states[node_id].ring == states[node_id].members == node_ids
+                    for node_id in node_ids
+                ),
                 ALL_VOTES_TIMEOUT_S,
-                "a ring of all nodes",
+                "a synchronized ring of all nodes",
             )
         for node in newly_started:
             self._ensure_daemon(node)
