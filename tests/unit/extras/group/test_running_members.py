@@ -137,7 +137,8 @@ async def test_standby_without_etcd_names_previous_leader(run_member, memory_etc
 
         memory_etcd.error = EtcdError("etcd did not answer in time", HEALTH_HINT)
 
-        await wait_for_states(standby, a="stands_by", b="stands_by")
+        await wait_until(lambda: standby.etcd_error)
+        assert list_states(standby) == {"a": "stands_by", "b": "stands_by"}
         status = standby.status()
         assert status["leader"] is None
         assert status["before"] == "a"
