@@ -40,6 +40,7 @@ class OfflineClusters:
         self._known_clusters = server.rejections.known_clusters
         self._history = history
         self._started_at = self._known_clusters.clock()
+        self._grace_ends_at = server.now() + RECONNECT_GRACE_S
         self._is_history_loaded = False
 
     async def load_history(self) -> None:
@@ -108,8 +109,7 @@ class OfflineClusters:
         last_known = self._known_clusters.get(cluster.name)
         # If a node may still be quorate through the vote, the shutdown was not clean.
         was_shut_down = last_known.ending is DisconnectKind.STOPPED and not has_vote
-        uptime_s = self._known_clusters.clock() - self._started_at
-        may_be_reconnecting = uptime_s < RECONNECT_GRACE_S and not last_known.has_joined
+        may_be_reconnecting = self._server.now() < self._grace_ends_at and not last_known.has_joined
         return replace(
             cluster,
             nodes=cluster.nodes or tuple(sorted(last_known.configured)),

@@ -262,7 +262,8 @@ class IncidentPlayer:
         self._rejections.known_clusters.clock = self.wall_time_s
         self._rejections.known_clusters.restore(dict(known_clusters), 0.0)
         self._offline_clusters = OfflineClusters(
-            SimpleNamespace(rejections=self._rejections, names=self._names), None
+            SimpleNamespace(rejections=self._rejections, names=self._names, now=self.wall_time_s),
+            None,
         )
         self._started_at = self._now
         self._notifications = None

@@ -504,6 +504,16 @@ def test_node_connected_at_crash_has_no_disconnect_kind(tmp_path):
         assert endings == {"office": None, "lab": DisconnectKind.STOPPED}
 
 
+def test_cluster_state_is_loaded_if_clock_was_set_back(tmp_path):
+    stopped = EventDetails(disconnect_kind=DisconnectKind.STOPPED)
+    left = LogEvent(LogLevel.INFO, "left", "", cluster="lab", node=1, details=stopped, at=100.0)
+    joined = LogEvent(LogLevel.INFO, "joined", "", cluster="lab", node=1, at=900.0)
+    with open_file(tmp_path / FILE_NAME) as file:
+        file.append([left, joined, LogEvent(LogLevel.INFO, "started", "", at=501.0)])
+
+        assert file.load_cluster_states(until=500.0)["lab"].nodes[1].ending is None
+
+
 def test_query_spans_several_pages(tmp_path):
     count = 2 * PAGE_SIZE + 1
     with open_file(tmp_path / FILE_NAME, max_events=10_000, max_per_cluster=10_000) as file:

@@ -44,6 +44,7 @@ class FakeServer:
     def __init__(self, connected=(), offline=(), history=None, hosts=None, certified=None):
         self.limits = Limits()
         self.wall_time = STARTED_AT
+        self.uptime_s = 0.0
         self.voting = SimpleNamespace(
             get_cluster_names=lambda: connected,
             get_cluster_size=lambda name: 2 if name in connected else 0,
@@ -62,7 +63,7 @@ class FakeServer:
         self.offline_clusters = OfflineClusters(self, None if history is None else self)
 
     def now(self):
-        return 0.0
+        return self.uptime_s
 
     async def load_cluster_states(self, until):
         if isinstance(self.history, UserError):
@@ -136,7 +137,7 @@ async def test_cluster_is_expected_without_ledger_record():
     }
     assert all(cluster.awaited for cluster in clusters.values())
 
-    server.wall_time += RECONNECT_GRACE_S
+    server.uptime_s += RECONNECT_GRACE_S
     clusters = await server.find()
     assert not any(cluster.awaited for cluster in clusters.values())
     assert not any(cluster.stopped for cluster in clusters.values())
@@ -144,7 +145,8 @@ async def test_cluster_is_expected_without_ledger_record():
 
 async def test_cluster_is_awaited_briefly_after_startup():
     server = FakeServer(offline=(b"office", b"shop"), history=UserError("the disk hangs"))
-    server.wall_time += 1
+    # Setting the clock does not end the wait.
+    server.wall_time += DAY_S
     server.leave("shop", DisconnectKind.SILENT)
 
     clusters = await server.find()
@@ -153,7 +155,7 @@ async def test_cluster_is_awaited_briefly_after_startup():
         "shop": False,
     }
 
-    server.wall_time += RECONNECT_GRACE_S
+    server.uptime_s += RECONNECT_GRACE_S
     clusters = await server.find()
     assert not clusters["office"].awaited
 

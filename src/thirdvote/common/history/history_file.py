@@ -101,15 +101,23 @@ WHERE id BETWEEN :first AND :last AND {_FILTER_SQL} ORDER BY id LIMIT :page
 
 _LATEST_SQL = "SELECT time, event, text FROM events WHERE bucket != ? ORDER BY id DESC LIMIT ?"
 
+# Selects the events of previous runs. Their times do not suffice, because a Raspberry Pi boots with
+# its clock set back. Neither do their IDs, because the start of this run may not be stored yet.
+_PREVIOUS_RUNS_FILTER_SQL = (
+    "(time < :until OR id < "
+    "(SELECT max(id) FROM events WHERE event = 'started' AND cluster IS NULL))"
+)
+
 _CLUSTER_EVENTS_FILTER_SQL = (
-    "time < :until AND event IN ('joined', 'left', 'changed', 'removed') AND cluster IS NOT NULL"
+    f"{_PREVIOUS_RUNS_FILTER_SQL} AND event IN ('joined', 'left', 'changed', 'removed') "
+    "AND cluster IS NOT NULL"
 )
 
 # Selects the input for `replay_events`: every start of the arbitrator, the latest cluster events,
 # and each node's last event of each kind.
 _REPLAY_SQL = (
     f"\nSELECT {COLUMNS} FROM events "  # noqa: S608
-    "WHERE time < :until AND event = 'started' AND cluster IS NULL "
+    f"WHERE {_PREVIOUS_RUNS_FILTER_SQL} AND event = 'started' AND cluster IS NULL "
     f"OR {_CLUSTER_EVENTS_FILTER_SQL} AND (\n"
     "  id > (SELECT max(id) FROM events) - :latest OR id IN "
     f"(SELECT max(id) FROM events WHERE {_CLUSTER_EVENTS_FILTER_SQL} "
@@ -304,7 +312,7 @@ class HistoryFile(DatabaseFile):
         return LastActivity(arbitrator_event=row[0], at=last_event_time)
 
     def load_cluster_states(self, until: float) -> dict[str, LastKnownCluster]:
-        """Return what was known about each cluster at the Unix time `until`.
+        """Return what was known about each cluster before this run, which started at `until`.
 
         A node that was connected when the arbitrator was killed does not count as having left.
         """

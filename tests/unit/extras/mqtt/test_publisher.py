@@ -275,8 +275,9 @@ async def test_last_incident_is_reloaded_after_delay(tmp_path, monkeypatch):
     recorded.append(Incident(began=0.0, ended=None, timeline=(lost,), without_quorum_s=0.0))
     assert await cache.fetch(view) is None
 
-    later = time.time() + publisher.INCIDENT_DELAY_S
-    monkeypatch.setattr(publisher, "time", SimpleNamespace(time=lambda: later))
+    later = time.monotonic() + publisher.INCIDENT_DELAY_S
+    clock_set_back = SimpleNamespace(time=lambda: 0.0, monotonic=lambda: later)
+    monkeypatch.setattr(publisher, "time", clock_set_back)
     assert await cache.fetch(view) == recorded[0]
 
 

@@ -140,13 +140,13 @@ async function fetchAndPatch(isAutomatic) {
 }
 
 let refreshTimer = null;
-let lastRefreshAt = Date.now();
+let lastRefreshAt = performance.now();
 let lastSuccessAt = Date.now();
 
 // Refresh as soon as the minimum interval allows. Repeated calls cause a single refresh.
 function scheduleRefresh() {
   if (refreshTimer !== null) return;
-  const delayMs = Math.max(0, lastRefreshAt + MIN_REFRESH_INTERVAL_MS - Date.now());
+  const delayMs = Math.max(0, lastRefreshAt + MIN_REFRESH_INTERVAL_MS - performance.now());
   refreshTimer = setTimeout(() => refreshNow(true), delayMs);
 }
 
@@ -157,10 +157,10 @@ function refreshIfVisible() {
 async function refreshNow(isAutomatic = false) {
   clearTimeout(refreshTimer);
   refreshTimer = null;
-  lastRefreshAt = Date.now();
+  lastRefreshAt = performance.now();
   await fetchAndPatch(isAutomatic).then(onRefreshSucceeded, onRefreshFailed);
   // Count the interval from the end of the request, so that a slow server gets fewer.
-  lastRefreshAt = Date.now();
+  lastRefreshAt = performance.now();
 }
 
 let stream = null;
