@@ -31,6 +31,9 @@ times
     algorithms                     By node ID, the holders' algorithms that differ from `algorithm`.
     old_copies                     The IDs of the nodes with a stale copy of /etc/pve.
     marked                         True if the current copy is marked as the newest.
+    rejoined                       The IDs of the nodes with a stale copy that rejoined recently.
+    may_run_twice                  True if a node rejoined recently without that mark.
+    stale                          True if the record may lack its cluster's latest grants.
 """
 
 from __future__ import annotations
@@ -125,7 +128,14 @@ def _build_times_field(record: ClusterRecord) -> dict[str, Any] | None:
         for holder in record.holders
         if holder.algorithm is not None
     }
-    if policy == DEFAULT_POLICY and not algorithms and not record.old_copies:
+    optional_fields = {
+        "old_copies": sorted(record.old_copies),
+        "marked": record.is_marked,
+        "rejoined": sorted(record.rejoined),
+        "may_run_twice": record.may_run_twice,
+        "stale": record.is_stale,
+    }
+    if policy == DEFAULT_POLICY and not algorithms and not any(optional_fields.values()):
         return None
 
     times: dict[str, Any] = {
@@ -137,11 +147,7 @@ def _build_times_field(record: ClusterRecord) -> dict[str, Any] | None:
     if policy.told_token_ms is not None:
         times["told_token"] = policy.told_token_ms
     times["algorithms"] = algorithms
-    if record.old_copies:
-        times["old_copies"] = sorted(record.old_copies)
-    if record.is_marked:
-        times["marked"] = True
-    return times
+    return times | {key: value for key, value in optional_fields.items() if value}
 
 
 def _holder_to_list(holder: HolderRecord) -> list[object]:
@@ -178,6 +184,9 @@ def _record_from_dict(fields: Mapping[str, Any]) -> ClusterRecord:
             policy=_parse_policy(times) if times else DEFAULT_POLICY,
             old_copies=_parse_node_ids(times.get("old_copies", ())),
             is_marked=times.get("marked") is True,
+            rejoined=_parse_node_ids(times.get("rejoined", ())),
+            may_run_twice=times.get("may_run_twice") is True,
+            is_stale=times.get("stale") is True,
         )
     except (KeyError, TypeError, AttributeError) as error:
         raise ValueError(f"{type(error).__name__}: {error}") from None

@@ -112,7 +112,8 @@ class OfflineClusters:
         may_be_reconnecting = self._server.now() < self._grace_ends_at and not last_known.has_joined
         return replace(
             cluster,
-            nodes=cluster.nodes or tuple(sorted(last_known.configured)),
+            # The ledger does not name the nodes that were missing at the last grant.
+            nodes=tuple(sorted(last_known.configured.union(cluster.nodes))),
             stopped=was_shut_down,
             awaited=may_be_reconnecting and not was_shut_down,
             # `left_at` is infinite if no departure of the last node is on record.

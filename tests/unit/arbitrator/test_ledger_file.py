@@ -578,6 +578,13 @@ def test_row_stores_nodes_with_stale_configuration():
     assert_round_trip(record)
 
 
+@pytest.mark.parametrize(
+    "fields", [{"rejoined": frozenset({NodeId(3)})}, {"may_run_twice": True}, {"is_stale": True}]
+)
+def test_row_stores_warnings(fields):
+    assert_round_trip(replace(RECORD, **fields))
+
+
 def test_row_stores_takeover_mark():
     marked = replace(RECORD, old_copies=frozenset({NodeId(3)}), is_marked=True)
     assert_round_trip(marked)

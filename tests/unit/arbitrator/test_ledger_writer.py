@@ -341,6 +341,22 @@ def test_thread_survives_unexpected_exception():
     assert second_result == SUCCESS
 
 
+def test_stale_record_stays_stale_in_a_complete_ledger():
+    """Otherwise, the next start would trust it to say which node had quorum last."""
+    records = {DB: make_record(4), WEB: make_record(5)}
+    harness = Harness(FakeLedgerStore(LedgerLoadResult(records, "a copy", is_stale=True)))
+
+    assert harness.write(ticket=1) == SUCCESS
+    harness.now += RECOVERY_PERIOD_S
+    assert harness.write(ticket=2) == SUCCESS
+    harness.writer.close()
+
+    stored = {name: record for batch in harness.store.batches for name, record in batch.items()}
+    assert stored[DB].is_stale
+    assert not stored[WEB].is_stale
+    assert "mark_complete" in harness.store.calls
+
+
 def test_marked_complete_after_recovery_period():
     harness = Harness(FakeLedgerStore(LedgerLoadResult({}, incomplete_reason="it was removed")))
 

@@ -27,7 +27,7 @@ def compute_deadline(
 ) -> float | None:
     """Return the time of the next evaluation, or None if only an event can change anything."""
     now = context.now
-    deadlines = []
+    deadlines = holders.list_warning_deadlines()
     for blocker in pending.iter_blockers():
         if blocker.until is not None:
             # A blocker whose time has passed may still be waiting for a fresh check of whether its

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from thirdvote.core.model.events import EventKind
 from thirdvote.core.model.reasons import Reason, ReasonCode, is_equivalent, make_reason
-from thirdvote.core.voting.ha_guests import HaGuestRules
+from thirdvote.core.voting.ha_guests import HaGuestRules, explain_awaited_node
 from thirdvote.core.voting.handover import ClusterContext
 from thirdvote.core.voting.holder import HolderKind
 from thirdvote.core.voting.holder_registry import HolderRegistry
@@ -109,7 +109,7 @@ class HandoverReporter:
         awaits_fencing = blocker is not None and blocker.reason.code is ReasonCode.HA_GUESTS
         awaits_operator = owns_ha_state and not awaits_fencing
         if node is not None and awaits_operator:
-            return Reason(ReasonCode.KNOWS_GUESTS), None
+            return explain_awaited_node(self._holders), None
         if blocker is None:
             return None
         return blocker.reason, blocker.until
