@@ -174,6 +174,11 @@ CLUSTER_METRICS: tuple[MetricSpec[ClusterView], ...] = (
         lambda view: HEALTH_VALUES[view.condition.health],
     ),
     (
+        "thirdvote_cluster_guests_at_risk",
+        "1: a guest may be running on two nodes, or could if a node is started",
+        lambda view: bool(view.condition.warning),
+    ),
+    (
         "thirdvote_cluster_quorate",
         "1: a partition has quorum",
         lambda view: any(partition.quorate for partition in view.condition.partitions),

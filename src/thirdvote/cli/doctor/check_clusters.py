@@ -24,6 +24,7 @@ from thirdvote.common.explain.failover_estimates import (
     describe_outdated_timeouts,
 )
 from thirdvote.common.explain.findings import Finding, FindingKind
+from thirdvote.common.explain.pmxcfs_divergence import REJOINED_TEXT, remind_of_replication
 from thirdvote.common.explain.proxies import describe_proxy_risk, get_proxy_remedy
 from thirdvote.core.model.node_names import NodeNames, format_node, join_words, names_by_id
 from thirdvote.core.model.reasons import SERVER_CERTIFICATE_REJECTED
@@ -155,6 +156,9 @@ def _check_connected_cluster(cluster: Cluster) -> Iterator[Finding]:
     names = names_by_id(cluster.names)
     # Refused nodes are reported by `_check_refused_nodes`.
     yield from _check_condition(cluster.name, assess_cluster(replace(cluster, refused=())))
+    if reminder := remind_of_replication(cluster):
+        kind = FindingKind.REPLICATION_DISABLED
+        yield Finding(kind, where, REJOINED_TEXT, remedy=hint_to_remedy(reminder))
     yield from check_dependencies(where, cluster.dependencies or (), names)
 
     for node in cluster.nodes:

@@ -16,7 +16,6 @@ from urllib.parse import urlencode
 
 from thirdvote.api.shapes import Certificate, ClusterView, Ending, Event, Health, Level, Refused
 from thirdvote.common.explain.cluster_health import needs_attention
-from thirdvote.common.explain.pmxcfs_divergence import get_warning
 from thirdvote.core.model.node_names import format_count, format_node
 from thirdvote.core.settings import EXPIRY_WARNING_DAYS
 from thirdvote.dashboard.pages.text import MAX_HEADLINE_NAME_LENGTH, truncate
@@ -107,9 +106,11 @@ def overview(views: Collection[ClusterView], cluster_filter: ClusterFilter) -> O
     )
 
 
-def _urgency_key(view: ClusterView) -> tuple[bool, int, str]:
+def _urgency_key(view: ClusterView) -> tuple[bool, bool, int, str]:
     """Return the sort key that puts the worst news first."""
-    return view.condition.hazard is None, HEALTH_SORT_ORDER[view.condition.health], view.name
+    condition = view.condition
+    health_rank = HEALTH_SORT_ORDER[condition.health]
+    return condition.hazard is None, not condition.warning, health_rank, view.name
 
 
 def _matches_filter(view: ClusterView, cluster_filter: ClusterFilter) -> bool:
@@ -148,15 +149,15 @@ def clusters_headline(
 
 
 def _hazard_headline(views: Collection[ClusterView]) -> str | None:
-    endangered = [view for view in views if view.condition.hazard is not None]
+    endangered = [view for view in views if view.condition.warning]
     if not endangered:
         return None
     worst = min(endangered, key=_urgency_key)
-    headline = f"{truncate(worst.name, MAX_HEADLINE_NAME_LENGTH)}: {get_warning(worst.condition)}"
+    headline = f"{truncate(worst.name, MAX_HEADLINE_NAME_LENGTH)}: {worst.condition.warning}"
     also_urgent = [
         view
         for view in views
-        if view is not worst and (view.condition.hazard or view.condition.health is Health.BAD)
+        if view is not worst and (view.condition.warning or view.condition.health is Health.BAD)
     ]
     if not also_urgent:
         return headline

@@ -172,6 +172,7 @@ def test_guarded_cluster_starts_the_lost_node_first(fields, first_step):
 )
 def test_waiting_node_is_shut_down_first_if_unprotected(fields):
     waiting = assess_cluster(replace(WAITING, **fields))
+    assert waiting.warning == "shut down node 2 before you start node 1"
     assert waiting.sentence.startswith("shut down node 2 before you start node 1: ")
     assert waiting.to_do.startswith("shut down node 2 now, even if node 1 is only restarting: ")
 
@@ -191,8 +192,33 @@ def test_waiting_node_is_shut_down_first_if_unprotected(fields):
 def test_without_a_record_no_node_is_called_stale():
     waiting_holder = replace(LAST_QUORATE_HOLDER, node=2, connected=True)
     waiting = assess_cluster(replace(WAITING, holders=(LAST_QUORATE_HOLDER, waiting_holder)))
-    assert waiting.to_do.startswith("start node 1, or repair its network. ")
+    assert waiting.to_do.startswith("find out which node had quorum last. If node 1 did, shut ")
     assert "shut down" not in waiting.sentence
+
+
+@pytest.mark.parametrize("released", [(1,), (2,)])
+def test_outdated_takeover_names_no_node(released):
+    waiting_holder = replace(LAST_QUORATE_HOLDER, node=2, connected=True)
+    waiting = replace(WAITING, holders=(LAST_QUORATE_HOLDER, waiting_holder), released=released)
+    offline = replace(OFFLINE, last=(), needed_vote=False, released=released)
+
+    for condition in (assess_cluster(waiting), assess_offline_cluster(offline)):
+        assert condition.hazard is Hazard.STALE_NODE
+        assert condition.warning == "do not start or reconnect a second node yet"
+        assert condition.to_do.startswith("find out which node had quorum last")
+
+
+def test_confirmation_overrides_an_outdated_takeover():
+    confirmed = replace(LAST_QUORATE_HOLDER, why="ha-guests")
+    waiting_holder = replace(LAST_QUORATE_HOLDER, node=2, connected=True)
+    condition = assess_cluster(replace(WAITING, holders=(confirmed, waiting_holder), released=(2,)))
+    assert condition.stale_nodes == (1,)
+    assert condition.to_do.startswith("leave node 1 off. ")
+
+
+def test_start_order_needs_only_the_ledger():
+    offline = assess_offline_cluster(replace(OFFLINE, nodes=(1,)))
+    assert "first start only node 1" in offline.to_do
 
 
 def test_second_takeover_is_not_hidden_by_the_first_warning():
@@ -270,6 +296,7 @@ def test_released_node_stays_off_until_the_vote_has_moved():
         )
     )
 
+    assert result.hazard is Hazard.STALE_NODE
     assert result.sentence.startswith("do not start node 1 yet: ")
     assert result.to_do.startswith("leave node 1 off. The cluster recovers by itself. ")
     assert result.to_do.endswith(
@@ -282,4 +309,5 @@ def test_released_node_stays_off_until_the_vote_has_moved():
 )
 def test_split_hint_depends_on_ha_guests(ha_guests, expected):
     hint = assess_cluster(replace(build_split_cluster(), ha_guests=ha_guests)).to_do
-    assert hint.endswith(expected)
+    assert expected in hint
+    assert ("`pvesr disable JOB`" in hint) is (ha_guests == "possible")

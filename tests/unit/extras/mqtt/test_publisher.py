@@ -163,7 +163,8 @@ def test_truncation_never_splits_a_command():
     long_text = short_text + "Afterwards, run `systemctl start pve-cluster " + "x " * 100
 
     assert truncate_state(short_text) == short_text
-    assert truncate_state(long_text) == f"{short_text}Afterwards, run …"
+    assert truncate_state(long_text) == f"{short_text}…"
+    assert truncate_state(long_text.removeprefix(short_text) + "x " * 50) == "Afterwards, run …"
 
 
 def test_unknown_values_of_offline_cluster_are_null():
