@@ -74,13 +74,13 @@ def test_departure_releases_and_revokes_cluster(enrolment_server, monkeypatch):
 
     def fake_request(client, request):
         requests.append((request["command"], request.get("cluster")))
-        return {"ended": 0, "nodes": []}
+        return {"ended": 0, "nodes": [], "snapshot": {"clusters": []}}
 
     monkeypatch.setattr(ControlClient, "request", fake_request)
     cluster_certificates.sign(enrolment_server.data, make_csr("office"), "office")
     valid_identity = issue_identity(enrolment_server)
     send_departure(enrolment_server, valid_identity)
-    assert requests[:2] == [("release", "office"), ("tell-times", "office")]
+    assert requests[:3] == [("snapshot", "office"), ("release", "office"), ("tell-times", "office")]
     assert removal_events(enrolment_server) == [("office", "info")]
     data = enrolment_server.data
     assert describe_name_holder(data, data / "control.sock", "office") == ""

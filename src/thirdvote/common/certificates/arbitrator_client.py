@@ -97,24 +97,29 @@ def disconnect_revoked(control_socket: Path, cluster: str | None) -> int | None:
 
 
 def query_dependent_nodes(
-    control_socket: Path, cluster: str, serial_numbers: Collection[str] | None = None
+    control_socket: Path,
+    cluster: str,
+    serial_numbers: Collection[str] | None = None,
+    kept_serial: str = "",
 ) -> list[str] | None:
     """Return the names of a cluster's nodes that would lose quorum without the arbitrator's vote.
 
     If `serial_numbers` is given, consider only nodes that present one of those certificates.
-    Returns None if the arbitrator is not running.
+    Nodes that present the certificate `kept_serial` are left out. Returns None if the arbitrator is
+    not running.
     """
     try:
         with ControlClient(control_socket, TIMEOUT_S) as client:
             response = client.request({"command": "snapshot", "cluster": cluster})
             clusters = response["snapshot"]["clusters"]
             node_ids = None
-            if serial_numbers is not None:
+            if serial_numbers is not None or kept_serial:
                 response = client.request({"command": "certificates", "cluster": cluster})
                 node_ids = [
                     int(certificate["node"])
                     for certificate in response["certificates"]
-                    if certificate["serial_number"] in serial_numbers
+                    if certificate["serial_number"] != kept_serial
+                    and (serial_numbers is None or certificate["serial_number"] in serial_numbers)
                 ]
     except NotRunning:
         return None

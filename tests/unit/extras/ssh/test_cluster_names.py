@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.support.samples.certificate_requests import make_csr
 from tests.support.servers.enrolment_ssh import run_ssh_service
 from tests.unit.enrolment import test_name_conflicts
+from tests.unit.enrolment.test_needed_certificates import fake_survivor
 from tests.unit.extras.ssh.test_service import assert_enrolls, request_certificate
 from thirdvote.common.certificates import cluster_certificates
 
@@ -29,4 +30,17 @@ async def test_window_needs_replace_for_a_taken_name(data):
 
         password = await server.open(cluster="story", replace=True)
         async with server.connect(password) as connection:
+            await assert_enrolls(connection, "story")
+
+
+async def test_replacing_a_needed_certificate_takes_force(data, monkeypatch):
+    cluster_certificates.sign(data, make_csr("story"), "story")
+    fake_survivor(monkeypatch)
+    async with run_ssh_service(data.parent) as server:
+        async with server.connect(await server.open(replace=True)) as connection:
+            rejected = await request_certificate(connection, "story")
+            assert rejected.exit_status == 1
+            assert "quorum" in rejected.stderr
+
+        async with server.connect(await server.open(replace=True, force=True)) as connection:
             await assert_enrolls(connection, "story")
