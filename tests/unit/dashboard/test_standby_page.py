@@ -12,6 +12,7 @@ from subprocess import PIPE
 from typing import NamedTuple
 
 import pytest
+from starlette.testclient import TestClient
 
 from tests.support.fakes.control_socket import fake_control_socket
 from tests.support.ports import free_port
@@ -25,7 +26,9 @@ from thirdvote.common.certificates import server_certificates
 from thirdvote.common.children.child_process import build_environment, encode_settings
 from thirdvote.common.children.dashboard_settings import DashboardSettings
 from thirdvote.dashboard import listener
+from thirdvote.dashboard.app import make_app
 from thirdvote.dashboard.auth_middleware import SECURITY_HEADERS
+from thirdvote.dashboard.credentials import create_read_token
 from thirdvote.dashboard.live_state import LiveState
 from thirdvote.dashboard.standby_page import StandbyApp
 
@@ -117,6 +120,18 @@ def test_metrics_describe_the_group(fetch):
     assert status == 200
     assert "thirdvote_group_leads 0.0\n" in text
     assert 'thirdvote_group_members{state="stands_by"} 1.0\n' in text
+
+
+@pytest.mark.parametrize("path", ["/", "/api/v1/status", "/badge/office.svg", "/metrics"])
+def test_unknown_host_name_needs_the_token(tmp_path, path):
+    dashboard = create_dashboard(tmp_path, stands_by=True)
+    dashboard.context.live_state.group = as_standby()
+    reader = {"Authorization": f"Bearer {create_read_token(tmp_path)}"}
+    client = TestClient(make_app(dashboard.context), "http://rebind.example.com")
+
+    assert client.get(path).status_code == 421
+    assert client.get(path, headers=reader).status_code in (200, 503)
+    assert client.get("/healthz").status_code == 200
 
 
 def test_leader_is_unknown_without_arbitrator(tmp_path):
