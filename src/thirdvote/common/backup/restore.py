@@ -12,6 +12,9 @@ the CAs:
 * Otherwise, the backup's keys are used. Local revocations and inventory entries are added to the
   backup's, unless the local CA is unrelated.
 
+If only the directory or only the backup has ever had URLs from the dashboard's Settings page, those
+are used, so that a restore does not end the notifications. `RestoreResult` lists what is left out.
+
 A backup cannot know what happened after it was made, so three things get special treatment:
 
 * The ledger, which records the nodes that hold the vote, is not restored. A cluster with a missing
@@ -26,7 +29,7 @@ from __future__ import annotations
 
 import re
 import shutil
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -59,6 +62,8 @@ from thirdvote.core.settings import (
     GROUP_KEY_FILE,
     GROUP_STATE_FILE,
     LEDGER_FILE,
+    SAVED_HEARTBEAT_FILE,
+    SAVED_TARGETS_FILE,
     SHARED_DIRECTORIES,
     TOKENS_FILE,
 )
@@ -94,6 +99,18 @@ _MARKER_FILES = (
 # The files and directories that stay when a data directory keeps its own keys.
 _SECRETS = (*SHARED_DIRECTORIES, ETCD_DIRECTORY, GROUP_KEY_FILE, GROUP_FILE, GROUP_STATE_FILE)
 
+# Removing the last URL leaves an empty file, so a missing file means that there never was one.
+_SAVED_URL_FILES = (SAVED_TARGETS_FILE, SAVED_HEARTBEAT_FILE)
+
+# The files with what an administrator has set up, and their names in messages.
+_SETUP_LABELS = {
+    SAVED_TARGETS_FILE: "the notification targets",
+    SAVED_HEARTBEAT_FILE: "the heartbeat URL",
+    "dashboard/password": "the dashboard's password",
+    "dashboard/act-token": "the API token for changes",
+    GROUP_FILE: "the membership in a group of arbitrators",
+}
+
 
 class KeySource(Enum):
     """Where the keys in the restored directory came from."""
@@ -122,6 +139,10 @@ class RestoreResult:
     # The error that prevented reading a revocation list, or "".
     revocation_error: str
     key_source: KeySource = KeySource.BACKUP
+    # The `_SETUP_LABELS` of what the backup has but was not restored, and of what the directory had
+    # but no longer has.
+    not_restored: tuple[str, ...] = ()
+    no_longer_used: tuple[str, ...] = ()
 
 
 class _MergeResult(NamedTuple):
@@ -162,7 +183,11 @@ def restore(
             manifest = extract(source, staging, ask_passphrase)
             (staging / TOKENS_FILE).unlink(missing_ok=True)
             made_at = _parse_time(manifest.made_at, default=now)
+            backup_setup = _read_setup(staging)
+            local_setup = _read_setup(data_dir)
             merge = _merge_certificates(staging, data_dir, made_at, now)
+            _add_missing_urls(staging, backup_setup | local_setup)
+            restored_setup = _read_setup(staging)
             replaced = _select_replaced(existing, staging, is_arbitrator_dir=is_arbitrator_dir)
             prefix = f"{PREVIOUS_DATA_PREFIX}{now:%Y%m%d-%H%M%S}"
             previous_data_dir = atomic_swap.commit(data_dir, replaced, prefix)
@@ -178,6 +203,34 @@ def restore(
         foreign_clusters=merge.foreign_clusters,
         revocation_error=merge.revocation_error,
         key_source=merge.key_source,
+        not_restored=_list_dropped(backup_setup, restored_setup),
+        no_longer_used=_list_dropped(local_setup, restored_setup),
+    )
+
+
+def _read_setup(directory: Path) -> dict[str, bytes]:
+    """Return the contents of the `_SETUP_LABELS` files, by name."""
+    contents = {}
+    for name in _SETUP_LABELS:
+        # A damaged directory may be the reason for the restore.
+        with suppress(OSError):
+            contents[name] = (directory / name).read_bytes()
+    return contents
+
+
+def _add_missing_urls(staging: Path, setup: Mapping[str, bytes]) -> None:
+    for name in _SAVED_URL_FILES:
+        path = staging / name
+        if name in setup and not path.exists():
+            files.ensure_private_directory(path.parent)
+            files.write(path, setup[name], files.KEY_MODE, "list of saved URLs")
+
+
+def _list_dropped(before: Mapping[str, bytes], after: Mapping[str, bytes]) -> tuple[str, ...]:
+    return tuple(
+        _SETUP_LABELS[name]
+        for name, content in before.items()
+        if content.strip() and content != after.get(name)
     )
 
 

@@ -489,3 +489,49 @@ def test_corrupt_revocation_list_in_backup_is_reported(tmp_path):
     assert result.key_source is KeySource.BACKUP
     assert not result.revocations_preserved
     assert revocation_list.FILE in result.revocation_error
+
+
+def back_up_with(data, contents):
+    """Return a backup of `data` that also has these files."""
+    extra = [ArchiveMember(name, 0o600, content) for name, content in contents.items()]
+    return write_backup([*collect_members(data), *extra])
+
+
+def test_own_keys_do_not_drop_the_saved_urls(tmp_path):
+    server_certificates.ensure(tmp_path)
+    urls = {"dashboard/notify": b"json://a\n", "dashboard/heartbeat": b"http://b\n"}
+    backup = back_up_with(tmp_path, urls | {"dashboard/password": b"hash"})
+
+    result = restore_backup(tmp_path, backup, force=True)
+
+    assert result.key_source is KeySource.LOCAL
+    assert read_tree(tmp_path).items() >= urls.items()
+    assert result.not_restored == ("the dashboard's password",)
+
+
+def test_removed_targets_stay_removed_and_are_reported(tmp_path):
+    server_certificates.ensure(tmp_path)
+    backup = back_up_with(tmp_path, {"dashboard/notify": b"json://stolen\n"})
+    (tmp_path / "dashboard").mkdir()
+    (tmp_path / "dashboard/notify").touch()
+
+    result = restore_backup(tmp_path, backup, force=True)
+
+    assert (tmp_path / "dashboard/notify").read_text() == ""
+    assert result.not_restored == ("the notification targets",)
+
+
+def test_urls_of_a_new_host_are_kept_or_reported(tmp_path):
+    server_certificates.ensure(tmp_path / "old")
+    backup = back_up_with(tmp_path / "old", {"dashboard/heartbeat": b"http://old\n"})
+    data = tmp_path / "new"
+    server_certificates.ensure(data)
+    (data / "dashboard").mkdir()
+    (data / "dashboard/notify").write_text("json://new\n")
+    (data / "dashboard/heartbeat").write_text("http://new\n")
+
+    result = restore_backup(data, backup, force=True)
+
+    assert (data / "dashboard/notify").read_text() == "json://new\n"
+    assert (data / "dashboard/heartbeat").read_text() == "http://old\n"
+    assert result.no_longer_used == ("the heartbeat URL",)
