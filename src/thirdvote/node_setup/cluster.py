@@ -332,10 +332,11 @@ def choose_device(config: ConfiguredCluster, forced: bool) -> DeviceChoice:
 
     The first of these that applies is used:
 
-    1. A device with one vote, if the nodes have an even number of votes and it helps them survive
+    1. The existing device, if it uses lms or 2nodelms and still suits the nodes.
+    2. A device with one vote, if the nodes have an even number of votes and it helps them survive
        a failure. It uses ffsplit if each node has one vote, and otherwise lms.
-    2. The existing device, unless `forced` is set or the nodes' votes keep it from starting.
-    3. An lms device with a warning, if `forced` is set.
+    3. Any other existing device, unless `forced` is set or the nodes' votes keep it from starting.
+    4. An lms device with a warning, if `forced` is set.
 
     Raises:
         ConfError: If a device is impossible, or would do more harm than good and is not `forced`.
@@ -350,15 +351,44 @@ def choose_device(config: ConfiguredCluster, forced: bool) -> DeviceChoice:
             "join when it has a second node",
         )
 
+    if _has_usable_lms_device(config):
+        return _keep_device(config)
     suitable = recommend_device(config.votes.nodes)
     if suitable is not None:
         return DeviceChoice(suitable.algorithm, suitable.device, writes_votes=True, warning=None)
     if config.device is not None and not forced and not explain_ffsplit_failure(config):
         # Keep an existing device even if we would not choose it. It may only need new certificates.
-        return DeviceChoice(
-            config.device.algorithm, config.device_votes, writes_votes=True, warning=None
-        )
+        return _keep_device(config)
     return _choose_lms_device(config, forced)
+
+
+def _has_usable_lms_device(config: ConfiguredCluster) -> bool:
+    """Return whether the cluster has chosen lms or 2nodelms, with votes that fit its nodes."""
+    if config.device is None:
+        return False
+    algorithms = (LMS, "2nodelms") if len(config.nodes) == 2 else (LMS,)
+    # With more votes, even all nodes together would lack quorum without the arbitrator.
+    has_fitting_votes = 0 < config.device_votes <= lms_votes(config.node_votes)
+    return config.device.algorithm in algorithms and has_fitting_votes
+
+
+def _keep_device(config: ConfiguredCluster) -> DeviceChoice:
+    assert config.device is not None
+    # Votes that Corosync calculates stay unset, so that they still follow the number of nodes.
+    writes_votes = config.device.votes is not None or config.expected_votes is not None
+    return DeviceChoice(config.device.algorithm, config.device_votes, writes_votes, warning=None)
+
+
+def describe_device_change(config: ConfiguredCluster, choice: DeviceChoice) -> str:
+    """Return how `choice` changes the algorithm or votes of an existing device, or ""."""
+    if config.device is None:
+        return ""
+    changes = []
+    if config.device.algorithm != choice.algorithm:
+        changes.append(f"algorithm changes from {config.device.algorithm} to {choice.algorithm}")
+    if config.device_votes != choice.votes:
+        changes.append(f"votes change from {config.device_votes} to {choice.votes}")
+    return f"the device's {', and its '.join(changes)}" if changes else ""
 
 
 def _choose_lms_device(config: ConfiguredCluster, forced: bool) -> DeviceChoice:

@@ -67,11 +67,13 @@ def with_device(
     if original.two_node:
         text = set_value(text, TWO_NODE_KEY, "0")
         text = _add_comment_above(text, TWO_NODE_KEY, TWO_NODE_MARKER_COMMENT)
+    # With "on", the nodes would also accept an arbitrator that offers no TLS.
+    requires_tls = (ConfigDocument(text).value(f"{DEVICE_KEY}.net.tls") or "").lower() == "required"
     # None removes a key, so that Corosync's default applies.
     device_values = {
         "model": "net",
         "votes": str(choice.votes) if choice.writes_votes else None,
-        "net.tls": "on",
+        "net.tls": "required" if requires_tls else "on",
         "net.host": host,
         "net.algorithm": choice.algorithm,
         "net.port": None if port == VOTE_PORT else str(port),

@@ -265,7 +265,41 @@ def test_replacing_certificates_keeps_working_device(text):
 
     choice = join.check(config, JoinOptions("10.0.0.9", replace_device=True))
 
-    assert choice == DeviceChoice("lms", votes=device.votes, writes_votes=True, warning=None)
+    assert choice == DeviceChoice("lms", device.votes, device.writes_votes, warning=None)
+
+
+def parse_with_device(node_count, device):
+    return parse_cluster(conf_edit.with_device(with_nodes(PROXMOX, node_count), "10.0.0.8", device))
+
+
+@pytest.mark.parametrize("forced", [False, True])
+@pytest.mark.parametrize(
+    ("node_count", "device"),
+    [
+        (4, DeviceChoice("lms", 3, writes_votes=False, warning=None)),
+        (4, DeviceChoice("lms", 2, writes_votes=True, warning=None)),
+        (2, DeviceChoice("lms", 1, writes_votes=False, warning=None)),
+        (2, DeviceChoice("2nodelms", 1, writes_votes=True, warning=None)),
+    ],
+)
+def test_switching_over_keeps_algorithm_and_votes(node_count, device, forced):
+    config = parse_with_device(node_count, device)
+
+    assert choose_device(config, forced) == device
+
+
+@pytest.mark.parametrize(
+    ("node_count", "algorithm", "votes"), [(4, "2nodelms", 1), (2, "lms", 2), (4, "ffsplit", 3)]
+)
+def test_change_of_unsuitable_device_is_described(node_count, algorithm, votes):
+    config = parse_with_device(node_count, DeviceChoice(algorithm, votes, True, None))
+
+    choice = choose_device(config, forced=False)
+
+    assert (choice.algorithm, choice.votes) == ("ffsplit", 1)
+    text = cluster.describe_device_change(config, choice)
+    assert (f"from {algorithm} to" in text) == (algorithm != "ffsplit")
+    assert (f"from {votes} to 1" in text) == (votes != 1)
 
 
 def test_single_node_gets_no_device():

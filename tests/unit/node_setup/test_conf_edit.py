@@ -201,6 +201,13 @@ def test_lms_writes_votes_if_expected_votes_is_set():
     assert config.expected_votes == 5
 
 
+@pytest.mark.parametrize(("before", "after"), [("required", "required"), ("off", "on")])
+def test_existing_device_never_gets_weaker_tls(before, after):
+    text = add_device(PROXMOX, host="10.0.0.8").replace("tls: on", f"tls: {before}")
+
+    assert f"tls: {after}\n" in add_device(text)
+
+
 def test_existing_device_keeps_other_settings():
     before = add_device(PROXMOX, host="10.0.0.8", port=5404, timeout_ms=5_000)
     before = before.replace("      tls: on\n", "      tls: on\n      tie_breaker: highest\n")
