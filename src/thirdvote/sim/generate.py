@@ -216,6 +216,9 @@ def draw_setup(random: Random, overrides: Overrides) -> schedule.Setup:
         algorithm = _choose_weighted(
             random, {Algorithm.FFSPLIT: 70, Algorithm.LMS: 25, Algorithm.TWO_NODE_LMS: 5}
         )
+        if algorithm is Algorithm.TWO_NODE_LMS and overrides.nodes not in (None, 2):
+            # 2nodelms would reduce the cluster to two nodes, but the caller has fixed its size.
+            algorithm = Algorithm.LMS
     timeout_ms = overrides.timeout_ms or _choose_weighted(
         random, {10_000: 45, 2_500: 20, 1_250: 20, 4_000: 7, 1_000: 4, 20_000: 4}
     )

@@ -125,3 +125,12 @@ def test_bug_shows_a_traceback_only_on_request(runner, monkeypatch, capsys):
     monkeypatch.setenv("THIRDVOTE_DEBUG", "1")
     with pytest.raises(ValueError, match="two"):
         standalone.main(URL, [])
+
+
+@pytest.mark.parametrize(
+    "arguments", [["remove", "--force"], ["tune", "--force"], ["remove", "--timeout", "2500"]]
+)
+def test_option_of_another_task_gets_a_warning(arguments, capsys):
+    assert standalone.main(URL, arguments) == standalone.EXIT_OK
+
+    assert f"warning: {arguments[1]}" in capsys.readouterr().err

@@ -7,7 +7,7 @@ from thirdvote.core.voting import release_time
 from thirdvote.errors import UsageError
 from thirdvote.sim import campaign, command
 from thirdvote.sim.command import replay_command
-from thirdvote.sim.generate import DaemonMix, Overrides
+from thirdvote.sim.generate import DaemonMix, Overrides, draw
 from thirdvote.types import Algorithm, Handover
 
 
@@ -82,3 +82,12 @@ def test_replay_command_includes_overrides():
         "thirdvote simulate --seed 5 --policy fast --algorithm 2nodelms --timeout 1250 "
         "--daemons stock --nodes 2 --trace"
     )
+
+
+def test_2nodelms_with_three_nodes_is_rejected(simulate):
+    with pytest.raises(UsageError, match="two nodes"):
+        simulate("--seed", "3", "--nodes", "3", "--algorithm", "2nodelms")
+
+
+def test_random_algorithm_keeps_the_number_of_nodes():
+    assert {draw(seed, Overrides(nodes=3)).setup.nodes for seed in range(100)} == {3}

@@ -68,6 +68,11 @@ def doctor(
     The exit status is 2 if there is a failure, 1 if there are only warnings, and 0 otherwise.
     """
     if quick:
+        if fix or nodes or role == "node":
+            raise UsageError(
+                "--quick only checks whether the arbitrator on this host answers",
+                "leave it out to check nodes or to make repairs",
+            )
         _print_quick_result(check(health_check_socket(parameters)), as_json=wants_json)
         return output.EXIT_OK
 
