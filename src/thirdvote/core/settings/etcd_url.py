@@ -38,12 +38,14 @@ URL_SYNTAX = "etcd://HOST:2379,HOST:2379,HOST:2379/GROUP, or etcds:// for TLS"
 
 SLOW_HINT = (
     "see what else uses that disk, such as a backup or a RAID array that is being rebuilt: "
-    "`iostat -x 1`. If it stays slow, move the data of etcd to another disk"
+    "`iostat -x 1`. If it stays slow, move the data of etcd to another disk, "
+    "or raise the option hold in each arbitrator's ledger URL, such as ?hold=15s"
 )
 
 HEALTH_HINT = (
     "run `thirdvote group check` to see which members do not answer. "
-    "More than half of the etcd members must be running"
+    "More than half of the etcd members must be running. "
+    "If all answer, their disks may be slow: raise the option hold in the ledger URL"
 )
 
 _URL_RE = re.compile(

@@ -357,8 +357,7 @@ class LeaderElection:
                 self._on_election_lost(response, request.sent_at, now)
             case LeaseRenewed():
                 self._extend_hold(request.sent_at)
-                renew_at = request.sent_at + RENEW_INTERVAL_RATIO * self._hold_s
-                self._next_request_at = max(now, renew_at)
+                self._schedule_renewal(request.sent_at, now)
             case Deposed():
                 self._on_deposed(now)
             case Resigned():
@@ -388,7 +387,11 @@ class LeaderElection:
         self._predecessor_until = self._predecessor_deadline(elected, now)
         # Creating the key was a write, so it counts as the first confirmation.
         self._extend_hold(sent_at)
-        self._next_request_at = now + RENEW_INTERVAL_RATIO * self._hold_s
+        self._schedule_renewal(sent_at, now)
+
+    def _schedule_renewal(self, sent_at: float, now: float) -> None:
+        # Count from the request: on a slow disk, much of the lease is over when etcd responds.
+        self._next_request_at = max(now, sent_at + RENEW_INTERVAL_RATIO * self._hold_s)
 
     def _predecessor_deadline(self, elected: Elected, now: float) -> float:
         """Return the time by which every earlier leader has certainly stopped (rule 2)."""

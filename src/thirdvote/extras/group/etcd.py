@@ -16,6 +16,7 @@ import ssl
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from math import inf
 from pathlib import Path
 from typing import TypeVar, assert_never
 
@@ -45,11 +46,15 @@ T = TypeVar("T")
 # The number of unresponsive members that can be tried within one timeout.
 MAX_ATTEMPTS = 2
 
-# A write normally takes a few milliseconds. If it takes this long, etcd's disk is slow.
-SLOW_WRITE_S = 0.5
-
 # Timeouts are multiplied by this while etcd is slow or unresponsive.
 SLOW_TIMEOUT_FACTOR = 2
+
+# etcd counts as slow after a write that took this long. A write that queues behind others can take
+# three times as long as the previous one, and the election's attempts normally end after 0.75 s.
+LONG_WRITE_S = 0.25
+
+# How long etcd counts as slow after such a write. Even a slow disk completes some writes quickly.
+SLOW_PERIOD_S = 60.0
 
 # The records of 10,000 clusters take a tenth of this.
 MAX_RESPONSE_BYTES = 64 << 20
@@ -128,11 +133,19 @@ class EtcdClient:
         self._unanswered_count = 0
         # The duration of the last successful write.
         self.write_s = 0.0
+        # The monotonic time until which etcd counts as slow.
+        self._slow_until = -inf
 
     def adopt_state(self, other: EtcdClient) -> None:
         """Adopt what `other` has learned: which member responds, and how slow its disk is."""
         self._endpoint_index = other._endpoint_index
-        self.write_s = other.write_s
+        self._slow_until = other._slow_until
+
+    def record_write(self, duration_s: float) -> None:
+        """Record how long a write took, and extend the timeouts for a while if it was slow."""
+        self.write_s = duration_s
+        if duration_s >= LONG_WRITE_S:
+            self._slow_until = time.monotonic() + SLOW_PERIOD_S
 
     def run(self, operation: RequestGenerator[T], timeout_s: float | None = None) -> T:
         """Execute the requests of an operation, and return its result.
@@ -143,7 +156,7 @@ class EtcdClient:
             EtcdError: On failure. etcd may have executed any of the requests, or may still do so.
         """
         timeout_s = timeout_s or self._url.hold_s
-        if self._unanswered_count >= MAX_ATTEMPTS or self.write_s >= SLOW_WRITE_S:
+        if self._unanswered_count >= MAX_ATTEMPTS or time.monotonic() < self._slow_until:
             timeout_s *= SLOW_TIMEOUT_FACTOR
         resolver.wait_until_resolved(self._url.endpoints)
         deadline = time.monotonic() + timeout_s
@@ -249,7 +262,7 @@ class EtcdClient:
                 response = self._execute(request, min(deadline, now + attempt_s))
                 self._unanswered_count = 0
                 if _is_write(request):
-                    self.write_s = time.monotonic() - now
+                    self.record_write(time.monotonic() - now)
                 return response
             except (GrpcError, UserError, OSError, ValueError) as error:
                 new_failure = self._explain_error(error)

@@ -10,9 +10,12 @@ from typing import Any
 
 from thirdvote.common.net.tcp import format_listen_address
 from thirdvote.core.settings.etcd_url import SLOW_HINT, EtcdUrl
-from thirdvote.extras.group.etcd import SLOW_WRITE_S, EtcdClient, EtcdError, MemberState
+from thirdvote.extras.group.etcd import EtcdClient, EtcdError, MemberState
 
 STATUS_TIMEOUT_S = 1.0
+
+# A write normally takes a few milliseconds. If it takes this long, etcd's disk is reported as slow.
+SLOW_WRITE_S = 0.5
 
 
 class EtcdMemberMonitor:

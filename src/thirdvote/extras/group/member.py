@@ -521,7 +521,7 @@ class GroupMember:
 
     def _campaign(self, number: int) -> Input:
         # A standby only reads, but a slow disk delays reads too. Use the heartbeat's measurement.
-        self._client.write_s = self.publisher.etcd_members.write_s
+        self._client.record_write(self.publisher.etcd_members.write_s)
         self._candidate = replace(
             self._candidate,
             since=format_iso(time.time()),

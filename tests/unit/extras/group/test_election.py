@@ -73,6 +73,15 @@ def test_leads_immediately_after_orderly_shutdown():
     assert election.may_send(0.0)
 
 
+def test_slow_campaign_is_followed_by_renewal_at_once():
+    """The key's lease began with the campaign, and would expire during a pause."""
+    election = make_standby()
+
+    effects = election.step(Elected(1, TERM, is_clean_handover=False), now=2.0)
+
+    assert effects == [RenewLease(2, TERM)]
+
+
 def test_waits_until_lost_leader_has_stopped():
     election = make_standby()
     elected_at = 0.2
@@ -107,7 +116,8 @@ def test_wait_counts_from_last_renewal_seen(renewal_mark, elected_at, starts_at)
         election.step(TimerExpired(), now + POLL_INTERVAL_S)
 
     elected = Elected(3, TERM, is_clean_handover=False, confirmation_revision=renewal_mark)
-    election.step(elected, elected_at)
+    for renewal in election.step(elected, elected_at):
+        election.step(LeaseRenewed(renewal.number), elected_at)
     leads_at, _ = wait_until_leading(election)
 
     assert leads_at == pytest.approx(starts_at)

@@ -39,7 +39,9 @@ def arbitrator(tmp_path):
 
 def fake_etcd(arbitrator, handler, revision=1):
     """Replace the etcd client with one that passes each operation to `handler`."""
-    arbitrator._client = SimpleNamespace(run=handler, group=Group("main"), revision=revision)
+    arbitrator._client = SimpleNamespace(
+        run=handler, group=Group("main"), revision=revision, record_write=lambda duration_s: None
+    )
 
 
 async def send_request(arbitrator, request):
