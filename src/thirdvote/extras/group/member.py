@@ -570,7 +570,7 @@ class GroupMember:
 
     def _run_operation(self, operation: etcd_operations.RequestGenerator[T]) -> T:
         """Run an operation. If it returns a snapshot, pass that on to the roster and the files."""
-        sent_at = time.time()
+        sent_at = time.monotonic()
         result = self._client.run(operation, REQUEST_TIMEOUT_RATIO * self._url.hold_s)
         if isinstance(result, ElectionSnapshot):
             self._last_hold = result.hold

@@ -95,11 +95,11 @@ class Roster:
         # An internal error in processing the snapshot, which leaves the roster out of date.
         self.snapshot_error: EtcdError | None = None
         self._observations: dict[str, _Observation] = {}
-        # The Unix time at which the last snapshot was requested.
+        # The monotonic time at which the last snapshot was requested.
         self._last_poll_at = -inf
 
     def on_snapshot(self, snapshot: ElectionSnapshot, sent_at: float) -> None:
-        """Update the roster from a snapshot that was requested at the Unix time `sent_at`."""
+        """Update the roster from a snapshot that was requested at the monotonic time `sent_at`."""
         try:
             self._apply_snapshot(snapshot, sent_at)
             self.snapshot_error = None
@@ -109,13 +109,14 @@ class Roster:
 
     def _apply_snapshot(self, snapshot: ElectionSnapshot, sent_at: float) -> None:
         now = time.monotonic()
-        received_at = time.time()
+        unix_now = time.time()
         signer = self.group_key.get_signer()
         # An entry that has changed was written between the previous request and this response.
-        written_at = (self._last_poll_at + received_at) / 2
+        write_age_s = (now - self._last_poll_at) / 2
+        written_at = unix_now - write_age_s
         self._last_poll_at = sent_at
         # A leader with a long `hold_s` polls too rarely for a useful sample.
-        is_precise = received_at - written_at < MAX_CLOCK_SKEW_S
+        is_precise = write_age_s < MAX_CLOCK_SKEW_S
 
         parsed = [parse_entry(key, signer) for key in snapshot.members]
         entries = [stored for stored in parsed if stored is not None]
@@ -127,7 +128,7 @@ class Roster:
             # Only a standby learns from the entries when a node was last connected. A leader would
             # read back its own value, a bit later each time.
             if not self._get_term():
-                self.step_down_timer.record_entry(stored.entry, received_at, is_new=has_changed)
+                self.step_down_timer.record_entry(stored.entry, now, unix_now, is_new=has_changed)
             samples = () if previous is None else previous.samples
             if is_precise and has_changed and stored.id != self._identity.id:
                 samples = (*samples, stored.entry.at - written_at)[-CLOCK_SAMPLES:]
@@ -208,7 +209,7 @@ class Roster:
         Call this periodically while leading. `silent_s` is the time since any node was heard from.
         It is 0 while a node responds or was recently rejected, and None if no node is connected.
         """
-        return self.step_down_timer.check(self.arbitrators, time.time(), silent_s)
+        return self.step_down_timer.check(self.arbitrators, time.monotonic(), silent_s)
 
 
 def stale_roster_error(error: Exception) -> EtcdError:

@@ -70,6 +70,7 @@ class RosterPublisher:
         self._roster = roster
         self._get_term = get_term
         self._get_obstacle = get_obstacle
+        self._started_at = time.monotonic()
 
         # Written by the background thread.
         self._client = EtcdClient(url)
@@ -80,7 +81,7 @@ class RosterPublisher:
             version=__version__,
             address="",
             page="",
-            started_at=format_iso(time.time()),
+            started_at="",
             at=0.0,
             process=secrets.token_hex(8),
         )
@@ -162,15 +163,19 @@ class RosterPublisher:
         clone_detector = self._identity.clone_detector
         lease = entry_lease_id(arbitrator_id)
         dashboard_host = self.dashboard_host() or self._advertised_address()
+        now = time.monotonic()
+        unix_now = time.time()
         entry = replace(
             entry,
             page=_dashboard_url(self._settings, dashboard_host),
             authority=_authority_hash(Path(self._settings.data)),
             obstacle=escape_unprintable(self._get_obstacle())[:MAX_OBSTACLE_LENGTH],
             notifies=has_notification_targets(self._settings),
-            at=time.time(),
+            # The clock may have been set since the start.
+            started_at=format_iso(unix_now - (now - self._started_at)),
+            at=unix_now,
             term=self._get_term(),
-            reached=self._roster.step_down_timer.last_contact_at,
+            reached=self._roster.step_down_timer.last_contact_unix_time(now, unix_now),
         )
         signer = self._roster.group_key.get_signer()
         operation = write_entry(

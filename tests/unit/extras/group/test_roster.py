@@ -10,6 +10,8 @@ import threading
 import time
 from contextlib import suppress
 from dataclasses import asdict, replace
+from datetime import datetime
+from math import inf
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -54,7 +56,8 @@ from thirdvote.extras.group.roster_publisher import RosterPublisher
 from thirdvote.extras.group.signing import Signer
 from thirdvote.extras.group.step_down import (
     ISOLATED_STEP_DOWN_S,
-    last_contact_time,
+    UNREACHED_STEP_DOWN_S,
+    last_contact_age_s,
     should_step_down,
 )
 from thirdvote.sim.etcd import Store
@@ -126,7 +129,7 @@ class Standby:
         """Write the standby's own entry, and then read all entries."""
         self.publisher._heartbeat()
         assert self.publisher.heartbeat_error is None
-        self.roster.on_snapshot(read_snapshot(self._store), time.time())
+        self.roster.on_snapshot(read_snapshot(self._store), time.monotonic())
 
 
 def list_members(member_roster, field, has_leader=False):
@@ -510,7 +513,7 @@ def test_step_down_backs_off_if_no_member_has_nodes():
 
 @pytest.mark.parametrize(
     ("last_contact_at", "others"),
-    [(0.0, (STANDBY,)), (NOON, ()), (NOON, (GONE,)), (NOON, (INELIGIBLE,))],
+    [(-inf, (STANDBY,)), (NOON, ()), (NOON, (GONE,)), (NOON, (INELIGIBLE,))],
     ids=["no clusters yet", "alone", "others gone", "others could not lead"],
 )
 def test_leader_stays_if_stepping_down_would_not_help(last_contact_at, others):
@@ -524,10 +527,56 @@ def test_only_standby_adopts_last_node_contact_time(tmp_path, term, expected):
     entry = replace(ENTRY, reached=ENTRY.at - 1)
 
     for revision in (5, 6):
-        member_roster.on_snapshot(snapshot_with(entry, revision), time.time())
+        member_roster.on_snapshot(snapshot_with(entry, revision), time.monotonic())
 
-    has_adopted = member_roster.step_down_timer.last_contact_at > 0
+    has_adopted = member_roster.step_down_timer.last_contact_unix_time(time.monotonic(), NOON) > 0
     assert has_adopted is expected
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    """Return a fake clock. `now` is the monotonic time, and `step_s` moves only the wall clock."""
+    clock = SimpleNamespace(now=0.0, step_s=0.0)
+    clock.monotonic = lambda: clock.now
+    clock.time = lambda: NOON + clock.now + clock.step_s
+    monkeypatch.setattr(roster, "time", clock)
+    monkeypatch.setattr(roster_publisher, "time", clock)
+    return clock
+
+
+@pytest.mark.parametrize("step_s", [3_600.0, -3_600.0])
+@pytest.mark.parametrize(
+    ("silent_s", "wait_s"),
+    [(0.0, ISOLATED_STEP_DOWN_S), (None, UNREACHED_STEP_DOWN_S)],
+    ids=["has lost its nodes", "not reached yet"],
+)
+def test_clock_step_does_not_move_step_down(tmp_path, clock, step_s, silent_s, wait_s):
+    member_roster = make_roster(tmp_path)
+    member_roster.on_snapshot(snapshot_with(replace(ENTRY, reached=NOON - 5), 5), clock.now)
+    assert not member_roster.check_step_down(silent_s)
+
+    clock.step_s = step_s
+
+    clock.now = wait_s - 1
+    assert not member_roster.check_step_down(silent_s=None)
+    clock.now = wait_s
+    assert member_roster.check_step_down(silent_s=None)
+
+
+@pytest.mark.parametrize("step_s", [3_600.0, -3_600.0])
+def test_published_times_follow_clock_step(tmp_path, clock, step_s):
+    """Other arbitrators, also of earlier versions, subtract `reached` from `at`."""
+    store = Store()
+    member = Standby(tmp_path, "a", store)
+    member.roster.check_step_down(silent_s=0.0)
+
+    clock.now = 20.0
+    clock.step_s = step_s
+    member.run_heartbeat()
+
+    (stored,) = read_entries(store)
+    assert stored.entry.at - stored.entry.reached == 20.0
+    assert datetime.fromisoformat(stored.entry.started_at).timestamp() == NOON + step_s
 
 
 def test_slow_clock_does_not_revive_lost_member(tmp_path):
@@ -536,7 +585,7 @@ def test_slow_clock_does_not_revive_lost_member(tmp_path):
 
     def receive_future_entry(revision):
         entry = replace(ENTRY, at=time.time() + 7_200)
-        member_roster.on_snapshot(snapshot_with(entry, revision), time.time())
+        member_roster.on_snapshot(snapshot_with(entry, revision), time.monotonic())
 
     receive_future_entry(revision=5)
     assert list_members(member_roster, "state") == [ArbitratorState.GONE]
@@ -552,7 +601,7 @@ def test_entry_of_replaced_arbitrator_is_removed(tmp_path):
     standby = Standby(tmp_path, "b", store)
     write_entry(store, "1")
     write_entry(store, "2", replace(ENTRY, at=time.time()))  # the same host, reinstalled
-    standby.roster.on_snapshot(read_snapshot(store), time.time())
+    standby.roster.on_snapshot(read_snapshot(store), time.monotonic())
 
     standby.run_heartbeat()
 
@@ -574,9 +623,9 @@ def test_last_node_contact_ignores_clock_offset():
     """The other arbitrator lost its nodes 20 s ago, and its clock may be off by an hour."""
     for ahead in (3_600.0, 0.0, -3_600.0):
         entry = replace(ENTRY, at=NOON + ahead, reached=NOON + ahead - 20)
-        assert last_contact_time(entry, NOON, is_new=True) == NOON - 20
-        assert last_contact_time(entry, NOON, is_new=False) <= NOON - 20
-    assert last_contact_time(ENTRY, NOON, is_new=True) == 0.0
+        assert last_contact_age_s(entry, NOON, is_new=True) == 20
+        assert last_contact_age_s(entry, NOON, is_new=False) >= 20
+    assert last_contact_age_s(ENTRY, NOON, is_new=True) == inf
 
 
 class FakeRestrictedEtcd:
