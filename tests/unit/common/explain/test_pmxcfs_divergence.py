@@ -206,6 +206,7 @@ def test_outdated_takeover_names_no_node(released):
         assert condition.hazard is Hazard.STALE_NODE
         assert condition.warning == "do not start or reconnect a second node yet"
         assert condition.to_do.startswith("find out which node had quorum last")
+    assert assess_cluster(replace(waiting, may_run_twice=True)).to_do.startswith("find out which")
 
 
 def test_confirmation_overrides_an_outdated_takeover():
