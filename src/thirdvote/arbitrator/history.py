@@ -29,7 +29,7 @@ from thirdvote.common.history.history_file import (
     HistoryQuery,
     unchanged,
 )
-from thirdvote.common.storage.database import ManagedDatabase
+from thirdvote.common.storage.database import REOPEN_INTERVAL_S, ManagedDatabase
 from thirdvote.common.system.formatting import format_datetime, format_iso
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.portable.quoting import escape_unprintable
@@ -192,7 +192,8 @@ class History:
 
         is_last_batch = False
         while not is_last_batch:
-            self._has_work.wait()
+            # Only a write clears an error, and the next event may be days away.
+            self._has_work.wait(None if self._database.error is None else REOPEN_INTERVAL_S)
             self._skip_delay.wait(BATCH_DELAY_S)
             is_last_batch = self._stop_requested
             self._has_work.clear()
@@ -231,9 +232,10 @@ class History:
         dropped_total = self._dropped_total
         missing_count = self._unwritten_count + dropped_total - self._dropped_at_last_flush
         self._dropped_at_last_flush = dropped_total
-        if not batch and not missing_count:
+        if not batch and not missing_count and self._database.error is None:
             return
 
+        has_new_events = bool(batch)
         missing_on_failure = missing_count + len(batch)
         if missing_count:
             text = (
@@ -241,7 +243,7 @@ class History:
                 "they came too fast, or could not be written"
             )
             batch.append(_make_warning(text))
-        if self._replica is not None:
+        if self._replica is not None and has_new_events:
             self._replica.publish(batch)
         try:
             self._database.write(partial(self._write_batch, batch))

@@ -13,6 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
+from tests.support.waiting import poll_until
 from thirdvote.arbitrator import history as history_module
 from thirdvote.arbitrator.history import MAX_EVENT_TEXT_LENGTH, History
 from thirdvote.common.history.history_file import PAGE_SIZE, HistoryFile, HistoryQuery
@@ -574,3 +575,22 @@ def test_batch_is_atomic(tmp_path):
 
         file.append([make_file_event(b"a", "3")])
         assert query_texts(file) == ["1", "3"]
+
+
+@pytest.mark.parametrize("event_count", [0, 1])
+def test_error_clears_without_a_new_event(tmp_path, monkeypatch, event_count):
+    monkeypatch.setattr("thirdvote.common.storage.database.REOPEN_INTERVAL_S", 0.0)
+    monkeypatch.setattr(history_module, "REOPEN_INTERVAL_S", 0.01, raising=False)
+    published = []
+    replica = SimpleNamespace(fetch=list, publish=published.extend)
+    (tmp_path / FILE_NAME).mkdir()
+
+    with run_history(tmp_path, replica=replica) as (history, _):
+        for _ in range(event_count):
+            history.append(make_event("lost"))
+        with pytest.raises(UserError):
+            read_events(history)
+        (tmp_path / FILE_NAME).rmdir()
+        poll_until(lambda: history.error_message is None, "the error clears", interval_s=0.01)
+
+    assert len(published) == event_count

@@ -210,6 +210,20 @@ def test_health_check_error_clears_while_idle(monkeypatch):
     harness.writer.close()
 
 
+def test_error_clears_during_the_recovery_period(monkeypatch):
+    monkeypatch.setattr(ledger_writer, "HEALTH_CHECK_INTERVAL_S", 0.01)
+    harness = Harness(FakeLedgerStore(LedgerLoadResult(incomplete_reason="the ledger is new")))
+    harness.store.check_error = DISK_FULL
+    poll_until(lambda: harness.error_changes, "the error appears", interval_s=0.01)
+
+    harness.store.check_error = None
+    poll_until(lambda: harness.writer.error is None, "the error clears", interval_s=0.01)
+    harness.writer.close()
+
+    assert harness.error_changes == ["it is full", None]
+    assert "mark_complete" not in harness.store.calls
+
+
 def test_disk_full_is_retried_with_next_record():
     harness = Harness(FakeLedgerStore(write_errors=[DISK_FULL, DISK_FULL]))
     assert harness.write(ticket=1) == "it is full"
