@@ -96,6 +96,11 @@ def device_units_in_use(node: NodeFacts) -> list[SystemdUnit]:
     return [unit for unit in installed if unit.is_active or unit.is_enabled]
 
 
+def restart_device_step(node: NodeFacts) -> str:
+    """Return the step that makes the daemons of all nodes apply a changed corosync.conf."""
+    return f"{_restart_command(node)}   # one node after the other"
+
+
 def _log_command(node: NodeFacts) -> str:
     return f"journalctl -u {device_unit(node)} -n 20"
 
@@ -287,6 +292,8 @@ def check_other_members(node: NodeFacts, examined_ids: Collection[int]) -> Itera
     """Check the devices of members that were not examined, using the flags that this node sees."""
     if node.quorum is None or not has_device(node):
         return
+    # The other nodes most likely use the same daemon as this one.
+    unit_name = device_unit(node)
     for node_id, member in node.quorum.members.items():
         flags = member.device
         if node_id in examined_ids or flags is None:
@@ -298,10 +305,10 @@ def check_other_members(node: NodeFacts, examined_ids: Collection[int]) -> Itera
             yield Finding(
                 FindingKind.DEVICE_NOT_RUNNING,
                 where,
-                f"{QDEVICE_UNIT} is not running there, "
+                f"{unit_name} is not running there, "
                 "so that node does not have the arbitrator's vote",
                 evidence=evidence,
-                remedy=(f"systemctl enable --now {QDEVICE_UNIT}   # there",),
+                remedy=(f"systemctl enable --now {unit_name}   # there",),
             )
         elif device_state is DeviceState.UNRESPONSIVE:
             yield Finding(
@@ -309,7 +316,7 @@ def check_other_members(node: NodeFacts, examined_ids: Collection[int]) -> Itera
                 where,
                 DEVICE_SILENT_TEXT.replace("this node", "that node"),
                 evidence=evidence,
-                remedy=(f"systemctl restart {QDEVICE_UNIT}   # there",),
+                remedy=(f"systemctl restart {unit_name}   # there",),
             )
         elif device_state is DeviceState.NOT_VOTING:
             yield Finding(

@@ -58,6 +58,10 @@ _CMAP_ENTRY_RE = re.compile(r"^(\S+) \(\w+\) = (.*)$", re.MULTILINE)
 _DAEMON_FIELD_RE = re.compile(r"^([A-Z][\w ()-]*?):[ \t]+(.*?)[ \t]*$", re.MULTILINE)
 # A link's address in corosync-cfgtool, if it is a loopback address: `addr = 127.0.1.1`.
 _LOOPBACK_LINK_RE = re.compile(r"^\s*(?:addr|id)\s*=\s*(127\.[0-9.]+|::1)\s*$", re.MULTILINE)
+# A link's section in corosync-cfgtool: the heading `LINK ID 0 udp`, and the lines indented below.
+_LINK_SECTION_RE = re.compile(r"^LINK ID (\d+).*((?:\n[ \t].*)*)", re.MULTILINE)
+# An unreachable node in that section: `nodeid: 2: disconnected`. Corosync 3.0 has the other form.
+_UNREACHABLE_NODE_RE = re.compile(r"nodeid:? +(\d+):.*(?:disconnected|link connected:0)")
 # An address in the output of `ip address`, such as `inet 192.0.2.11`.
 _IP_ADDRESS_RE = re.compile(r" inet6? ([0-9a-fA-F.:]+)")
 
@@ -183,16 +187,27 @@ def _collect_basics(host: Host, timeout_s: float) -> NodeFacts:
         conf_path = CONF_PATH
         conf = run("cat", conf_path)
     units = query_units(host, "corosync", QDEVICE_UNIT, NODE_DAEMON_UNIT)
-    loopback_match = _LOOPBACK_LINK_RE.search(run("corosync-cfgtool", "-s").text)
+    links_text = run("corosync-cfgtool", "-s").text
+    loopback_match = _LOOPBACK_LINK_RE.search(links_text)
     node = NodeFacts(
         where=host.name,
         conf_path=conf_path,
         conf_text=conf.text if conf.status == 0 else None,
         units=units,
         loopback_address=loopback_match[1] if loopback_match else "",
+        unreachable_by_link=_parse_unreachable_nodes(links_text),
     )
     node = _with_quorum(node, run("corosync-quorumtool", "-s"))
     return _with_daemon(node, host, run("corosync-qdevice-tool", "-s", "-v"))
+
+
+def _parse_unreachable_nodes(links_text: str) -> dict[int, tuple[int, ...]]:
+    """Return the unreachable nodes of each link that has any, from `corosync-cfgtool -s`."""
+    return {
+        int(link): tuple(map(int, node_ids))
+        for link, section in _LINK_SECTION_RE.findall(links_text)
+        if (node_ids := _UNREACHABLE_NODE_RE.findall(section))
+    }
 
 
 def _with_quorum(node: NodeFacts, result: CommandResult) -> NodeFacts:

@@ -87,6 +87,8 @@ class ProbeResult:
     # The arbitrator's certificate, and whether a CA that the node trusts issued it.
     server_certificate: CertificateSummary | None = None
     server_has_trusted_issuer: bool = False
+    # The arbitrator supports none of the TLS versions that were offered.
+    is_version_refused: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,6 +139,8 @@ class NodeFacts:
     runtime_conf: Mapping[str, str] = field(default_factory=dict)
     # The loopback address that Corosync uses for a link, if any.
     loopback_address: str = ""
+    # The IDs of the nodes that Corosync does not reach on a link, by the link's number.
+    unreachable_by_link: Mapping[int, tuple[int, ...]] = field(default_factory=dict)
 
     # The output of corosync-quorumtool, or why there is none.
     quorum: QuorumStatus | None = None

@@ -15,7 +15,6 @@ RESTART_COROSYNC_STEP = (
     "systemctl restart corosync   "
     "# one node at a time. With Pacemaker, stop the whole cluster first"
 )
-RESTART_QDEVICE_STEP = "systemctl restart corosync-qdevice   # one node after the other"
 
 
 def hint_to_remedy(hint: str | None) -> tuple[str, ...]:

@@ -157,6 +157,27 @@ def test_loopback_ring_address_is_detected(tmp_path, address, expected):
     assert node.loopback_address == expected
 
 
+@pytest.mark.parametrize(
+    ("up", "down"),
+    [
+        ("nodeid:          2:\tconnected", "nodeid:          2:\tdisconnected"),
+        (
+            "nodeid  2:\tlink enabled:1\tlink connected:1",
+            "nodeid  2:\tlink enabled:1\tlink connected:0",
+        ),
+    ],
+    ids=["Corosync 3.1", "Corosync 3.0"],
+)
+def test_disconnected_link_is_detected(tmp_path, up, down):
+    links = "".join(
+        f"LINK ID {link} udp\n\taddr\t= 192.0.2.1\n\tstatus:\n\t\t{state}\n"
+        for link, state in enumerate((up, down, up))
+    )
+    host = fake_host(tmp_path, corosync_cfgtool=print_script(links))
+
+    assert collect_node.collect_quick(host).unreachable_by_link == {1: (2,)}
+
+
 def test_collects_errors_of_stopped_daemons(tmp_path):
     host = fake_host(
         tmp_path,
