@@ -41,7 +41,11 @@ from typing import TypeVar
 from thirdvote.arbitrator.ledger_records import record_from_row, record_to_row
 from thirdvote.common.storage.database import quarantine, sqlite_uri, stat_signature
 from thirdvote.common.storage.private_file import is_read_only, open_private, write_atomically
-from thirdvote.common.system.deployment import disk_usage_command, format_host_command
+from thirdvote.common.system.deployment import (
+    disk_usage_command,
+    format_host_command,
+    read_only_hint,
+)
 from thirdvote.common.system.storage import detect_memory_storage
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.voting.interface import ClusterRecord
@@ -523,7 +527,7 @@ class LedgerFile:
     def _read_only_error(self) -> LedgerError:
         return LedgerError(
             f"the ledger {self._path} cannot be written, because its file system is read-only",
-            "see what `dmesg` says about the disk, then mount it for writing",
+            read_only_hint(self._path.parent),
         )
 
     def _disk_full_error(self) -> LedgerError:
@@ -556,7 +560,7 @@ class LedgerFile:
         directory = shlex.quote(str(self._path.parent))
         return (
             f"check that user {os.geteuid()}, group {os.getegid()}, can write to {directory} "
-            "and the files in it, or choose another directory with --data"
+            "and the files in it"
         )
 
 

@@ -366,7 +366,7 @@ def check_is_root(host: Host) -> None:
     """Raise `UserError` unless commands run as root. To other users, Corosync seems to be down."""
     user = host.run("id", "-un").text.strip()
     if user not in ("", "root"):
-        hint = "use sudo, or let ssh log in as root"
+        hint = "run this as root, or let ssh log in as root"
         raise UserError(
             f"{host.name}: only root can ask Corosync, but the commands run as {user}", hint
         )

@@ -373,7 +373,8 @@ def test_missing_directory_is_explained(tmp_path):
     ) as caught:
         LedgerFile(tmp_path / "none" / "ledger.db").open()
 
-    assert "choose another directory with --data" in caught.value.hint
+    assert "can write to" in caught.value.hint
+    assert "--data" not in caught.value.hint
 
 
 def write_until_it_fails(ledger):

@@ -147,7 +147,7 @@ def test_container_hint_suggests_environment_variable(
         listen(port=busy_port, option=option)
 
     hint = caught.value.hint
-    assert f"or choose another port: add `THIRDVOTE_{variable}={busy_port + 1}` to .env" in hint
+    assert f"another port: add `THIRDVOTE_{variable}=127.0.0.1:{busy_port + 1}` to .env" in hint
     assert hint.endswith(f"create the container again with the same volume){hint_suffix}")
     assert f"--{option}" not in hint
 
@@ -514,3 +514,13 @@ def test_cpu_budget_limits_flood_to_a_tenth_of_the_time(task_s):
 
     assert within_budget_s <= 100.0 * CPU_REFILL_RATE + CPU_BURST_S + task_s
     assert not budget.is_exhausted(now + 2 * CPU_BURST_S / CPU_REFILL_RATE + 0.1)
+
+
+def test_hint_for_busy_port_keeps_the_address():
+    """A port without an address would open a local dashboard to the network."""
+    with socket.create_server(("127.0.0.1", 0)) as busy:
+        _, port = busy.getsockname()
+        with pytest.raises(UserError) as caught:
+            listen_tcp("127.0.0.1", port, ip_version=0, backlog=1, option="dashboard")
+
+    assert f"127.0.0.1:{port + 1}" in caught.value.hint

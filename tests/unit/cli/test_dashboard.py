@@ -186,6 +186,9 @@ def test_hints_explain_how_to_open_link(tmp_path, capsys, monkeypatch):
     run_dashboard(tmp_path)
     assert "ssh -L 5480:127.0.0.1:5480 " in capsys.readouterr().err
 
+    run_dashboard(tmp_path, url="http://127.0.0.1:8080", listen="127.0.0.1:8080")
+    assert "*:8080" in capsys.readouterr().err
+
     run_dashboard(tmp_path, url="https://192.0.2.20:5480", own_certificate=True)
     assert "ab:cd" in capsys.readouterr().err
 

@@ -273,6 +273,7 @@ def assert_sudo_is_suggested(tmp_path, monkeypatch, arguments):
     monkeypatch.setattr(options, "is_service_inaccessible", lambda: True)
     monkeypatch.setattr("thirdvote.cli.status.NODE_FILES", ())
     monkeypatch.setattr("sys.argv", ["thirdvote", *arguments])
+    monkeypatch.setattr("thirdvote.common.system.deployment._has_sudo", lambda: True)
     with pytest.raises(UserError, match="only root") as caught:
         run(*arguments)
     assert caught.value.hint == f"`{format_command('sudo', 'thirdvote', *arguments)}`"
@@ -316,6 +317,14 @@ def test_config_warns_if_running_settings_differ(tmp_path, capsys):
 
     assert "other settings: dashboard is *:5480 and notify is set\n" in err
     assert "set THIRDVOTE_DASHBOARD and THIRDVOTE_NOTIFY here" in err
+
+
+def test_config_warns_if_running_limit_differs(tmp_path, capsys):
+    limits = {"listen_backlog": 7, "before_init_s": 10.0, "dead_peer_enabled": True}
+    with fake_control_socket(tmp_path / "control.sock", status={"limits": limits}):
+        assert run("config", "--data", tmp_path) == 0
+
+    assert "other settings: limits.listen-backlog is 7\n" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

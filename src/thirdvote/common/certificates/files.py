@@ -33,6 +33,7 @@ from pathlib import Path
 from thirdvote.common.storage.private_file import copy_owner, fsync_path, make_private_directory
 from thirdvote.common.system.deployment import (
     file_owner_hint,
+    format_repair_command,
     restrict_volume_permissions,
     run_as_root_hint,
 )
@@ -322,13 +323,13 @@ def _error_hint(error: OSError, path: Path) -> str:
             return _permission_hint(path)
         case errno.EROFS:
             return (
-                f"the file system of {_nearest_existing(path)} has to be mounted for writing; "
-                "or choose another directory"
+                f"the file system of {_nearest_existing(path)} has to be mounted for writing. "
+                "If it was writable before, check `dmesg` on the host for disk errors"
             )
         case errno.ENOSPC | errno.EDQUOT:
             existing = _nearest_existing(path)
             options = ["-i"] if is_out_of_inodes(path) else []
-            command = format_command("df", *options, existing)
+            command = format_repair_command(existing, "df", *options, existing)
             return f"free up space on the file system of {existing}: {command}"
         case errno.ENOENT if not path.parent.exists():
             return f"create the directory first: {format_command('mkdir', '-p', path.parent)}"

@@ -126,12 +126,22 @@ def _check_active_arbitrator(status: Mapping[str, Any]) -> Iterator[ArbitratorPr
             f"{used} of {limit} possible connections to the arbitrator are in use. When all "
             "connections are in use, the arbitrator refuses further nodes"
         )
-        hint = (
-            "set LimitNOFILE=65536 in the systemd unit, or raise `limits.connections` in the "
-            "settings"
-        )
+        hint = _advise_on_connection_limit(status)
         yield ArbitratorProblem(FindingKind.CONNECTIONS_NEARLY_USED, text, hint)
     yield from parse_certificate_warnings(certificates.get("warnings", ()))
+
+
+def _advise_on_connection_limit(status: Mapping[str, Any]) -> str:
+    """Return how to raise the lowest of the three limits on connections."""
+    limit = status["connections_max"]
+    if status.get("settings", {}).get("max-clients") == str(limit):
+        return "raise `max-clients` in the settings"
+    if status.get("limits", {}).get("connections") == limit:
+        return "raise `limits.connections` in the settings"
+    return (
+        "raise the arbitrator's limit on open files to 65536: `LimitNOFILE` in a systemd unit, "
+        "or the ulimit `nofile` of a container"
+    )
 
 
 def _check_child_processes(status: Mapping[str, Any]) -> Iterator[ArbitratorProblem]:

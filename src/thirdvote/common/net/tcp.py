@@ -53,7 +53,6 @@ def listen_tcp(
     Raises:
         UserError: If no address can be bound.
     """
-    description = format_listen_address(host, port)
     failure: OSError | None = None
     for family, address in _get_bind_addresses(host, port, ip_version):
         try:
@@ -63,7 +62,7 @@ def listen_tcp(
             if failure is None or failure.errno in _NO_IPV6_ERRNOS:
                 failure = error
     assert failure is not None
-    raise _listen_error(failure, description, port, option)
+    raise _listen_error(failure, host, port, option)
 
 
 def socket_from_fd(descriptor: int) -> socket.socket:
@@ -162,14 +161,15 @@ def _listen(
     return listener
 
 
-def _listen_error(error: OSError, address: str, port: int, option: str) -> UserError:
+def _listen_error(error: OSError, host: str | None, port: int, option: str) -> UserError:
+    address = format_listen_address(host, port)
     match error.errno:
         case errno.EADDRINUSE:
-            return _address_in_use_error(address, port, option)
+            return _address_in_use_error(host, port, option)
         case errno.EACCES | errno.EPERM:
             return UserError(
                 f"no permission to listen on {address}",
-                f"choose a port above 1023: {_setting_hint(option, 'PORT')}; "
+                f"choose a port above 1023: {_port_setting_hint(option, host, 'PORT')}; "
                 "or grant CAP_NET_BIND_SERVICE",
             )
         case errno.EADDRNOTAVAIL:
@@ -184,7 +184,8 @@ def _listen_error(error: OSError, address: str, port: int, option: str) -> UserE
             )
 
 
-def _address_in_use_error(address: str, port: int, option: str) -> UserError:
+def _address_in_use_error(host: str | None, port: int, option: str) -> UserError:
+    address = format_listen_address(host, port)
     if port == VOTE_PORT and _is_qnetd_running():
         # This error must not be transient. If the arbitrator were restarted automatically once the
         # port is free, it would create new certificates instead of importing the existing ones.
@@ -192,20 +193,25 @@ def _address_in_use_error(address: str, port: int, option: str) -> UserError:
             f"{address} is in use, probably by corosync-qnetd",
             "stop it with `systemctl disable --now corosync-qnetd` and take over its certificates "
             "with `thirdvote ca import-nss /etc/corosync/qnetd/nssdb`; "
-            f"or {_other_port_hint(port, option)}",
+            f"or {_other_port_hint(host, port, option)}",
         )
     likely_owner = "a container of corosync-qnetd" if port == VOTE_PORT else "another thirdvote"
     return TransientError(
         f"{address} is in use by another program",
         f"as root, `ss -ltnp sport = :{port}` shows by which, for example {likely_owner}; "
-        f"or {_other_port_hint(port, option)}",
+        f"or {_other_port_hint(host, port, option)}",
     )
 
 
-def _other_port_hint(port: int, option: str) -> str:
-    hint = f"choose another port: {_setting_hint(option, port + 1)}"
+def _other_port_hint(host: str | None, port: int, option: str) -> str:
+    hint = f"choose another port: {_port_setting_hint(option, host, str(port + 1))}"
     is_voting_port = option == "listen"
     return f"{hint}, then connect each cluster again" if is_voting_port else hint
+
+
+def _port_setting_hint(option: str, host: str | None, port: str) -> str:
+    # A port without the configured address would open a local service to the network.
+    return _setting_hint(option, port if host is None else join_host_port(host, port))
 
 
 def _setting_hint(option: str, value: object) -> str:

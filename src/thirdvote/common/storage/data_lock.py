@@ -18,12 +18,14 @@ from typing import NamedTuple
 
 from thirdvote.common.storage.private_file import open_private
 from thirdvote.common.system.deployment import (
+    FAILING_DISK_HINT,
     PerDeployment,
     describe_other_instance,
+    format_repair_command,
     format_volume_command,
+    read_only_hint,
     stop_other_instance_hint,
     volume_owner_hint,
-    writable_mount_hint,
 )
 from thirdvote.core.portable.quoting import format_command, quoted
 from thirdvote.core.settings import CONTROL_SOCKET
@@ -141,19 +143,31 @@ def _stop_command(pid: int) -> str:
 
 
 def _unusable_error(data: Path, error: OSError) -> UserError:
-    hint = "choose another with --data"
-    if repair := _repair_hint(data, error):
-        hint = f"{repair}; or {hint}"
+    hint = _repair_hint(data, error)
+    # Another directory means new keys and an empty ledger, so no existing node would get the vote.
+    if not _may_contain_data(data):
+        hint += "; or choose another with --data"
     return user_error_from(
         error, f"cannot use the data directory {data} ({describe_error(error)})", hint
     )
 
 
+def _may_contain_data(data: Path) -> bool:
+    """Return whether an arbitrator may have used the directory, or True if that is unknown."""
+    try:
+        return any(path.name != "lock" for path in data.iterdir())
+    except (FileNotFoundError, NotADirectoryError):
+        # A link may point to a disk that is not mounted.
+        return data.is_symlink()
+    except OSError:
+        return True
+
+
 def _repair_hint(data: Path, error: OSError) -> str:
-    """Return how to repair the directory, or "" if no repair is known."""
+    """Return how to repair the directory."""
     match error.errno:
         case errno.ENOSPC | errno.EDQUOT:
-            return f"free up space on its file system: {format_command('df', data)}"
+            return f"free up space on its file system: {format_repair_command(data, 'df', data)}"
         case errno.EACCES | errno.EPERM:
             build_hint = PerDeployment(
                 service=_permission_hint,
@@ -164,9 +178,11 @@ def _repair_hint(data: Path, error: OSError) -> str:
             ).current
             return build_hint(data, os.geteuid(), os.getegid())
         case errno.EROFS:
-            return writable_mount_hint(data)
+            return read_only_hint(data)
+        case errno.EIO | errno.EUCLEAN:
+            return FAILING_DISK_HINT
         case _:
-            return ""
+            return f"look at it: {format_repair_command(data, 'ls', '-ld', data)}"
 
 
 def _permission_hint(data: Path, uid: int, gid: int) -> str:

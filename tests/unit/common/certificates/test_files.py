@@ -184,8 +184,8 @@ def test_hint_for_data_directory_of_another_user(public_path):
         message, hint = _get_error_as_nobody(data / "pki" / "ca.key")
         assert f"{data}/pki, cannot be used: permission denied" in message
         assert hint == (
-            f"{data} belongs to root: use sudo. Only if nobody runs the arbitrator, as root: "
-            f"chown -R nobody {data}"
+            f"{data} belongs to root: run this as root. Only if nobody runs the arbitrator, "
+            f"as root: chown -R nobody {data}"
         )
 
 
@@ -197,9 +197,8 @@ def test_hint_for_a_file_of_another_user(public_path):
     message, hint = _get_error_as_nobody(directory / "ca.key")
     assert message == f"the key, {directory}/ca.key, cannot be used: permission denied"
 
-    fix = (
-        f"use sudo. Only if nobody runs the arbitrator, as root: chown -R nobody {directory}/ca.key"
-    )
+    chown = f"chown -R nobody {directory}/ca.key"
+    fix = f"run this as root. Only if nobody runs the arbitrator, as root: {chown}"
     assert hint == f"{directory}/ca.key belongs to root: {fix}"
 
 
@@ -228,7 +227,7 @@ def test_hint_never_suggests_chown_of_system_directory(public_path):
     (public_path / "closed").chmod(0o700)
     _, hint = _get_error_as_nobody(public_path / "closed" / "data" / "pki" / "ca.key")
     assert hint == (
-        f"{public_path}/closed is closed to nobody: use sudo, or choose another directory"
+        f"{public_path}/closed is closed to nobody: run this as root, or choose another directory"
     )
 
 

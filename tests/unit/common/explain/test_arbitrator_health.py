@@ -171,3 +171,20 @@ def test_standby_has_only_problems_of_its_group():
     status = {"group": to_json(as_standby(with_third_arbitrator()))}
     (problem,) = find_problems(status)
     assert problem.kind == FindingKind.ARBITRATOR_GONE
+
+
+@pytest.mark.parametrize(
+    ("max_clients", "connections", "expected"),
+    [("100", 500, "`max-clients`"), ("0", 100, "`limits.connections`"), ("0", 500, "open files")],
+)
+def test_connection_hint_names_the_limit_that_applies(max_clients, connections, expected):
+    status = HEALTHY_STATUS | {
+        "connections": 100,
+        "connections_max": 100,
+        "limits": {"connections": connections},
+        "settings": {"max-clients": max_clients},
+    }
+    (problem,) = find_problems(status)
+
+    assert expected in problem.hint
+    assert ("LimitNOFILE" in problem.hint) is (expected == "open files")
