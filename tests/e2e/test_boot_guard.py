@@ -9,6 +9,7 @@ import pytest
 from tests.e2e.lab.proxmox_boot import (
     boot_lab,
     get_state,
+    has_file,
     is_guard_waiting,
     is_running_guest,
     read_file,
@@ -24,6 +25,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_200), needs_openssh]
 SYSTEMS = ["trixie thirdvote-node", "bookworm corosync-qdevice"]
 on_one_system = pytest.mark.parametrize("lab", SYSTEMS[:1], indirect=True)
 on_both_systems = pytest.mark.parametrize("lab", SYSTEMS, indirect=True)
+with_and_without_ha = pytest.mark.parametrize("has_ha", [True, False], ids=["HA", "no HA"])
 
 
 @pytest.fixture(scope="module")
@@ -64,33 +66,81 @@ def test_guest_starts_twice_without_the_guard(lab):
     assert is_running_guest(lab.pve2)
 
 
-@on_both_systems
-def test_guest_starts_only_on_its_owner_with_the_guard(lab):
-    lab.boot_stale()
-
-    boot_pve2_with_late_pmxcfs(lab)
-
+def assert_guest_runs_only_on_pve2(lab):
     assert not is_running_guest(lab.pve1)
     assert is_running_guest(lab.pve2)
 
 
+@on_both_systems
+@with_and_without_ha
+def test_guest_starts_only_on_its_owner_with_the_guard(lab, has_ha):
+    lab.boot_stale(has_ha=has_ha)
+
+    boot_pve2_with_late_pmxcfs(lab)
+
+    assert_guest_runs_only_on_pve2(lab)
+
+
+@on_one_system
+def test_guard_outlasts_an_upgrade_of_ha(lab):
+    """The package restarts both services in this order, and finishes once there is quorum."""
+    lab.boot_stale()
+    upgrade = "systemctl restart pve-ha-lrm; systemctl restart pve-ha-crm; touch /run/upgraded"
+    lab.pve1.run("systemd-run", "sh", "-c", upgrade)
+
+    boot_pve2_with_late_pmxcfs(lab)
+
+    wait_until(lambda: has_file(lab.pve1, "/run/upgraded"), "the upgrade has finished")
+    assert_guest_runs_only_on_pve2(lab)
+
+
+@on_one_system
+def test_guard_outlasts_a_stop_of_the_ha_manager(lab):
+    """This cancels the job that the HA agent was waiting for."""
+    lab.boot_stale()
+    lab.pve1.run("systemctl", "stop", "pve-ha-crm")
+
+    boot_pve2_with_late_pmxcfs(lab)
+
+    assert_guest_runs_only_on_pve2(lab)
+
+
+@on_one_system
+def test_guard_waits_after_the_boot_and_without_etc_pve(lab):
+    """A soft reboot and a boot from the emergency shell also start the services this late."""
+    lab.boot_together()
+    node = lab.pve1
+    node.run("mv", "/etc/pve", "/etc/pve-hidden")
+    try:
+        node.run("systemctl", "restart", "--no-block", "pve-ha-lrm")
+        # The guard sleeps only after a check has failed.
+        wait_until(
+            lambda: "sleep 1" in node.run_unchecked("systemctl", "status", "pve-ha-lrm").stdout,
+            "the guard waits",
+        )
+    finally:
+        node.run("mv", "/etc/pve-hidden", "/etc/pve")
+    wait_until(lambda: get_state(node, "pve-ha-lrm") == "exited", "the HA agent has started")
+
+
 @on_one_system
 def test_guard_gives_up_if_the_other_pmxcfs_is_dead(lab):
-    lab.boot_alone()
+    lab.boot_alone(has_ha=False)
     lab.delay("pve2")
 
     lab.pve2.power_on()
 
     wait_for_guests(lab.pve1)
     wait_until(
-        lambda: "has not joined /etc/pve" in lab.pve1.run("journalctl", "--unit=pve-ha-crm"),
+        lambda: "has not joined /etc/pve" in lab.pve1.run("journalctl", "--unit=pve-guests"),
         "the guard has logged that it gave up",
     )
 
 
 @on_both_systems
-def test_guard_does_not_block_a_login_or_a_shutdown(lab):
-    lab.boot_alone()
+@with_and_without_ha
+def test_guard_does_not_block_a_login_or_a_shutdown(lab, has_ha):
+    lab.boot_alone(has_ha=has_ha)
     node = lab.pve1
 
     # Console logins wait for systemd-user-sessions, and the web interface is pveproxy.
@@ -99,16 +149,3 @@ def test_guard_does_not_block_a_login_or_a_shutdown(lab):
     assert is_guard_waiting(node)
 
     lab.power_off(node, shut_down=True)
-
-
-@on_both_systems
-@pytest.mark.parametrize("service", ["pve-ha-crm", "pve-ha-lrm"])
-def test_guard_does_not_block_a_restart_of_ha(lab, service):
-    """A package upgrade restarts these services, even on a node without quorum."""
-    lab.boot_alone()
-
-    lab.pve1.run("systemctl", "restart", service)
-
-    assert get_state(lab.pve1, service) == "exited"
-    assert get_state(lab.pve1, "pve-ha-crm") == "exited"
-    assert not lab.pve1.quorum.quorate

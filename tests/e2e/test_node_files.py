@@ -8,7 +8,7 @@ from tests.e2e.lab.debian import ROOT
 from tests.e2e.lab.proxmox import UNITS_NEEDING_QUORUM, proxmox_lab
 from tests.support.doc_commands import read_marked_blocks
 from tests.support.openssh_client import needs_openssh
-from thirdvote.node_setup.node_files import ALL_FILES, BOOT_GUARD, TAKE_OVER
+from thirdvote.node_setup.node_files import ALL_FILES, BOOT_GUARDS, GUARD_FILES, TAKE_OVER
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_200), needs_openssh]
 
@@ -24,8 +24,9 @@ def assert_installed(lab):
         for file in ALL_FILES:
             assert node.run("cat", file.path) == file.content.decode()
             assert node.run("stat", "-c", "%a %U", file.path).strip() == f"{file.mode:o} root"
-        assert BOOT_GUARD.path in node.property("DropInPaths", "pve-ha-crm")
-        assert node.property("NeedDaemonReload", "pve-ha-crm") == "no"
+        for unit in UNITS_NEEDING_QUORUM:
+            assert "wait-for-sync.conf" in node.property("DropInPaths", unit)
+            assert node.property("NeedDaemonReload", unit) == "no"
 
 
 def is_guard_reported(lab):
@@ -59,13 +60,14 @@ def test_files_are_installed_updated_and_removed(real_nodes, tmp_path):
         assert is_guard_reported(lab)
         assert doctor_evidence(second) == ""
 
-        # Doctor reports outdated and missing files.
-        second.shell(
-            f"echo '# old' >> {TAKE_OVER.path}; rm {BOOT_GUARD.path}; systemctl daemon-reload"
-        )
+        # Doctor reports outdated and missing files. Version 0.5.0 guarded only the first unit.
+        old_guard, *new_guards = (guard.path for guard in BOOT_GUARDS)
+        second.run("tee", "--append", old_guard, TAKE_OVER.path, text="# old\n")
+        second.run("rm", *new_guards)
+        second.run("systemctl", "daemon-reload")
         evidence = doctor_evidence(second)
-        assert f"{BOOT_GUARD.path} does not exist" in evidence
-        assert f"{TAKE_OVER.path} differs" in evidence
+        assert all(f"{path} does not exist" in evidence for path in new_guards)
+        assert all(f"{path} differs" in evidence for path in (old_guard, TAKE_OVER.path))
 
         # `tune` repairs them without restarting the daemon.
         daemon_invocation_id = second.property("InvocationID", "corosync-qdevice")
@@ -79,7 +81,7 @@ def test_files_are_installed_updated_and_removed(real_nodes, tmp_path):
         assert second.property("InvocationID", "corosync-qdevice") == daemon_invocation_id
 
         # The commands in the manual install the same files.
-        second.run("rm", BOOT_GUARD.path, TAKE_OVER.path)
+        second.run("rm", *(file.path for file in GUARD_FILES))
         source_directory = ROOT / "src/thirdvote/node_setup/proxmox_files"
         for line in read_marked_blocks()["boot-guard-by-hand"].splitlines():
             command = line.removeprefix("node1# ")
@@ -90,5 +92,6 @@ def test_files_are_installed_updated_and_removed(real_nodes, tmp_path):
         lab.paste("remove")
         for node, original_files in zip(lab.nodes, files_before, strict=True):
             assert node.files() - original_files == set()
-        assert BOOT_GUARD.path not in first.property("DropInPaths", "pve-ha-crm")
+        for unit in UNITS_NEEDING_QUORUM:
+            assert "wait-for-sync.conf" not in first.property("DropInPaths", unit)
         assert invocation_ids(lab) == ids_before

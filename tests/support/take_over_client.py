@@ -20,6 +20,7 @@ REPORTED_TIMEOUTS = {
     "wait_for_all": False,
     "proxmox": True,
     "boot_guard": True,
+    "boot_guard_version": 2,
 }
 
 

@@ -4,7 +4,8 @@ The format is used in the control socket's `tell-times` request, and in `metadat
 
     {"token": 3000, "timeout": 1250, "sync_timeout": 30000, "wait_for_all": false,
      "direct": true, "dependencies": [], "config_version": 4,
-     "votes": [[0, 1], [1, 1], [2, 1]], "proxmox": true, "boot_guard": true}
+     "votes": [[0, 1], [1, 1], [2, 1]], "proxmox": true,
+     "boot_guard": true, "boot_guard_version": 2}
 
 token, timeout, sync_timeout, wait_for_all
     As in corosync.conf, with times in ms. `token` is the effective value, which includes the
@@ -21,7 +22,9 @@ votes
 proxmox
     Whether this is a Proxmox VE cluster, or null if unknown.
 boot_guard
-    True if every node has the boot guard. Any other value counts as false.
+    True if every node has a boot guard and `thirdvote-take-over`. Any other value counts as false.
+boot_guard_version
+    The version of that guard. Without this field, it is 1.
 told_on
     The date of the report. The arbitrator adds this.
 
@@ -87,7 +90,7 @@ def parse_timeouts(fields: object) -> ReportedTimeouts:
         reported_on=str(fields.get("told_on", ""))[:_ISO_DATE_LENGTH],
         votes=_parse_votes(fields.get("votes", [])),
         proxmox=proxmox if isinstance(proxmox, bool) else None,
-        boot_guard=fields.get("boot_guard") is True,
+        boot_guard_version=_parse_boot_guard_version(fields),
     )
 
 
@@ -98,6 +101,13 @@ def _validate_timeout(name: str, value: object, max_ms: int) -> None:
             f"{name} is {actual}, but must be a number of ms from {MIN_CLUSTER_MS} to {max_ms}",
             "see corosync.conf",
         )
+
+
+def _parse_boot_guard_version(fields: dict[str, object]) -> int | None:
+    if fields.get("boot_guard") is not True:
+        return None
+    version = fields.get("boot_guard_version")
+    return version if type(version) is int else 1
 
 
 def _parse_dependencies(entries: object) -> tuple[Dependency, ...] | None:
@@ -160,6 +170,7 @@ def timeouts_to_json(timeouts: ReportedTimeouts) -> dict[str, Any]:
         fields["votes"] = [list(pair) for pair in timeouts.votes]
     if timeouts.proxmox is not None:
         fields["proxmox"] = timeouts.proxmox
-    if timeouts.boot_guard:
+    if timeouts.boot_guard_version is not None:
         fields["boot_guard"] = True
+        fields["boot_guard_version"] = timeouts.boot_guard_version
     return fields

@@ -161,7 +161,7 @@ def _build_body() -> str:
     ]
     header = "\n".join([_PREAMBLE.replace("{version}", __version__), *packages])
     modules = [_embed_module(path) for path in paths]
-    files = [_embed_file(file) for file in node_files.ALL_FILES]
+    files = [_embed_file(name, content) for name, content in node_files.read_sources().items()]
     return "\n".join([indent(header, "    "), *modules, *files])
 
 
@@ -172,8 +172,8 @@ def _embed_module(path: Path) -> str:
     return f"\n\n    MODULES[\"{name}\"] = r'''\n{source}'''"
 
 
-def _embed_file(file: node_files.NodeFile) -> str:
+def _embed_file(name: str, content: bytes) -> str:
     """Return a statement that adds the file to FILES, with one string literal for each line."""
-    lines = file.content.decode("utf-8").splitlines(keepends=True)
+    lines = content.decode("utf-8").splitlines(keepends=True)
     literals = "".join(f"        {line!r}\n" for line in lines)
-    return f'\n\n    FILES["{file.name}"] = (\n{literals}    )'
+    return f'\n\n    FILES["{name}"] = (\n{literals}    )'

@@ -1,7 +1,8 @@
 """A Proxmox VE lab whose nodes boot and lose power, for the boot guard and `thirdvote-take-over`.
 
 systemd, Corosync, the node daemon, curl, sqlite3 and the arbitrator are real. pmxcfs, `pvesr` and
-Proxmox VE's services are stand-ins. There is one guest, which starts at boot on its owner.
+Proxmox VE's services are stand-ins. There is one guest. Both HA and "Start at boot" start it on
+the node that believes it is the owner.
 """
 
 import json
@@ -16,9 +17,10 @@ from tests.e2e.lab.debian import ROOT
 from tests.e2e.lab.namespaces import run
 from tests.e2e.lab.proxmox import PVE_UNITS, WAIT_TIMEOUT_S, proxmox_lab
 from tests.support.waiting import poll_until
+from thirdvote.node_setup.node_files import BOOT_GUARDS, GUARD_FILES, install_commands
 
 FILES = ROOT / "src/thirdvote/node_setup/proxmox_files"
-GUARD = "/etc/systemd/system/pve-ha-crm.service.d/wait-for-sync.conf"
+HA_UNITS = ("pve-ha-crm", "pve-ha-lrm")
 DATABASE = "/var/lib/pve-cluster/config.db"
 
 # Like the real services, these fail if they start while /etc/pve is missing.
@@ -31,6 +33,8 @@ Type=oneshot
 RemainAfterExit=yes
 ExecStart=sh -c 'while [ -e {exchange}/%N.late ]; do sleep 0.2; done; test -e /etc/pve/.members'
 {more}
+[Install]
+WantedBy=multi-user.target
 """
 
 PVE_CLUSTER_UNIT = """\
@@ -46,12 +50,16 @@ ExecStopPost=mv -T /run/pve /run/pve-unmounted
 ExecStopPost=rm -f {exchange}/%H
 """
 
-# The real task has a process title of this form, and also waits for quorum.
+START_GUEST_SCRIPT = """\
+#!/bin/sh
+until [ -L /etc/pve/local ]; do sleep 0.2; done
+[ "$(cat /etc/pve/owner)" != "$(hostname)" ] || touch /run/guest
+"""
+
+# The real task has a process title of this form.
 STARTALL_SCRIPT = """\
 #!/bin/bash
-exec -a "task UPID:$HOSTNAME:startall:" sh -c '
-    until [ -L /etc/pve/local ]; do sleep 0.2; done
-    [ "$(cat /etc/pve/owner)" != "$(hostname)" ] || touch /run/guest'
+exec -a "task UPID:$HOSTNAME:startall:" sh "$(dirname "$0")/start-guest"
 """
 
 PVESR_SCRIPT = """\
@@ -69,7 +77,7 @@ esac
 # This comes first in the guard's PATH, so that tests can count its tries and need not sleep.
 COUNTING_QUORUMTOOL_SCRIPT = """\
 #!/bin/sh
-if grep -q pve-ha-crm /proc/self/cgroup; then echo try >> /run/guard-tries; fi
+if grep -qE 'pve-ha-|pve-guests' /proc/self/cgroup; then echo try >> /run/guard-tries; fi
 exec /usr/sbin/corosync-quorumtool "$@"
 """
 
@@ -115,9 +123,7 @@ def get_state(node, unit):
 
 
 def is_guard_waiting(node):
-    if get_state(node, "pve-ha-crm") != "start-pre":
-        return False
-    return has_file(node, "/run/thirdvote-boot-guard")
+    return any(get_state(node, unit) == "start-pre" for unit in (*HA_UNITS, "pve-guests"))
 
 
 def wait_for_guests(node):
@@ -134,7 +140,7 @@ def wait_until_quorate_alone(node):
 
 
 class BootLab:
-    """Two nodes with both files installed. Each scenario works from any earlier state."""
+    """Two nodes with the guard's files installed. Each scenario works from any earlier state."""
 
     def __init__(self, lab, daemon, exchange):
         self.pve1, self.pve2 = lab.nodes
@@ -162,7 +168,7 @@ class BootLab:
             self.arbitrator.start_server()
         # What a test has changed on a lone pve1, such as its votes, lasts until the next boot.
         if self.pve1.is_on and self.pve1.quorum.total_votes != 3:
-            self._switch_off_pve1(has_guard=True)
+            self._switch_off_pve1(has_guard=True, has_ha=True)
         for node in (self.pve1, self.pve2):
             if not node.is_on:
                 node.power_on()
@@ -177,22 +183,22 @@ class BootLab:
         )
         wait_until(lambda: self.owners == ["pve1", "pve1"], "both nodes name pve1 as the owner")
 
-    def boot_stale(self, *, has_guard=True):
+    def boot_stale(self, *, has_guard=True, has_ha=True):
         """Boot pve1 after pve2 has taken the guest and then failed. pve1 gets no vote."""
         self.boot_together()
-        self._switch_off_pve1(has_guard=has_guard)
+        self._switch_off_pve1(has_guard=has_guard, has_ha=has_ha)
         wait_until_quorate_alone(self.pve2)
         self.move_guest(self.pve2)
         self.power_off(self.pve2)
         self._boot_until_waiting(has_guard=has_guard)
         wait_until(self._is_pve2_awaited, "the arbitrator waits for pve2")
 
-    def boot_alone(self, *, has_guard=True, delayed_service=None):
+    def boot_alone(self, *, has_guard=True, has_ha=True, delayed_service=None):
         """Boot pve1 while pve2 and the arbitrator are off."""
         self.end_delays()
         self.arbitrator.stop_server()
         self.power_off(self.pve2)
-        self._switch_off_pve1(has_guard=has_guard)
+        self._switch_off_pve1(has_guard=has_guard, has_ha=has_ha)
         if delayed_service:
             self.delay(delayed_service)
         self._boot_until_waiting(has_guard=has_guard)
@@ -219,15 +225,16 @@ class BootLab:
         holders = [(holder["node"], holder["why"]) for holder in cluster.get("holders", ())]
         return connected == [1] and (2, "knows-guests") in holders
 
-    def _switch_off_pve1(self, *, has_guard):
-        """Switch pve1 off, and decide whether its next boot has the guard."""
+    def _switch_off_pve1(self, *, has_guard, has_ha):
+        """Switch pve1 off, and decide whether its next boot has the guard and HA."""
         if not self.pve1.is_on:
             self.pve1.power_on()
             wait_until(lambda: get_state(self.pve1, "pve-cluster") == "running", "pve1 is on")
         if has_guard:
             _install_files(self.pve1)
         else:
-            self.pve1.run("rm", "-f", GUARD)
+            self.pve1.run("rm", "-f", *(guard.path for guard in BOOT_GUARDS))
+        self.pve1.run("systemctl", "enable" if has_ha else "disable", "--quiet", *HA_UNITS)
         # If Corosync leaves in order, pve2 need not wait for the token timeout.
         self.pve1.run("systemctl", "stop", "corosync")
         self.power_off(self.pve1)
@@ -269,23 +276,28 @@ def _read_version(node):
 
 
 def _install_files(node):
-    node.run("install", "-D", "-m", "644", str(FILES / "wait-for-sync.conf"), GUARD)
-    node.run("install", str(FILES / "thirdvote-take-over"), "/usr/local/sbin")
+    node.shell(" && ".join(install_commands(str(FILES), GUARD_FILES)))
 
 
 def _write_stand_ins(directory, exchange):
     units = directory / "units"
     units.mkdir(parents=True)
+    start_commands = {
+        # The HA agent is a daemon, so its start does not wait for quorum.
+        "pve-ha-lrm": f"ExecStart=sh -c '{directory}/start-guest &'",
+        "pve-guests": f"ExecStart={directory}/startall",
+    }
     for name, after in PVE_UNITS.items():
         if name == "pve-cluster":
             text = PVE_CLUSTER_UNIT.format(root=ROOT, exchange=exchange)
         else:
             wants = "pve-ha-crm.service" if name == "pve-ha-lrm" else ""
-            more = f"ExecStart={directory}/startall" if name == "pve-guests" else ""
+            more = start_commands.get(name, "")
             text = SERVICE_UNIT.format(after=after, wants=wants, exchange=exchange, more=more)
         (units / f"{name}.service").write_text(text)
 
     scripts = {
+        "start-guest": START_GUEST_SCRIPT,
         "startall": STARTALL_SCRIPT,
         "pvesr": PVESR_SCRIPT,
         "corosync-quorumtool": COUNTING_QUORUMTOOL_SCRIPT,

@@ -557,7 +557,7 @@ class IncidentPlayer:
         def with_guard(setup):
             timeouts = get_reported_timeouts(replace(setup, tells_times=True))
             assert timeouts is not None
-            return replace(timeouts, proxmox=True, boot_guard=True)
+            return replace(timeouts, proxmox=True, boot_guard_version=2)
 
         self._exit_stack.enter_context(
             patch("thirdvote.sim.arbitrator.get_reported_timeouts", with_guard)

@@ -116,6 +116,7 @@ BOOT_GUARD_TIMEOUTS = ClusterTimes(
     wait_for_all=False,
     proxmox=True,
     boot_guard=True,
+    take_over=True,
 )
 # An offline node that was the last to be quorate, and so has the latest HA state.
 LAST_QUORATE_HOLDER = Holder(

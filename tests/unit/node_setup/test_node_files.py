@@ -26,15 +26,17 @@ from thirdvote.node_setup import (
     tune,
 )
 from thirdvote.node_setup.join_common import JoinOptions
-from thirdvote.node_setup.node_files import ALL_FILES, BOOT_GUARD, SHUTDOWN_ORDER, TAKE_OVER
+from thirdvote.node_setup.node_files import ALL_FILES, BOOT_GUARDS, SHUTDOWN_ORDER, TAKE_OVER
 from thirdvote.node_setup.running_cluster import connect_from_node, inspect_node
 
 UNIT_FILE = Path(__file__).parents[3] / "packaging" / "systemd" / "thirdvote-node.service"
 
+BOOT_GUARD = BOOT_GUARDS[0]
+
 # The content and mode of each file on a node that is up to date.
 UP_TO_DATE = {
     SHUTDOWN_ORDER: (SHUTDOWN_ORDER.content, 0o644),
-    BOOT_GUARD: (BOOT_GUARD.content, 0o644),
+    **{guard: (guard.content, 0o644) for guard in BOOT_GUARDS},
     TAKE_OVER: (TAKE_OVER.content, 0o755),
 }
 
@@ -119,6 +121,7 @@ def test_join_lists_installs_and_reports_the_files(cluster, reports):
 
     assert [read_installed(host) for host in cluster.hosts] == [UP_TO_DATE, UP_TO_DATE]
     assert reports[-1]["boot_guard"] is True
+    assert reports[-1]["boot_guard_version"] == 2
 
 
 @pytest.mark.slow

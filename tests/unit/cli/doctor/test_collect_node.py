@@ -23,7 +23,7 @@ from thirdvote.cli.doctor.probe import (
 from thirdvote.cli.doctor.remote import EXIT_TIMEOUT
 from thirdvote.common.certificates import nss_write, signing
 from thirdvote.errors import UserError
-from thirdvote.node_setup.node_files import BOOT_GUARD, TAKE_OVER
+from thirdvote.node_setup.node_files import BOOT_GUARDS, TAKE_OVER
 
 SYSTEMCTL_OUTPUT = """\
 Id=corosync.service
@@ -249,7 +249,7 @@ def test_collects_missing_and_outdated_guard_files(tmp_path):
     (host.root / "sbin").mkdir()
     (host.root / "sbin" / TAKE_OVER.name).write_text("old")
     node = collect(host, is_this_host=True)
-    assert node.missing_guard_files == (BOOT_GUARD.path,)
+    assert node.missing_guard_files == tuple(guard.path for guard in BOOT_GUARDS)
     assert node.outdated_guard_files == (TAKE_OVER.path,)
 
 

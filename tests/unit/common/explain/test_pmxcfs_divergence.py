@@ -312,3 +312,12 @@ def test_split_hint_depends_on_ha_guests(ha_guests, expected):
     hint = assess_cluster(replace(build_split_cluster(), ha_guests=ha_guests)).to_do
     assert expected in hint
     assert ("`pvesr disable JOB`" in hint) is (ha_guests == "possible")
+
+
+@pytest.mark.parametrize("has_command", [True, False])
+def test_old_guard_comes_with_the_takeover_command(has_command):
+    times = replace(BOOT_GUARD_TIMEOUTS, boot_guard=False, take_over=has_command)
+    cluster = replace(WAITING, times=times)
+
+    assert ("if the command is missing" in assess_cluster(cluster).to_do) is not has_command
+    assert ("outdated" in recommend_boot_guard(cluster)) is has_command
