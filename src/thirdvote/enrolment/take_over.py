@@ -53,6 +53,11 @@ _UNPLUG_TEXT = (
     "guests can run on both nodes."
 )
 
+# People often try a takeover because HA guests have not restarted, although the node has quorum.
+_HA_GUESTS_HINT = (
+    "If HA guests do not start on this node, see 'If an HA guest stays down' in the manual."
+)
+
 
 class _RefusalError(Exception):
     """The cluster's state does not allow this step. The message is shown on the node."""
@@ -168,7 +173,10 @@ class _Takeover:
         if not awaited:
             # The condition's advice is left out, because it can be to run this very command.
             state = assess_cluster(self._cluster).sentence
-            raise _RefusalError(f"There is nothing to take over: {state}.\n{self._next_step_hint}")
+            raise _RefusalError(
+                f"There is nothing to take over: {state}.\n{self._next_step_hint}\n"
+                f"{_HA_GUESTS_HINT}"
+            )
 
         connected = [holder.node for holder in awaited if holder.connected]
         if connected:

@@ -10,7 +10,12 @@ from collections.abc import Sequence
 
 from thirdvote.api.shapes import Cluster, ClusterProblem, ProblemKind
 from thirdvote.common.explain import pmxcfs_divergence
-from thirdvote.common.explain.causes import NO_VOTE_HINT, REPLICATION_HINT, advise_on_causes
+from thirdvote.common.explain.causes import (
+    FROZEN_GUESTS_HINT,
+    NO_VOTE_HINT,
+    REPLICATION_HINT,
+    advise_on_causes,
+)
 from thirdvote.common.explain.cluster_state import (
     JOIN_GRACE_S,
     OutageCause,
@@ -161,8 +166,9 @@ def _advise_on_problem(problem: ClusterProblem, cluster: Cluster) -> str:
 
     causes = rank_causes_in_cluster(cluster, node_id, is_reachable=is_reachable)
     advice = advise_on_causes(causes, node_name)
-    has_failed = not is_reachable and causes[0] is not OutageCause.SHUT_DOWN
-    if has_failed and cluster.ha_guests != "none":
-        # The warning comes first, because a shortened notification keeps only the first sentences.
-        return f"{REPLICATION_HINT.format(node=node_name)}. After that, {advice}"
-    return advice
+    if is_reachable or cluster.ha_guests == "none":
+        return advice
+    if causes[0] is OutageCause.SHUT_DOWN:
+        return f"{advice}. {FROZEN_GUESTS_HINT.format(node=node_name)}"
+    # The warning comes first, because a shortened notification keeps only the first sentences.
+    return f"{REPLICATION_HINT.format(node=node_name)}. After that, {advice}"
