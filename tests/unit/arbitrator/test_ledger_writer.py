@@ -371,6 +371,17 @@ def test_stale_record_stays_stale_in_a_complete_ledger():
     assert "mark_complete" in harness.store.calls
 
 
+def test_ledger_without_records_stays_incomplete():
+    """Otherwise, the next start would give the vote to whichever node connects first."""
+    store = FakeLedgerStore(LedgerLoadResult({}, incomplete_reason="it was removed"))
+    harness = Harness(store, recovery_period_s=0.0)
+
+    poll_until(lambda: {"write", "mark_complete"} & set(store.calls), "the period has ended")
+    harness.writer.close()
+
+    assert "mark_complete" not in store.calls
+
+
 def test_marked_complete_after_recovery_period():
     harness = Harness(FakeLedgerStore(LedgerLoadResult({}, incomplete_reason="it was removed")))
 
@@ -411,7 +422,6 @@ def test_unusable_store_is_marked_complete_after_reopen():
     ids=["deleted", "emptied", "rolled back"],
 )
 def test_no_record_is_lost_if_file_changes(tmp_path, tamper):
-    """The new ledger is also marked as complete without waiting for a write."""
     path = tmp_path / "ledger.db"
     marked_complete = threading.Event()
 
@@ -426,7 +436,10 @@ def test_no_record_is_lost_if_file_changes(tmp_path, tamper):
                 lambda: self._database.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
             )
 
-    harness = Harness(ObservableLedgerFile(path), recovery_period_s=0.0)
+    harness = Harness(ObservableLedgerFile(path))
+    assert harness.write(ticket=0, node_id=3) == SUCCESS
+    harness.now += RECOVERY_PERIOD_S
+    harness.writer.refresh_signature()  # Wake the thread.
     assert marked_complete.wait(WAIT_TIMEOUT_S)
     old_bytes = path.read_bytes()
     assert harness.write(ticket=1) == SUCCESS
