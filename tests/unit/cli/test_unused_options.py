@@ -1,18 +1,24 @@
 """Tests that commands do not silently ignore an option."""
 
+from contextlib import suppress
+
 import pytest
 
 from tests.unit.cli.helpers import run_thirdvote
-from thirdvote.errors import UsageError
+from thirdvote.errors import UsageError, UserError
 
 
-@pytest.mark.parametrize(
-    "arguments",
-    ["doctor --quick --fix", "doctor --quick pve1", "doctor --quick --as node", "status --node"],
-)
-def test_conflicting_options_are_rejected(arguments, tmp_path):
-    with pytest.raises(UsageError, match=arguments.split()[1]):
-        run_thirdvote(*arguments.split(), "--data", str(tmp_path))
+def test_node_status_rejects_an_arbitrators_options(tmp_path):
+    with pytest.raises(UsageError, match="--node"):
+        run_thirdvote("status", "--node", "--data", str(tmp_path))
+
+
+@pytest.mark.parametrize("arguments", ["--fix", "pve1", "--as node"])
+def test_quick_check_warns_of_options_that_it_ignores(arguments, tmp_path, capsys):
+    with suppress(UserError):  # No arbitrator is running.
+        run_thirdvote("doctor", "--quick", *arguments.split(), "--data", str(tmp_path))
+
+    assert "warning: --quick" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

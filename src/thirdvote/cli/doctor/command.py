@@ -69,7 +69,7 @@ def doctor(
     """
     if quick:
         if fix or nodes or role == "node":
-            raise UsageError(
+            output.warning(
                 "--quick only checks whether the arbitrator on this host answers",
                 "leave it out to check nodes or to make repairs",
             )
