@@ -32,7 +32,8 @@ Terms:
 Suggested reading order:
 
 1. `interface` and `state_machine`: the events and effects, and the entry point.
-2. `cluster` and `node`: the state of one cluster, and of one connected node.
+2. `cluster` and `node`: the state of one cluster, and of one connected node. `holder_registry` has
+   the state that outlives connections, and is the only module that changes a holder.
 3. `ffsplit`, `lms` and `two_node_lms`: the algorithms that choose the winning partition.
 4. `handover` and `safe_handover`: how the vote moves to the winner. `stock_handover` is the
    alternative that behaves like corosync-qnetd.

@@ -207,17 +207,8 @@ class Cluster:
 
     def _update_configured(self) -> None:
         """Recompute the set of configured nodes, and drop the evidence about unrelated nodes."""
-        holders = self.holders
         config_lists = (node.view.config_list or () for node in self.nodes.values())
-        configured = frozenset[NodeId]().union(*config_lists)
-        # If no connected node has sent a configuration, the last known one still applies.
-        if configured:
-            holders.configured = configured
-
-        if holders.configured:
-            holders.evidence.retain(holders.configured | holders.by_node.keys() | self.nodes.keys())
-        else:
-            holders.evidence.retain_recent()
+        self.holders.set_configured(frozenset[NodeId]().union(*config_lists), self.nodes.keys())
 
     def handle_request(self, node: Node, request: ClusterRequest, max_nodes: int) -> None:
         """Apply a node's message, let the strategy evaluate the votes, and reply.
@@ -292,8 +283,7 @@ class Cluster:
 
     def _handle_config_list(self, node: Node, message: NodeList) -> Verdict:
         node.on_config(message.nodes, message.config_version)
-        self.holders.has_config_version = message.config_version is not None
-        self.holders.on_config(node)
+        self.holders.on_config(node, has_version=message.config_version is not None)
         self._update_configured()
         self._presume_holders_if_needed()
         if message.list_type is NodeListType.INITIAL_CONFIG:

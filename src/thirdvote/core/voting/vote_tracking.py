@@ -47,9 +47,8 @@ class VoteTracker:
     def send_vote_info(self, node: Node, verdict: Verdict, *, is_lone: bool) -> None:
         """Send a vote without recording it as new, as is needed to change only the lease."""
         self._context.outbox.send_vote(node, verdict, is_lone=is_lone)
-        # A longer lease counts as soon as it is sent, a shorter one only once it is confirmed.
         if is_lone:
-            self._holders.by_node[node.node_id].lease = node.lease
+            self._holders.on_lone_lease_sent(node)
 
     def record_confirmation(self, node: Node) -> None:
         """Record that the node has answered the VOTE_INFO that carried its current vote."""
