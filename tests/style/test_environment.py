@@ -16,7 +16,7 @@ def test_conftest_clears_settings_from_environment():
     variables = {
         "THIRDVOTE_DATA": str(ROOT / "data"),
         "THIRDVOTE_LISTEN": "5404",
-        "THIRDVOTE_TEST_KILLS": "all",
+        "THIRDVOTE_TEST_ALGORITHM": "on",
     }
     result = subprocess.run(
         [sys.executable, "-c", PRINT_VARIABLES_SCRIPT],
@@ -26,4 +26,4 @@ def test_conftest_clears_settings_from_environment():
         text=True,
         check=True,
     )
-    assert result.stdout == "['THIRDVOTE_TEST_KILLS']\n"
+    assert result.stdout == "[]\n"

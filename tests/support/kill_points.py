@@ -2,8 +2,8 @@
 
 By default, the tests try a sample. These commands try every point, in half an hour together:
 
-    THIRDVOTE_TEST_KILLS=all pytest tests/unit/node_setup/test_killed.py
-    THIRDVOTE_TEST_KILLS=all pytest tests/e2e/test_pasted_script.py
+    TEST_KILLS=all pytest tests/unit/node_setup/test_killed.py
+    TEST_KILLS=all pytest tests/e2e/test_pasted_script.py
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 import random
 
-TRY_ALL_POINTS = os.environ.get("THIRDVOTE_TEST_KILLS") == "all"
+TRY_ALL_POINTS = os.environ.get("TEST_KILLS") == "all"
 KILL_TEST_TIMEOUT_S = 3_600 if TRY_ALL_POINTS else 600
 
 

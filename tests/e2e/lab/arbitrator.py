@@ -32,7 +32,7 @@ ARBITRATOR_NUMBER = 100
 START_TIMEOUT_S = 60
 
 # The implementation behind the stock command names: "thirdvote", or "stock" for Debian's.
-SERVER_UNDER_TEST = os.environ.get("THIRDVOTE_TEST_SERVER", "thirdvote")
+SERVER_UNDER_TEST = os.environ.get("TEST_SERVER", "thirdvote")
 
 
 class Arbitrator(Machine, ABC):

@@ -178,7 +178,7 @@ def ensure_base_archive():
 
     It is cached like the roots of scripts/debian-root. Building the image updates its packages.
     """
-    cache = Path(os.environ.get("THIRDVOTE_TEST_ROOTS", "/var/cache/thirdvote-tests"))
+    cache = Path(os.environ.get("TEST_ROOTS", "/var/cache/thirdvote-tests"))
     cache.mkdir(parents=True, exist_ok=True)
     archive = cache / "bookworm-minbase.tar"
     with (cache / "bookworm-minbase.lock").open("w") as lock:

@@ -24,7 +24,7 @@ from thirdvote.node_setup.journal import JOURNAL_PATH
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(KILL_TEST_TIMEOUT_S)]
 
-# How many kill points each test tries, unless THIRDVOTE_TEST_KILLS asks for more.
+# How many kill points each test tries, unless TEST_KILLS asks for more.
 SAMPLE_SIZE = 1
 # Linux never assigns a process ID above 2**22.
 DEAD_PID = "4194305"
