@@ -2,7 +2,10 @@
 
 import asyncio
 import socket
+import sys
 from traceback import extract_tb
+
+import pytest
 
 from thirdvote.common.net.accept_queue import AcceptQueue
 from thirdvote.common.net.tcp import listen_tcp, suppress_duplicate_close_errors
@@ -61,8 +64,9 @@ def test_duplicate_close_is_not_logged(caplog):
     assert caplog.messages == []
 
 
+@pytest.mark.skipif(sys.version_info >= (3, 12), reason="later patch releases may have the fix")
 def test_asyncio_still_closes_a_connection_twice(caplog):
-    """Once Python fixes this, only older versions need `suppress_duplicate_close_errors`."""
+    """This shows that the test above provokes the bug."""
     asyncio.run(send_and_abort(suppress_errors=False))
     (record,) = caplog.records
     _, error, traceback = record.exc_info

@@ -4,13 +4,15 @@ from tests.unit.common.system.test_tracebacks import assert_crash_is_logged
 
 CRASHING_NODE = """
 import asyncio
+from thirdvote.common.qdevice.advanced import AdvancedSettings
 from thirdvote.extras.node_daemon import service
 async def run(self):
     asyncio.get_running_loop().call_soon(int, "x")
     await asyncio.sleep(0)
     1 / 0
 service.NodeService.run = run
-service.run(service.NodeOptions(log_format="json", real_time=False))
+advanced = AdvancedSettings(local_socket_file="tool.sock")
+service.run(service.NodeOptions(advanced, log_format="json", real_time=False))
 """
 
 
