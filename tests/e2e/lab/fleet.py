@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 import re
 import threading
 import time
@@ -19,6 +18,7 @@ from tests.e2e.lab.network import Switch
 from tests.e2e.lab.scene import Fault, Outcome, detection_s, heartbeat_s, observe
 from tests.e2e.lab.settings import Settings
 from tests.e2e.lab.watch import OVERLAP_RESOLUTION_S, was_cast_in_failing_ring
+from tests.support.seed import derive_seed
 
 # Starting a cluster is the CPU-intensive part, and must not disturb any measurement.
 MAX_PARALLEL_STARTS = 2
@@ -118,9 +118,9 @@ def run_in_parallel(plans, folder, on_result=lambda result: None, certificates=N
 def _run_faults(plan, cluster, on_result):
     """Yield a result for each fault. If a repair fails, the remaining faults get its error."""
     repair_error: Exception | None = None
-    for fault in plan.faults:
+    for index, fault in enumerate(plan.faults):
         result = (
-            run_fault(plan, cluster, fault)
+            run_fault(plan, cluster, fault, derive_seed(plan.name, index, fault.name))
             if repair_error is None
             else Result(plan, fault, None, repair_error, "")
         )
@@ -133,8 +133,8 @@ def _run_faults(plan, cluster, on_result):
         yield result
 
 
-def run_fault(plan, cluster, fault, seed=None):
-    """Inject a fault, and then restore all votes. Pass `seed` to repeat an earlier run.
+def run_fault(plan, cluster, fault, seed):
+    """Inject a fault, and then restore all votes. `seed` determines the timing.
 
     A safety violation leads to another attempt in two cases:
 
@@ -142,10 +142,9 @@ def run_fault(plan, cluster, fault, seed=None):
     - During random steps, a stock daemon's vote waited in Corosync's queue. docs/guarantees.md
       excludes that case.
     """
-    run_seed = random.getrandbits(32) if seed is None else seed
     for _ in range(MAX_ATTEMPTS):
         start = time.time()
-        result = _try_fault(plan, cluster, fault, run_seed)
+        result = _try_fault(plan, cluster, fault, seed)
         if (
             result.error is not None
             or not result.violation
