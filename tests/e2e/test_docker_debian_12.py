@@ -3,6 +3,11 @@
 They have their own file so that another worker can run them at the same time.
 """
 
+import pytest
+
+from tests.e2e import test_docker
 from tests.e2e.test_docker import *  # noqa: F403
+
+pytestmark = [pytest.mark.versions, *test_docker.pytestmark]
 
 SUITE = "bookworm"

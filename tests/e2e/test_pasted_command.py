@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_200)]
 
 # Debian 13, 12 and 11 have Python 3.13, 3.11 and 3.9, and the Corosync of Proxmox VE 9, 8 and 7.
 # Sid has the newest versions.
-SUITES = ("sid", "trixie", "bookworm", "bullseye")
+SUITES = (pytest.param("sid", marks=pytest.mark.versions), "trixie", "bookworm", "bullseye")
 
 QUESTION = "Type y or n: "
 RELOAD_TEXT = "all nodes: reload corosync.conf"

@@ -81,7 +81,12 @@ def download_release(release, destination):
 
 
 @pytest.mark.parametrize(
-    ("suite", "has_containerd_store"), [("bookworm", False), ("trixie", False), ("trixie", True)]
+    ("suite", "has_containerd_store"),
+    [
+        pytest.param("bookworm", False, marks=pytest.mark.versions),
+        ("trixie", False),
+        ("trixie", True),
+    ],
 )
 def test_docker_runs_most_recently_loaded_release(releases, tmp_path, suite, has_containerd_store):
     if reason := get_docker_skip_reason():

@@ -128,6 +128,12 @@ def test_arbitrator_grants_a_vote(tree, tmp_path):
     assert exit_status == 0, arbitrator.log()
 
 
+def test_remaining_fast_tests_can_be_imported(tree):
+    ignored = [f"--ignore={directory}" for directory in IGNORED_DIRECTORIES]
+    tree.run_python("-m", "pytest", "-m", "not slow", "-qq", "--collect-only", *ignored)
+
+
+@pytest.mark.versions
 @pytest.mark.timeout(SUITE_TIMEOUT_S)
 def test_remaining_fast_tests_pass(tree, tmp_path):
     report = tmp_path / "report.xml"

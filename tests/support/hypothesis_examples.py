@@ -1,4 +1,4 @@
-"""Scale Hypothesis example counts: all examples in `make test-all`, and a tenth elsewhere."""
+"""Scale Hypothesis example counts: all examples in `.ci/run`, and a tenth elsewhere."""
 
 import math
 
@@ -9,5 +9,5 @@ FULL_EXAMPLE_COUNT = 100
 
 
 def scale_examples(full_count):
-    """Scale the count for `make test-all` to the active profile, rounding up."""
+    """Scale the full count to the active profile, rounding up."""
     return math.ceil(full_count * settings.default.max_examples / FULL_EXAMPLE_COUNT)

@@ -29,7 +29,8 @@ needs_etcd = pytest.mark.skipif(
 INSTALLED = ""
 VERSIONS = [
     pytest.param(INSTALLED, marks=(pytest.mark.slow, pytest.mark.promise), id="installed"),
-    *(pytest.param(suite, marks=pytest.mark.slow) for suite in ("trixie", "sid")),
+    pytest.param("trixie", marks=pytest.mark.slow),
+    pytest.param("sid", marks=(pytest.mark.slow, pytest.mark.versions)),
 ]
 
 

@@ -26,7 +26,7 @@ def test_printed_export_line_works_in_a_shell(checkout):
     output = subprocess.check_output(command, cwd=checkout, text=True)
     assert "<serve><--data><it's mine><--listen><15403>" in output
 
-    # Under `make test-all`, make also prints the directory, which is named after this test.
+    # Under `make test`, make also prints the directory, which is named after this test.
     (export_line,) = (line for line in output.splitlines() if line.startswith("  export "))
     print_script = 'printf "%s\\n" "$THIRDVOTE_DATA" "$THIRDVOTE_LISTEN" "$(command -v thirdvote)"'
     shell_output = subprocess.check_output(
