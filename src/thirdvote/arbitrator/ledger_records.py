@@ -43,8 +43,7 @@ from collections.abc import Mapping
 from dataclasses import astuple, replace
 from typing import Any
 
-from thirdvote.core.settings import ClusterPolicy
-from thirdvote.core.voting.interface import DEFAULT_POLICY, ClusterRecord, HolderRecord
+from thirdvote.core.voting.interface import ClusterRecord, HolderRecord, RecordedPolicy
 from thirdvote.types import Algorithm, ClusterName, Lease, NodeId
 
 # The protocol uses 32-bit unsigned numbers, except for ring sequence numbers.
@@ -135,7 +134,7 @@ def _build_times_field(record: ClusterRecord) -> dict[str, Any] | None:
         "may_run_twice": record.may_run_twice,
         "stale": record.is_stale,
     }
-    if policy == DEFAULT_POLICY and not algorithms and not any(optional_fields.values()):
+    if policy == RecordedPolicy() and not algorithms and not any(optional_fields.values()):
         return None
 
     times: dict[str, Any] = {
@@ -181,7 +180,7 @@ def _record_from_dict(fields: Mapping[str, Any]) -> ClusterRecord:
             nodes=_parse_uint(fields["nodes"]),
             certificates=own_digests,
             strangers=foreign_digests,
-            policy=_parse_policy(times) if times else DEFAULT_POLICY,
+            policy=_parse_policy(times) if times else RecordedPolicy(),
             old_copies=_parse_node_ids(times.get("old_copies", ())),
             is_marked=times.get("marked") is True,
             rejoined=_parse_node_ids(times.get("rejoined", ())),
@@ -192,9 +191,8 @@ def _record_from_dict(fields: Mapping[str, Any]) -> ClusterRecord:
         raise ValueError(f"{type(error).__name__}: {error}") from None
 
 
-def _parse_policy(times: Mapping[str, Any]) -> ClusterPolicy:
-    return replace(
-        DEFAULT_POLICY,
+def _parse_policy(times: Mapping[str, Any]) -> RecordedPolicy:
+    return RecordedPolicy(
         timeout_ms=_parse_optional_uint(times.get("timeout")),
         token_ms=_parse_optional_uint(times.get("token")),
         told_token_ms=_parse_optional_uint(times.get("told_token")),

@@ -16,7 +16,7 @@ import stat
 import subprocess
 import sys
 from contextlib import closing, contextmanager
-from dataclasses import replace
+from dataclasses import asdict, replace
 
 import pytest
 
@@ -41,7 +41,7 @@ from thirdvote.arbitrator.ledger_file import (
     write_generation,
 )
 from thirdvote.common.backup.archive import LOST_LEDGER_GENERATION
-from thirdvote.core.voting.interface import DEFAULT_POLICY, ClusterRecord, HolderRecord
+from thirdvote.core.voting.interface import ClusterRecord, HolderRecord, RecordedPolicy
 from thirdvote.types import Algorithm, ClusterName, Lease, NodeId
 
 needs_mount = pytest.mark.skipif(
@@ -552,7 +552,7 @@ def test_row_is_human_readable():
 
 
 def test_row_stores_previous_timeouts_and_algorithms():
-    policy = replace(DEFAULT_POLICY, sync_timeout_ms=60_000, token_ms=10_000, wait_for_all=True)
+    policy = RecordedPolicy(sync_timeout_ms=60_000, token_ms=10_000, wait_for_all=True)
     record = replace(
         RECORD,
         holders=(HOLDERS[0], replace(HOLDERS[1], algorithm=Algorithm.TWO_NODE_LMS)),
@@ -567,8 +567,19 @@ def test_row_stores_previous_timeouts_and_algorithms():
     assert_round_trip(record)
 
 
+def test_row_stores_every_field_of_recorded_policy():
+    changed = {
+        name: True if isinstance(default, bool) else 12_345
+        for name, default in asdict(RecordedPolicy()).items()
+    }
+    policy = RecordedPolicy(**changed)
+
+    assert RecordedPolicy.from_policy(policy.to_policy()) == policy
+    assert_round_trip(replace(RECORD, policy=policy))
+
+
 def test_row_stores_reported_token_timeout():
-    record = replace(RECORD, policy=replace(DEFAULT_POLICY, told_token_ms=5_000))
+    record = replace(RECORD, policy=RecordedPolicy(told_token_ms=5_000))
     assert_round_trip(record)
 
 
