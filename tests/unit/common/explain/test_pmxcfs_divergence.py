@@ -314,6 +314,14 @@ def test_split_hint_depends_on_ha_guests(ha_guests, expected):
     assert ("`pvesr disable JOB`" in hint) is (ha_guests == "possible")
 
 
+def test_split_hint_warns_before_it_says_to_repair():
+    """A shortened hint keeps only the first sentences."""
+    hint = assess_cluster(replace(build_split_cluster(), ha_guests="possible")).to_do
+    before_repair, _ = hint.split("repair the network")
+    assert "do not restart" in before_repair
+    assert "`pvesr disable JOB`" in before_repair
+
+
 @pytest.mark.parametrize("has_command", [True, False])
 def test_old_guard_comes_with_the_takeover_command(has_command):
     times = replace(BOOT_GUARD_TIMEOUTS, boot_guard=False, take_over=has_command)
