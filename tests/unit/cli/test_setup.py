@@ -18,6 +18,7 @@ from tests.support.samples.certificate_requests import make_csr
 from tests.support.samples.corosync_confs import PROXMOX, with_nodes
 from tests.support.servers.enrolment_https import run_https_service
 from tests.unit.cli.helpers import run_thirdvote
+from tests.unit.enrolment.test_needed_certificates import fake_survivor
 from tests.unit.node_setup.test_remove import joined as create_joined_cluster
 from thirdvote.cli.setup import LocalEnrolment, run_task
 from thirdvote.common.certificates import inventory, paths, server_certificates, x509_utils
@@ -210,6 +211,18 @@ def test_local_enrolment_signs_and_revokes(data):
         enrolment.vote_port("office")
     assert authority == enrolment.fetch_authority()
     assert enrolment.revoke_certificate("office").endswith(" is revoked")
+
+
+def test_local_enrolment_keeps_a_needed_certificate(data, monkeypatch):
+    enrolment = LocalEnrolment(data, control=data / "control.sock", port=5403, replace=False)
+    enrolment.request_certificate("office", make_csr("office"))
+    fake_survivor(monkeypatch, enrolment.signed_serial)
+
+    assert "stays valid" in enrolment.revoke_certificate("office")
+
+    monkeypatch.undo()
+    with pytest.raises(UserError, match="it has a valid certificate"):
+        enrolment.vote_port("office")
 
 
 def test_join_rejects_truncated_url():
