@@ -19,6 +19,7 @@ from tests.support.samples.clusters import (
     build_degraded_cluster,
     build_node_names,
     build_split_cluster,
+    build_stale_waiting_cluster,
 )
 from tests.support.samples.groups import with_third_arbitrator
 from tests.support.servers.dashboard import NOW, STATUS, create_dashboard
@@ -190,6 +191,20 @@ def test_offline_cluster_has_the_value_0():
     assert values["thirdvote_cluster_quorate", "office"] == 0
     assert values["thirdvote_node_connected", "office", "1"] == 0
     assert values["thirdvote_node_connected", "office", "2"] == 0
+
+
+@pytest.mark.parametrize(
+    ("cluster", "expected"),
+    [
+        (build_degraded_cluster(), 0),
+        (build_degraded_cluster(released=(2,)), 1),
+        (build_degraded_cluster(released=(2,), marked=True), 0),
+        (build_stale_waiting_cluster(), 1),
+    ],
+    ids=["lost", "stale", "marked", "unguarded"],
+)
+def test_guests_are_at_risk_during_a_warning(cluster, expected):
+    assert cluster_samples(cluster)["thirdvote_cluster_guests_at_risk", "office"] == expected
 
 
 def test_node_names_are_a_separate_metric():
