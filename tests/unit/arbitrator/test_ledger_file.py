@@ -299,6 +299,7 @@ def test_non_database_file_is_not_modified(path, content, reason):
     ("change", "message"),
     [
         ("UPDATE cluster SET holders = 'node 1'", "is damaged (a record that cannot be read: "),
+        (f"PRAGMA user_version = {len(MIGRATIONS) + 1}", "a later version of thirdvote"),
         ("PRAGMA user_version = 7", "(schema 7, known up to 5)"),
         ("PRAGMA application_id = 7", "is a database of another program"),
     ],

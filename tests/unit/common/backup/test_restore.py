@@ -4,6 +4,7 @@ import errno
 import io
 import re
 import shutil
+import stat
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import count
@@ -65,6 +66,18 @@ def test_restore_refuses_directory_in_use(tmp_path):
         restore_backup(tmp_path, build_backup())
     assert "--force" in (caught.value.hint or "")
     assert read_tree(tmp_path) == {"history.db": b"mine"}
+
+
+@pytest.mark.parametrize(
+    ("archived", "restored"), [(0o600, 0o600), (0o666, 0o644), (0o6777, 0o644)], ids=oct
+)
+def test_restore_drops_unsafe_file_modes(tmp_path, archived, restored):
+    """A restored file is never executable, setuid, or writable by other users."""
+    members = [ArchiveMember(name, archived, content) for name, content in FILES.items()]
+
+    restore_backup(tmp_path, write_backup(members))
+
+    assert stat.S_IMODE((tmp_path / "history.db").stat().st_mode) == restored
 
 
 def test_forced_restore_keeps_unrelated_files(tmp_path):
