@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.fakes.world import format_plain_reason
-from tests.support.samples.voting_views import make_member, make_view, ring
+from tests.support.samples.voting_views import LOWEST, make_member, make_view, prefer_node, ring
 from thirdvote.core.voting import two_node_lms
 from thirdvote.core.voting.lms import VoteState
 from thirdvote.types import Heuristics, NodeId, Vote
@@ -26,11 +26,53 @@ def decide(view, states=None, requester=None):
     }
 
 
-def split_view(heuristics1, heuristics2):
+def find_winners(verdicts):
+    return {node_id for node_id, (vote, _) in verdicts.items() if vote is Vote.ACK}
+
+
+def split_view(heuristics1, heuristics2, tie_breaker=LOWEST):
     return make_view(
         make_member(1, RING_A, membership=(1,), heuristics=heuristics1),
         make_member(2, RING_B, membership=(2,), heuristics=heuristics2),
+        tie_breaker=tie_breaker,
     )
+
+
+@pytest.mark.parametrize(
+    ("heuristics", "tie_breaker", "winners"),
+    [
+        ((FAIL, UNDEFINED), 1, {2}),
+        ((UNDEFINED, PASS), 1, {2}),
+        ((PASS, FAIL), 2, {1}),
+        ((FAIL, FAIL), 1, {1}),
+        ((PASS, PASS), 2, {2}),
+        ((PASS, PASS), 3, set()),
+    ],
+)
+def test_heuristics_decide_before_tie_breaker(heuristics, tie_breaker, winners):
+    assert find_winners(decide(split_view(*heuristics, prefer_node(tie_breaker)))) == winners
+
+
+@pytest.mark.parametrize(
+    ("membership", "winners"), [(None, {1}), ((2,), {1}), ((1, 2), {1, 2}), ((1, 2, 3), {1})]
+)
+def test_only_list_of_exactly_two_nodes_is_trusted(membership, winners):
+    view = make_view(make_member(1, RING_A, (1,)), make_member(2, RING_B, membership))
+    assert find_winners(decide(view)) == winners
+
+
+def test_only_connected_node_wins_despite_heuristics():
+    view = make_view(make_member(2, RING_B, (2,), heuristics=FAIL), tie_breaker=prefer_node(1))
+    assert find_winners(decide(view)) == {2}
+
+
+def test_third_node_is_compared_with_the_last_other():
+    """Nodes 1 and 2 are compared with node 3, and node 3 with node 2."""
+    members = [
+        make_member(node_id, ring(node_id, 4), (node_id,), heuristics=result)
+        for node_id, result in ((1, FAIL), (2, PASS), (3, UNDEFINED))
+    ]
+    assert find_winners(decide(make_view(*members))) == {2}
 
 
 @pytest.mark.parametrize(
