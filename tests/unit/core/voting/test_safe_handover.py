@@ -5,7 +5,8 @@ that have long had the vote in ring 10. In `make_split_pair`, each has just repo
 own, and node 2, the loser, has yet to confirm its NACK.
 `world.join(node_id, *configured)` connects a node, and `membership(ring, *members)` reports a ring.
 
-`test_release_time` covers how long a lost node can stay quorate.
+The tests that use a `Scene` call `SafeHandover` directly. `test_release_time` covers how long a
+lost node can stay quorate.
 """
 
 from dataclasses import replace
@@ -22,12 +23,15 @@ from tests.support.fakes.world import (
     make_split_pair,
     ring,
 )
+from tests.unit.core.voting.scene import DENIAL, GRANT, Scene
 from thirdvote.core.model.events import EventKind
+from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.core.protocol.messages import EchoReply, NodeListReply, VoteInfo
 from thirdvote.core.settings import ClusterSettings
-from thirdvote.core.voting.interface import ConnectionEnd, RecoveredState
+from thirdvote.core.voting.interface import ConnectionEnd, RecoveredState, ReleaseNodes
+from thirdvote.core.voting.safe_handover import SafeHandover
 from thirdvote.core.voting.timing import MIN_DETECTION_TOKENS
-from thirdvote.types import Algorithm, ClusterName, Handover, Heuristics, LogLevel, Vote
+from thirdvote.types import Algorithm, ClusterName, Handover, Heuristics, Lease, LogLevel, Vote
 
 ACK = Vote.ACK
 NACK = Vote.NACK
@@ -761,3 +765,267 @@ class TestFullPartition:
 
         assert votes[VoteInfo] is ACK
         assert votes[NodeListReply] in (Vote.NO_CHANGE, WAIT)
+
+
+class TestLmsRequests:
+    """Node 2 has the vote. Node 1 would win the tie, but is a newcomer, in a ring of its own."""
+
+    def make_world(self):
+        world, node1, node2 = make_connected_pair(SAFE_SETTINGS, Algorithm.LMS)
+        node1.leave()
+        node2.membership(ring(2, 14), 2)
+        world.step(ReleaseNodes(CLUSTER, frozenset({1})))
+        world.join(1, 1, 2, algorithm=Algorithm.LMS).membership(ring(1, 14), 1)
+        return world, node2
+
+    @pytest.mark.parametrize(
+        ("send", "vote"),
+        [
+            pytest.param(lambda node: node.config(1, 2, changed=True), ACK, id="config"),
+            pytest.param(lambda node: node.membership(ring(2, 18), 2), NACK, id="membership"),
+            pytest.param(lambda node: node.quorum(2), NACK, id="quorum"),
+            pytest.param(lambda node: node.ask_for_vote(), NACK, id="ask for vote"),
+        ],
+    )
+    def test_holder_loses_vote_only_by_its_own_request(self, send, vote):
+        world, node2 = self.make_world()
+        send(node2)
+        assert world.votes()[2] is vote
+
+    def test_first_reports_after_reconnect_are_no_request(self):
+        world = restart_with(make_cluster_record(2, algorithm=Algorithm.LMS, ring=14))
+        node2 = world.join(2, 1, 2, algorithm=Algorithm.LMS)
+        node1 = world.join(1, 1, 2, algorithm=Algorithm.LMS)
+        node1.membership(ring(1, 14), 1)
+        node1.quorum(1, quorate=False)
+        node2.quorum(2)
+        node2.membership(ring(2, 14), 2)
+
+        assert world.votes() == {1: NACK, 2: ACK}
+
+
+LEASE = Lease(lease_ms=3000, timeout_ms=2000, sync_timeout_ms=4000)
+
+
+def make_handover(node_count=2, **settings):
+    scene = Scene(node_count, **settings)
+    return scene, SafeHandover(scene.context, scene.holders)
+
+
+def finish_write(scene, handover, error=""):
+    """Complete the pending ledger writes, if there are any, and evaluate."""
+    if scene.holders.pending_writes:
+        scene.holders.on_persisted(max(scene.holders.pending_writes), error, scene.outbox.now)
+    handover.on_persisted()
+
+
+def evaluate(scene, handover):
+    """Evaluate, and let the ledger record what that has changed."""
+    handover.on_persisted()
+    finish_write(scene, handover)
+
+
+class TestSafetyCheck:
+    """The evidence wrongly says that node 2 is inquorate, so only the safety check blocks."""
+
+    @pytest.mark.parametrize(
+        ("policy", "votes"), [(Handover.SAFE, []), (Handover.FAST, [(1, ACK)])]
+    )
+    def test_withholds_vote_under_safe(self, policy, votes):
+        scene, handover = make_handover(handover=policy)
+        scene.connect(1)
+        scene.holders.safety_check.mark_quorate(2)
+        evaluate(scene, handover)
+
+        assert scene.drain_votes() == votes
+
+    @pytest.mark.parametrize(
+        ("quorate", "is_confirmed", "is_responsive", "until"),
+        [
+            (True, True, True, None),
+            # Otherwise two heartbeats after its last answered echo.
+            (False, True, True, 1006.0),
+            (True, False, True, 1006.0),
+            (True, True, False, 1006.0),
+        ],
+    )
+    def test_quorum_despite_nack_has_no_time_limit(
+        self, quorate, is_confirmed, is_responsive, until
+    ):
+        scene, handover = make_handover()
+        scene.connect(1)
+        node2 = scene.connect(2)
+        node2.answered_echo_at = 990.0
+        scene.tracker.send_vote(node2, DENIAL)
+        if is_confirmed:
+            scene.confirm(node2)
+        if not is_responsive:
+            node2.on_vote_info_sent(Vote.NO_CHANGE, 995.0)
+        node2.on_quorum(quorate)
+        scene.update_evidence(2, reported_no_quorum=True)
+        scene.holders.safety_check.mark_quorate(2)
+        evaluate(scene, handover)
+
+        reason, wait_until = handover.longest_wait
+        assert (reason.parts[0].code, wait_until) == (ReasonCode.FINAL_CHECK, until)
+
+
+class TestLoneLease:
+    def connect_node1(self, scene, *members, supports_lone_lease=True):
+        node = scene.connect(1, *members, lease=LEASE)
+        node.session.supports_lone_lease = supports_lone_lease
+        return node
+
+    def test_lasts_from_ledger_write_until_a_rival_connects(self):
+        scene, handover = make_handover()
+        node1 = self.connect_node1(scene)
+        evaluate(scene, handover)
+        assert scene.drain_votes("lone_lease_ms") == [(1, None)]
+
+        scene.set_time(1000.1)
+        finish_write(scene, handover)
+        assert scene.drain_votes("lone_lease_ms") == [(1, 20_000)]
+        assert scene.holders.evidence.get(1).ack_sent_at == 1000.0, "the vote is not new"
+
+        # Neither a new vote nor an unwritten change of the record interrupts it.
+        node1.session.lease = replace(LEASE, token_ms=4000)
+        scene.holders.on_config(node1, has_version=False)
+        assert handover.on_ask_for_vote(node1).vote is ACK
+        assert scene.drain_votes("lone_lease_ms") == [(1, 20_000)]
+
+        scene.connect(2)
+        handover.on_persisted()
+        assert scene.drain_votes("lone_lease_ms") == [(2, None), (1, None)]
+
+    @pytest.mark.parametrize("cause", ["unsupported", "fast", "complete"])
+    def test_is_not_offered_otherwise(self, cause):
+        scene, handover = make_handover(handover=Handover("fast" if cause == "fast" else "safe"))
+        members = (1, 2) if cause == "complete" else (1,)
+        self.connect_node1(scene, *members, supports_lone_lease=cause != "unsupported")
+        evaluate(scene, handover)
+        evaluate(scene, handover)
+
+        assert scene.drain_votes("lone_lease_ms") == [(1, None)]
+
+
+class TestEvaluation:
+    @pytest.mark.parametrize("policy", [Handover.SAFE, Handover.FAST])
+    def test_only_safe_grant_proves_others_inquorate(self, policy):
+        scene, handover = make_handover(handover=policy)
+        scene.connect(1)
+        scene.lose_holder(2, at=900.0)
+        evaluate(scene, handover)
+
+        assert scene.drain_votes() == [(1, ACK)]
+        assert scene.holders.evidence.get(2).is_known_inquorate is (policy is Handover.SAFE)
+
+    def test_waiting_winner_is_told_why(self):
+        scene, handover = make_handover()
+        node1 = scene.connect(1)
+        scene.lose_holder(2)
+        verdict = handover.on_config_changed(node1)
+        assert (verdict.vote, verdict.reason.code) == (WAIT, ReasonCode.THEN_VOTE)
+        codes = [part.code for part in verdict.reason.parts]
+        assert codes == [ReasonCode.WAITS_FOR, ReasonCode.ONLY_HALF]
+
+        scene.set_time(1000.2)
+        handover.on_timer()
+        assert handover.get_delay_reason(node1) == Reason(ReasonCode.NOT_IN_LEDGER)
+
+        finish_write(scene, handover, error="full")
+        assert handover.get_delay_reason(node1) == Reason(ReasonCode.LEDGER_FAILS, detail="full")
+        assert scene.drain_votes() == []
+
+    def test_undecided_node_is_told_why(self):
+        scene, handover = make_handover()
+        scene.connect(2, 1, 2, ring=10)
+        verdict = handover.on_heuristics_changed(scene.connect(1))
+        assert (verdict.vote, verdict.reason.code) == (WAIT, ReasonCode.OLD_RING)
+
+    def test_expired_lease_needs_a_new_grant(self):
+        scene, handover = make_handover()
+        node1 = scene.connect(1, lease=LEASE)
+        evaluate(scene, handover)
+        assert scene.drain_votes() == [(1, ACK)]
+
+        # A blocker does not revoke the vote, but it delays the next one.
+        scene.lose_holder(2)
+        evaluate(scene, handover)
+        assert handover.get_delay_reason(node1) is None
+        assert handover.on_ask_for_vote(node1).vote is WAIT
+        assert scene.drain_votes() == []
+
+    @pytest.mark.parametrize(
+        ("has_queued_vote", "votes"), [(True, [(1, NACK)]), (False, [])], ids=["queued", "none"]
+    )
+    def test_queued_vote_of_lost_node_denies_winner_once(self, has_queued_vote, votes):
+        scene, handover = make_handover()
+        scene.connect(1)
+        scene.lose_holder(2, has_queued_vote=has_queued_vote)
+        evaluate(scene, handover)
+
+        assert scene.drain_votes() == votes
+
+    def test_reasons_change_only_with_new_information(self):
+        scene, handover = make_handover()
+        nodes = [scene.connect(1), scene.connect(2)]
+        scene.deny(nodes[1])
+        scene.report_quorum(nodes[1], quorate=False)
+        evaluate(scene, handover)
+        verdicts = [node.sent_verdict for node in nodes]
+        assert verdicts[1] == DENIAL
+
+        nodes[0].on_new_reason(GRANT)
+        evaluate(scene, handover)
+        assert [node.sent_verdict for node in nodes] == [GRANT, DENIAL]
+
+        handover.on_config_changed(nodes[0])
+        assert nodes[0].sent_verdict == verdicts[0] != GRANT
+        assert nodes[1].sent_verdict.reason != DENIAL.reason
+
+    def test_tcp_checks_are_evaluated_after_the_last_result(self):
+        scene, handover = make_handover(3, algorithm=Algorithm.LMS)
+        nodes = [scene.connect(node_id, 1, 2, 3) for node_id in (1, 2, 3)]
+        for node in nodes[1:]:
+            node.on_tcp_ack_check_started()
+
+        # The first evaluation makes the nodes holders.
+        for node, is_evaluated in ((nodes[1], False), (nodes[2], True)):
+            node.on_tcp_ack_checked(1000.0, acknowledged=False)
+            handover.on_tcp_ack_checked(node)
+            assert bool(scene.holders.by_node) is is_evaluated
+
+
+class TestProbes:
+    @pytest.mark.parametrize(
+        ("now", "has_ring", "is_probed"),
+        [(1000.04, True, False), (1000.05, True, True), (1001.0, False, False)],
+    )
+    def test_delayed_echo_reply_needs_a_sign_of_life(self, now, has_ring, is_probed):
+        scene, handover = make_handover()
+        node = scene.connect(1)
+        if not has_ring:
+            node.membership_list = None
+        node.on_echo_delayed(now)
+        scene.set_time(now)
+
+        assert handover.on_echo_reply_due(node) is not is_probed
+        assert node.echo_reply_due_at is None
+        assert scene.drain_votes() == ([(1, Vote.NO_CHANGE)] if is_probed else [])
+
+    def test_new_policy_is_followed_by_a_probe(self):
+        """The old timeouts apply to a holder until it replies."""
+        scene, handover = make_handover()
+        scene.connect(1)
+        handover.on_policy_changed()
+        assert scene.drain_votes() == [(1, Vote.NO_CHANGE)]
+
+
+def test_release_of_live_node_needs_a_wait_for_its_guests():
+    """Otherwise the confirmation would also cover guests that the node starts later."""
+    scene, handover = make_handover(proxmox=True)
+    scene.connect(1)
+    evaluate(scene, handover)
+    handover.release(frozenset({1}))
+
+    assert not scene.holders.evidence.get(1).is_confirmed_by_operator
