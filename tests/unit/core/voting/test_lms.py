@@ -160,10 +160,12 @@ def test_higher_score_beats_larger_partition():
     assert votes_by_node(decide(view)) == {1: Vote.NACK, 2: Vote.NACK, 3: Vote.ACK}
 
 
-def test_tie_without_tie_breaker_has_no_winner():
+@pytest.mark.parametrize("before", ["????", "AAAA"])
+def test_tie_without_tie_breaker_has_no_winner(before):
     view = two_pairs(prefer_node(9))
     denial = Verdict(Vote.NACK, Reason(ReasonCode.NO_TIE_BREAKER, nodes=(9,)))
-    assert lms.decide(view, {}, None).verdicts == dict.fromkeys((1, 2, 3, 4), denial)
+    decision = lms.decide(view, parse_states(before), None)
+    assert decision.verdicts == dict.fromkeys((1, 2, 3, 4), denial)
 
 
 class TestStates:
@@ -181,6 +183,7 @@ class TestStates:
             pytest.param("??AN", 3, "AANN", id="last holder frees it"),
             pytest.param("??A?", None, "??AN", id="losing newcomer gets no share"),
             pytest.param("N?AA", None, "AANN", id="established winner takes it"),
+            pytest.param("??WW", None, "AANN", id="waiting losers have no vote to keep"),
             pytest.param("WWWW", None, "AANN", id="waiting nodes need not ask again"),
         ],
     )
@@ -224,7 +227,7 @@ class TestWaiting:
     @pytest.mark.parametrize(
         ("memberships", "waiting"),
         [
-            ([(1, 2), (2,), (3,), (4,)], {1, 2}),
+            ([(1, 2), (2,), (3,), (4, 9)], {1, 2}),
             ([(1, 2, 3), (2,), (3,), (4,)], {1, 2, 3}),
             ([(1, 2), (2,), (2, 3), (4,)], {1, 2, 3}),
             ([(1, 2), (1, 2, 3), (3,), (4,)], {1, 2, 3}),

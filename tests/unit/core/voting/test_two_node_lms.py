@@ -61,6 +61,12 @@ def test_only_list_of_exactly_two_nodes_is_trusted(membership, winners):
     assert find_winners(decide(view)) == winners
 
 
+@pytest.mark.parametrize(("requester", "winners"), [(None, {2}), (1, {2}), (2, {1})])
+def test_holder_yields_to_newcomer_only_by_asking(requester, winners):
+    verdicts = decide(split_view(PASS, FAIL), {NodeId(2): VoteState.ACK}, requester)
+    assert find_winners(verdicts) == winners
+
+
 def test_only_connected_node_wins_despite_heuristics():
     view = make_view(make_member(2, RING_B, (2,), heuristics=FAIL), tie_breaker=prefer_node(1))
     assert find_winners(decide(view)) == {2}
