@@ -12,16 +12,12 @@ from math import inf
 import pytest
 
 from tests.unit.core.voting.nodes import connected, with_nack, with_vote
-from thirdvote.core.model.reasons import ReasonCode
+from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.core.protocol.messages import EchoRequest
-from thirdvote.core.settings import ClusterPolicy
-from thirdvote.core.voting.evidence import MAX_ROUND_TRIP_S, NodeEvidence, RingChange
-from thirdvote.core.voting.holder import LossKind, NodeLoss, assume_lost
+from thirdvote.core.voting.evidence import NodeEvidence, RingChange
+from thirdvote.core.voting.holder import Blocker, LossKind, NodeLoss, assume_lost
 from thirdvote.core.voting.interface import ConnectionEnd
 from thirdvote.core.voting.release_time import (
-    COROSYNC_SHUTDOWN_S,
-    LEASE_SAFETY_MARGIN_S,
-    SAFETY_MARGIN_S,
     LostNode,
     OtherLostNodes,
     classify_disconnect,
@@ -31,18 +27,13 @@ from thirdvote.core.voting.release_time import (
     find_responsive_blocker,
     worst_case_expiry,
 )
-from thirdvote.core.voting.timing import RING_CHANGE_SKEW_S, TOKEN_HOLD_RATIO, derive_timing
-from thirdvote.types import Algorithm, Handover, Lease, NodeId, RingId, Vote
-
-SAFE = ClusterPolicy(Handover.SAFE, late_answers=True)
+from thirdvote.core.voting.timing import NodeTiming
+from thirdvote.types import Lease, NodeId, RingId, Vote
 
 # The defaults of corosync-qdevice. The token timeout is 3 s.
 H = 8.0  # Heartbeat
 T = 10.0  # Device timeout
-C = 5.0  # Poll interval
 S = 30.0  # Sync timeout
-# The longest time for which the daemon sleeps after it gives up.
-SLEEP_S = 0.9 * C
 
 # When the lost node's last answered echo arrived.
 A = 100.0
@@ -50,26 +41,28 @@ LONG_AGO = 0.0
 
 LEASE = Lease(lease_ms=1_000, timeout_ms=500, sync_timeout_ms=1_000)
 
-
-def make_timing(
-    algorithm=Algorithm.FFSPLIT, heartbeat_ms=8000, *, heuristics=False, policy=SAFE, nodes=2
-):
-    return derive_timing(heartbeat_ms, algorithm, nodes, heuristics, policy)
-
-
-DETECTION_S = make_timing().detection_time
-TOKEN_HOLD_S = make_timing().token_hold
-QUEUED_VOTE_S = make_timing().queued_vote_lifetime
-# How much token holds and safety margins may add to a poll after a ring change.
-SLACK_S = 1.56 + 2 * SAFETY_MARGIN_S
+# The tables use these timeouts, and show their arithmetic with the following figures:
+#   0.05    skew                       0.2     safety margin
+#   0.573   D = 0.191 * 3              5.623   skew + C + D: from R to the first poll
+#   1.146   a queued vote, 2 D         10.073  0.9 C + C + D: from giving up to the first poll
+#   7.896   detection, 2.25 * 3 + 2 D  13.519  7.896 + 5.623: an unseen ring and its first poll
+STOCK = NodeTiming(H, T, S, heuristics=0, token=3, token_known=True, votes_without_arbitrator=False)
+HEURISTICS = replace(STOCK, heuristics=2)
+GUESSED_TOKEN = replace(STOCK, token_known=False)
+ALWAYS_VOTING = replace(STOCK, votes_without_arbitrator=True)
+# L = 3, so g = 103. P = 2.
+LEASED = replace(HEURISTICS, lease=3, heartbeat=1, timeout=0.5, sync_timeout=2, is_pair=True)
 
 
 def make_loss(kind, at, *, answered=A, echoed=A, alive=A):
     return NodeLoss(kind, at, answered_echo_at=answered, last_echo_at=echoed, last_alive_at=alive)
 
 
-def release_time(loss, change=None, timing=None, others_lost=OtherLostNodes.NONE):
-    return compute_release_time(loss, change, others_lost, timing or make_timing())
+def release_time(loss, change=None, timing=STOCK, others_lost=OtherLostNodes.NONE):
+    """Return the release time. `change` may be a `RingChange`, or just its time."""
+    if isinstance(change, int | float):
+        change = ring_change(change)
+    return compute_release_time(loss, change, others_lost, timing)
 
 
 def ring_change(at, *, earliest=None):
@@ -90,69 +83,78 @@ def lost_node(loss, *changes, node_id=2, members=(1, 2), **overrides):
     return LostNode(NodeId(node_id), evidence, loss)
 
 
-def quorum_expiry(node, *others, timing=None):
-    return compute_quorum_expiry(node, others, timing or make_timing())
+def quorum_expiry(node, *others, timing=STOCK):
+    return compute_quorum_expiry(node, others, timing)
 
 
 POWER_CUT = make_loss(LossKind.SILENT, A)
+HANGS = make_loss(LossKind.HANGS, A)
 KILLED = make_loss(LossKind.KILLED, A + 3, alive=A + 3)
+STOPPED = make_loss(LossKind.STOPPED, A + 3, alive=A + 3)
+GAVE_UP = make_loss(LossKind.GAVE_UP, A + 16, alive=A + 16)
+DROPPED = make_loss(LossKind.DROPPED, A + 12)
 
 
 class TestResponsiveNode:
     """A responsive node must report that it is inquorate."""
 
-    def find_blocker(self, node, *, now=A + 1, members=(1, 2), **overrides):
+    def find_blocker(self, node, *, now=A + 1, members=(1, 2), timing=STOCK, **overrides):
         fields = {"last_activity_at": A, "has_polled": True} | overrides
         evidence = NodeEvidence(members=frozenset(map(NodeId, members)), **fields)
-        return find_responsive_blocker(node, evidence, make_timing(), now)
+        return find_responsive_blocker(node, evidence, timing, now)
+
+    def blocker(self, code, until=None):
+        return Blocker(NodeId(2), Reason(code), until and pytest.approx(until))
 
     def test_node_with_vote_blocks(self):
-        blocker = self.find_blocker(with_vote(connected(2), Vote.ACK))
-        assert blocker.reason.code is ReasonCode.NACK_NOT_SENT
+        node = with_vote(connected(2), Vote.ACK)
+        expected = self.blocker(ReasonCode.NACK_NOT_SENT)
+        assert self.find_blocker(node) == expected
+        assert self.find_blocker(node, reported_no_quorum=True) == expected
 
     def test_node_in_old_ring_blocks(self):
         node = with_vote(connected(2), Vote.ACK)
         node.behind_since = A
-        assert self.find_blocker(node).reason.code is ReasonCode.RING_AWAITED
+        assert self.find_blocker(node) == self.blocker(ReasonCode.RING_AWAITED)
 
     def test_unconfirmed_nack_blocks(self):
-        assert self.find_blocker(with_nack(connected(2))).reason.code is ReasonCode.NACK_UNCONFIRMED
+        node = with_nack(connected(2))
+        expected = self.blocker(ReasonCode.NACK_UNCONFIRMED)
+        assert self.find_blocker(node) == expected
+        assert self.find_blocker(node, reported_no_quorum=True, has_queued_vote=True) == expected
 
     def test_inquorate_node_is_released(self):
         node = with_nack(connected(2), answered_at=A, quorate=False)
         assert self.find_blocker(node, reported_no_quorum=True) is None
 
     def test_queued_vote_is_revoked_twice(self):
-        blocker = self.find_blocker(
-            with_nack(connected(2), answered_at=A, quorate=False),
-            reported_no_quorum=True,
-            has_queued_vote=True,
-        )
-        assert blocker.reason.code is ReasonCode.REVOKED_TWICE
-        assert blocker.until == A + QUEUED_VOTE_S
+        node = with_nack(connected(2), answered_at=A, quorate=False)
+        blocker = self.find_blocker(node, reported_no_quorum=True, has_queued_vote=True)
+        assert blocker == self.blocker(ReasonCode.REVOKED_TWICE, 101.146)
 
-    def test_missing_quorum_report_gets_longest_wait(self):
-        blocker = self.find_blocker(with_nack(connected(2), answered_at=A))
-        assert blocker.reason.code is ReasonCode.COROSYNC_AWAITED
-        assert blocker.until == pytest.approx(A + S + DETECTION_S)
-
-    def test_single_node_ring_needs_no_detection_time(self):
-        node = with_nack(connected(2), answered_at=A)
-        assert self.find_blocker(node, members=(2,)).until == A + S
+    # 100 + S, plus 7.896 unless the node is known to be alone in its ring.
+    @pytest.mark.parametrize(("members", "until"), [((1, 2), 137.896), ((), 137.896), ((2,), 130)])
+    def test_missing_quorum_report_gets_longest_wait(self, members, until):
+        blocker = self.find_blocker(with_nack(connected(2), answered_at=A), members=members)
+        assert blocker == self.blocker(ReasonCode.COROSYNC_AWAITED, until)
 
     def test_node_must_send_a_message_after_the_wait(self):
-        node = with_nack(connected(2), answered_at=A)
-        after_wait = A + S + DETECTION_S + 1
+        node = with_nack(connected(2), answered_at=0.0)
+        setup = {"members": (2,), "timing": replace(STOCK, sync_timeout=0.5)}
+        awaited = self.blocker(ReasonCode.COROSYNC_AWAITED, 0.5)
+        unconfirmed = self.blocker(ReasonCode.RING_UNCONFIRMED)
 
-        node.session.last_message_at = A + S
-        assert self.find_blocker(node, now=after_wait).reason.code is ReasonCode.RING_UNCONFIRMED
-
-        node.session.last_message_at = after_wait
-        assert self.find_blocker(node, now=after_wait) is None
+        assert self.find_blocker(node, now=0.49, **setup) == awaited
+        assert self.find_blocker(node, now=0.5, **setup) == unconfirmed
+        node.session.last_message_at = 0.49
+        assert self.find_blocker(node, now=1000, **setup) == unconfirmed
+        node.session.last_message_at = 0.5
+        assert self.find_blocker(node, now=0.5, **setup) is None
 
     def test_quorate_node_is_never_released_by_timeout(self):
         node = with_nack(connected(2), answered_at=A, quorate=True)
-        assert self.find_blocker(node, now=A + 1000).until is None
+        node.session.last_message_at = 1000
+        assert self.find_blocker(node, now=1000) == self.blocker(ReasonCode.FINAL_CHECK)
 
 
 class TestInquorateNode:
@@ -164,222 +166,451 @@ class TestInquorateNode:
 
     def test_report_is_outdated_if_another_node_is_silent(self):
         """The two nodes may have formed a quorate ring."""
-        expiry = quorum_expiry(
-            lost_node(POWER_CUT, reported_no_quorum=True), lost_node(POWER_CUT, node_id=3)
-        )
-        assert expiry > A + 2 * H
+        node = lost_node(POWER_CUT, reported_no_quorum=True)
+        expiry = quorum_expiry(node, lost_node(POWER_CUT, node_id=3))
+        assert expiry == pytest.approx(129.719)  # g + 13.519 + 0.2
 
 
 class TestSettled:
     """The formulas apply only to a settled node, whose vote was in effect before it was lost."""
 
-    def test_release_follows_formulas(self):
-        change = ring_change(A + 9)
-        assert quorum_expiry(lost_node(POWER_CUT, change)) == release_time(POWER_CUT, change)
-
-    def test_vote_must_take_effect_before_token_loss(self):
-        """The token was lost up to DETECTION_S before the change, and a vote takes time."""
-        change = ring_change(A + 9)
-        cutoff = change.at - DETECTION_S - MAX_ROUND_TRIP_S
-        settled = lost_node(POWER_CUT, change, last_activity_at=cutoff - 0.01)
-        unsettled = lost_node(POWER_CUT, change, last_activity_at=cutoff + 0.01)
-
-        assert quorum_expiry(settled) == release_time(POWER_CUT, change)
-        assert quorum_expiry(unsettled) > release_time(POWER_CUT, change)
-
-    def test_node_that_has_not_polled_is_not_settled(self):
-        change = ring_change(A + 9)
-        node = lost_node(POWER_CUT, change, has_polled=False)
-        assert quorum_expiry(node) > release_time(POWER_CUT, change)
-
-    def test_undated_ring_change_may_precede_vote(self):
-        change = ring_change(A + 9, earliest=-inf)
-        assert quorum_expiry(lost_node(POWER_CUT, change)) > release_time(POWER_CUT, change)
-
-    def test_unchanged_ring_settles_after_detection_time(self):
-        settled = lost_node(POWER_CUT, last_activity_at=A - DETECTION_S - MAX_ROUND_TRIP_S - 0.01)
-        unsettled = lost_node(POWER_CUT, last_activity_at=A - DETECTION_S)
-
-        assert quorum_expiry(settled) == release_time(POWER_CUT)
-        assert quorum_expiry(unsettled) > release_time(POWER_CUT)
-
-    def test_assumed_loss_is_not_settled_in_unchanged_ring(self):
-        loss = assume_lost(A)
-        assert quorum_expiry(lost_node(loss)) > release_time(loss)
-
-    def test_heuristics_may_delay_reports(self):
-        change = ring_change(A + 9)
-        timing = make_timing(heuristics=True)
-        cutoff = change.at - DETECTION_S - MAX_ROUND_TRIP_S - timing.heuristics
-        settled = lost_node(POWER_CUT, change, last_activity_at=cutoff - 0.01)
-        unsettled = lost_node(POWER_CUT, change, last_activity_at=cutoff + 0.01)
-
-        assert quorum_expiry(settled, timing=timing) == release_time(POWER_CUT, change, timing)
-        assert quorum_expiry(unsettled, timing=timing) > release_time(POWER_CUT, change, timing)
-
-    def test_single_node_ring_is_always_settled(self):
-        node = lost_node(POWER_CUT, members=(2,), last_activity_at=A)
-        assert quorum_expiry(node) == release_time(POWER_CUT)
-
-    def test_queued_vote_outlives_last_activity(self):
-        node = lost_node(make_loss(LossKind.STOPPED, A), members=(2,), last_activity_at=A)
-        assert quorum_expiry(node) == A + QUEUED_VOTE_S
-
-    def test_other_silent_nodes_must_also_be_settled(self):
-        change = ring_change(A + 9)
-        node = lost_node(POWER_CUT, change, members=(1, 2, 3))
-        other = lost_node(POWER_CUT, change, node_id=3, members=(1, 2, 3))
-        if_settled = release_time(POWER_CUT, change, others_lost=OtherLostNodes.IN_ITS_RING)
-        assert quorum_expiry(node, other) == if_settled
-
-        other.evidence.last_activity_at = A + 2
-        assert quorum_expiry(node, other) > if_settled
-
-    def test_silent_node_of_other_ring_may_join(self):
-        outsider = lost_node(POWER_CUT, node_id=3, members=(3, 4))
-        gave_up = make_loss(LossKind.GAVE_UP, A + 16, alive=A + 16)
-        expiry = quorum_expiry(lost_node(gave_up), outsider)
-
-        assert expiry == release_time(gave_up, others_lost=OtherLostNodes.ELSEWHERE)
-
-    def test_node_without_vote_may_be_quorate_through_ring(self):
-        gave_up = make_loss(LossKind.GAVE_UP, A)
-        change = ring_change(A, earliest=-inf)
-        node = lost_node(gave_up, change, had_no_vote=True, has_polled=False, last_activity_at=A)
-
-        assert quorum_expiry(node) == release_time(gave_up, change)
-
-
-class TestQueuedVote:
-    """The vote may still have been queued in Corosync.
-
-    It then takes effect in the new ring and lasts until the next poll.
-    """
-
-    @pytest.mark.parametrize("kind", [LossKind.SILENT, LossKind.DROPPED, LossKind.GAVE_UP])
-    def test_queued_vote_adds_poll_interval_and_lifetime(self, kind):
-        loss = make_loss(kind, A + 2)
-        change = ring_change(A + 9)
-        expiry = quorum_expiry(lost_node(loss, change, last_activity_at=A + 2))
-
-        assert expiry == pytest.approx(release_time(loss, change) + C + QUEUED_VOTE_S, abs=0.01)
-
-    def test_stopped_daemon_does_not_poll(self):
-        loss = make_loss(LossKind.STOPPED, A + 2, alive=A + 2)
-        change = ring_change(A + 2.01)
-        expiry = quorum_expiry(lost_node(loss, change, last_activity_at=A + 2))
-
-        assert expiry == pytest.approx(A + 2 + QUEUED_VOTE_S, abs=0.1)
+    @pytest.mark.parametrize(
+        ("node", "is_settled"),
+        [
+            # Without a ring change, the last sign of life at 100 counts.
+            (lost_node(POWER_CUT, last_activity_at=90), True),
+            (lost_node(POWER_CUT, last_activity_at=90.01), False),
+            (lost_node(assume_lost(A)), False),
+            (lost_node(POWER_CUT, has_polled=False), False),
+            (lost_node(POWER_CUT, has_polled=False, last_activity_at=-inf), True),
+            # A ring of one node cannot break, but an unknown ring can.
+            (lost_node(POWER_CUT, members=(2,), last_activity_at=A), True),
+            (lost_node(POWER_CUT, members=(), last_activity_at=A), False),
+            # The earliest time of the first change counts, even if the node is alone by now.
+            (lost_node(POWER_CUT, ring_change(109, earliest=10), ring_change(110)), True),
+            (lost_node(POWER_CUT, ring_change(109, earliest=9.9), ring_change(110)), False),
+            (lost_node(POWER_CUT, ring_change(109, earliest=-inf), members=(2,)), False),
+        ],
+    )
+    def test_ring_must_outlast_last_activity(self, node, is_settled):
+        assert node.was_settled_for(10) is is_settled
 
     @pytest.mark.parametrize(
-        ("loss", "overrides"),
-        [(POWER_CUT, {"has_polled": False}), (POWER_CUT, {"has_unseen_rings": True}), (KILLED, {})],
-        ids=["it has not polled", "it may have been in other rings", "its daemon was killed"],
+        ("timing", "last_activity_at", "expiry"),
+        [
+            # The token was lost up to 7.896 s before R = 109, and a vote takes 0.5 s: 100.604.
+            (STOCK, 100.6, 116.2),
+            (STOCK, 100.61, 122.346),  # A queued vote adds C + 1.146.
+            # Heuristics delay the report of the ring by 2 s.
+            (HEURISTICS, 98.6, 116.2),
+            (HEURISTICS, 98.61, 122.346),
+        ],
     )
-    def test_worst_case_applies_otherwise(self, loss, overrides):
-        node = lost_node(loss, ring_change(A + 9), last_activity_at=A + 2, **overrides)
-        assert quorum_expiry(node) == worst_case_expiry(node, (), make_timing())
+    def test_vote_must_take_effect_before_token_loss(self, timing, last_activity_at, expiry):
+        node = lost_node(POWER_CUT, ring_change(109), last_activity_at=last_activity_at)
+        assert quorum_expiry(node, timing=timing) == pytest.approx(expiry)
+
+    def test_queued_vote_outlives_last_activity(self):
+        node = lost_node(STOPPED, members=(2,), last_activity_at=103)
+        assert quorum_expiry(node) == pytest.approx(104.146)
+
+    def test_other_silent_nodes_must_also_be_settled(self):
+        node = lost_node(POWER_CUT, ring_change(109), members=(1, 2, 3))
+        other = lost_node(POWER_CUT, ring_change(109), node_id=3, members=(1, 2, 3))
+        assert quorum_expiry(node, other) == pytest.approx(129.719)  # g + 13.519 + 0.2
+
+        other.evidence.last_activity_at = 102
+        assert quorum_expiry(node, other) == pytest.approx(140.315)  # See TestWorstCase.
+
+    # Node 3's device times out at 103 + H + T + 7.896 = 128.896. Before that, the worst case
+    # applies: 128.89 + T + S + 7.896 + 0.2. From then on, it is 128.896 + 13.519 + 0.2.
+    @pytest.mark.parametrize(("lost_at", "expiry"), [(128.89, 176.986), (121 + 7.896, 142.615)])
+    def test_ring_may_wait_for_dead_daemon_of_other_node(self, lost_at, expiry):
+        node = lost_node(replace(GAVE_UP, at=lost_at))
+        assert quorum_expiry(node, lost_node(KILLED, node_id=3)) == pytest.approx(expiry)
+
+    # 103 + 7.896 if node 3 or 4 may have been in the ring, and otherwise 103 + C + D.
+    @pytest.mark.parametrize(
+        ("members", "expiry"), [((2, 3), 110.896), ((), 110.896), ((1, 2), 108.573)]
+    )
+    def test_other_lost_nodes_may_be_in_the_ring(self, members, expiry):
+        others = [lost_node(POWER_CUT, node_id=node_id, members=(3, 4)) for node_id in (3, 4)]
+        assert quorum_expiry(lost_node(STOPPED, members=members), *others) == pytest.approx(expiry)
+
+    @pytest.mark.parametrize(
+        ("loss", "changes", "expiry"),
+        [
+            (GAVE_UP, (140, 109), 145.823),  # The latest change counts: 140 + 5.623 + 0.2
+            (GAVE_UP, (), 135.823),  # It has not polled in its ring of 130: 130 + 5.623 + 0.2
+            (KILLED, (), 160.25),  # That ring may predate the timeout: 130 + S + 0.25
+        ],
+    )
+    def test_node_without_vote_may_be_quorate_through_ring(self, loss, changes, expiry):
+        facts = {"had_no_vote": True, "has_polled": False, "last_activity_at": 130}
+        node = lost_node(loss, *map(ring_change, changes), **facts)
+
+        assert quorum_expiry(node) == pytest.approx(expiry)
+        assert quorum_expiry(node, timing=ALWAYS_VOTING) == pytest.approx(expiry)
+
+    @pytest.mark.parametrize(
+        ("changed_at", "others", "expiry"),
+        [
+            (109, (), 139.25),  # Hung: R + S + 0.25
+            (109, (lost_node(POWER_CUT, node_id=3),), 169.25),  # One more S
+            (140.6, (), 149.67),  # Silent, with a token of 40.6 / 2.03 = 20: R + C + 3.82 + 0.25
+        ],
+    )
+    def test_later_expiry_applies_behind_possible_proxy(self, changed_at, others, expiry):
+        node = lost_node(replace(HANGS, loss_if_proxied=POWER_CUT), ring_change(changed_at))
+        assert quorum_expiry(node, *others, timing=GUESSED_TOKEN) == pytest.approx(expiry)
+
+
+@pytest.mark.parametrize(
+    ("loss", "changes", "facts", "expiry"),
+    [
+        # Case 4: a running daemon overrides a queued vote within C + 1.146.
+        (POWER_CUT, (109,), {}, 122.346),  # g + 0.2 + 6.146
+        (DROPPED, (109,), {}, 122.346),
+        (GAVE_UP, (109,), {}, 132.419),  # 116 + 10.073 + 0.2 + 6.146
+        (POWER_CUT, (), {}, 124.346),  # e + H + T + 0.2 + 6.146
+        (STOPPED, (104,), {}, 104.623),  # It does not poll: R + 0.05 + D
+        # Case 5. TestWorstCase has the arithmetic.
+        (POWER_CUT, (109,), {"has_polled": False}, 132.419),
+        (POWER_CUT, (109,), {"has_unseen_rings": True}, 132.419),
+        (POWER_CUT, (104, 109), {}, 132.419),
+        (POWER_CUT, (104, 109), {"last_activity_at": LONG_AGO}, 132.419),
+        (KILLED, (109,), {}, 139.25),
+        (KILLED, (130,), {"last_activity_at": 125}, 160.25),
+        (HANGS, (130,), {"last_activity_at": 125}, 160.25),
+        # Case 5 is never earlier than case 4: 90 + 78.96 + 0.2 + 6.146
+        (replace(POWER_CUT, behind_since=90), (104, 109), {}, 175.306),
+    ],
+)
+def test_unsettled_node_may_have_a_queued_vote(loss, changes, facts, expiry):
+    node = lost_node(loss, *map(ring_change, changes), **({"last_activity_at": 102} | facts))
+    assert quorum_expiry(node) == pytest.approx(expiry)
 
 
 class TestVotesWithoutArbitrator:
     """Under `2nodelms`, and `lms` with `wait_for_all`, a node votes without an arbitrator."""
 
-    timing = make_timing(Algorithm.TWO_NODE_LMS)
+    @pytest.mark.parametrize("loss", [POWER_CUT, HANGS, KILLED, DROPPED, GAVE_UP])
+    def test_quorum_expires_only_after_ring_change(self, loss):
+        assert quorum_expiry(lost_node(loss), timing=ALWAYS_VOTING) == inf
 
-    @pytest.mark.parametrize(
-        "kind", [LossKind.SILENT, LossKind.KILLED, LossKind.DROPPED, LossKind.GAVE_UP]
-    )
-    def test_quorum_never_expires_in_unchanged_ring(self, kind):
-        assert quorum_expiry(lost_node(make_loss(kind, A + 5)), timing=self.timing) == inf
-
-    @pytest.mark.parametrize(
-        "kind", [LossKind.SILENT, LossKind.KILLED, LossKind.DROPPED, LossKind.GAVE_UP]
-    )
-    def test_quorum_expires_sync_timeout_after_ring_change(self, kind):
-        expiry = quorum_expiry(
-            lost_node(make_loss(kind, A + 5), ring_change(A + 9)), timing=self.timing
-        )
-        assert A + 9 + S < expiry <= A + 9 + S + 0.5
+        expiry = quorum_expiry(lost_node(loss, ring_change(109)), timing=ALWAYS_VOTING)
+        assert expiry == pytest.approx(139.25)  # R + S + 0.25
 
     def test_ring_change_that_may_precede_vote_is_ignored(self):
-        node = lost_node(POWER_CUT, ring_change(A + 9), lost_its_ring=False)
-        assert quorum_expiry(node, timing=self.timing) == inf
+        node = lost_node(POWER_CUT, ring_change(109), lost_its_ring=False)
+        assert quorum_expiry(node, timing=ALWAYS_VOTING) == inf
 
-    def test_unseen_rings_allow_one_more_ring_change(self):
-        seen = lost_node(POWER_CUT, ring_change(A + 9), has_unseen_rings=False)
-        unseen = lost_node(POWER_CUT, ring_change(A + 9), has_unseen_rings=True)
-
-        seen_expiry = quorum_expiry(seen, timing=self.timing)
-        unseen_expiry = quorum_expiry(unseen, timing=self.timing)
-
-        assert unseen_expiry == pytest.approx(seen_expiry + S + DETECTION_S)
+    @pytest.mark.parametrize(
+        ("has_unseen_rings", "others"), [(True, ()), (False, (lost_node(POWER_CUT, node_id=3),))]
+    )
+    def test_unseen_rings_allow_one_more_ring_change(self, has_unseen_rings, others):
+        node = lost_node(POWER_CUT, ring_change(109), has_unseen_rings=has_unseen_rings)
+        expiry = quorum_expiry(node, *others, timing=ALWAYS_VOTING)
+        assert expiry == pytest.approx(177.146)  # 139.25 + 7.896 + S
 
     def test_stopped_daemon_casts_no_vote(self):
-        stopped = make_loss(LossKind.STOPPED, A + 3, alive=A + 3)
-        expiry = quorum_expiry(lost_node(stopped), timing=self.timing)
-        assert expiry == release_time(stopped, timing=self.timing)
+        assert quorum_expiry(lost_node(STOPPED), timing=ALWAYS_VOTING) == pytest.approx(103.3)
 
 
 class TestWorstCase:
-    def test_killed_daemon_counts_until_sync_timeout(self):
-        early = quorum_expiry(lost_node(KILLED, ring_change(A + 4), ring_change(A + 5)))
-        late = quorum_expiry(lost_node(KILLED, ring_change(A + 4), ring_change(A + 9)))
+    """A running daemon sleeps, polls, and polls again for a queued vote: 10.073 + 6.146 s."""
 
-        assert early == pytest.approx(A + 5 + S + RING_CHANGE_SKEW_S + SAFETY_MARGIN_S)
-        assert late == pytest.approx(early + 4)
+    @pytest.mark.parametrize(
+        ("loss", "last_activity_at", "changes", "timing", "expiry"),
+        [
+            (KILLED, 0, (60,), STOCK, 113.2),  # c + T + 0.2
+            (KILLED, 105, (60,), STOCK, 115.2),  # 105 + T + 0.2
+            (KILLED, 0, (104, 109), STOCK, 139.25),  # R + S + 0.25
+            (KILLED, 0, (), STOCK, 121.096),  # c + T + 0.2 + 7.896
+            (KILLED, 100, (), STOCK, 138.146),  # 100 + S + 0.25 + 7.896
+            (HANGS, 0, (60,), STOCK, 126.2),  # g + T + 0.2
+            (POWER_CUT, 0, (60,), STOCK, 126.2),
+            (POWER_CUT, 0, (109,), STOCK, 132.419),  # g + 16.219 + 0.2
+            (POWER_CUT, 0, (109,), HEURISTICS, 134.419),
+            (POWER_CUT, 0, (109, 130), STOCK, 146.469),  # R + 16.219 + 0.25
+            (POWER_CUT, 120, (), STOCK, 144.365),  # 120 + 16.219 + 0.25 + 7.896
+            (replace(DROPPED, at=120), 0, (109,), STOCK, 136.419),  # 120 + 16.219 + 0.2
+            (replace(GAVE_UP, at=103), 0, (100,), STOCK, 119.419),  # 103 + 16.219 + 0.2
+            (STOPPED, 0, (100,), STOCK, 119.419),
+        ],
+    )
+    def test_expiry_of_only_lost_node(self, loss, last_activity_at, changes, timing, expiry):
+        node = lost_node(loss, *map(ring_change, changes), last_activity_at=last_activity_at)
+        assert worst_case_expiry(node, (), timing) == pytest.approx(expiry)
 
-    def test_running_daemon_polls_before_sync_timeout(self):
-        """The daemon gives up at A + 2H, sleeps, and polls in its new ring.
+    @pytest.mark.parametrize(
+        ("loss", "other_loss", "changed_at", "expiry"),
+        [
+            (POWER_CUT, POWER_CUT, 109, 140.315),  # g + 16.219 + 0.2 + 7.896
+            # A new ring waits for the daemons of all its members.
+            (POWER_CUT, KILLED, 109, 164.096),  # g + T + S + 0.2 + 7.896
+            (KILLED, POWER_CUT, 109, 151.096),  # c + T + S + 0.2 + 7.896
+            (KILLED, POWER_CUT, 120, 158.146),  # R + S + 0.25 + 7.896
+        ],
+    )
+    def test_expiry_with_another_lost_node(self, loss, other_loss, changed_at, expiry):
+        node = lost_node(loss, ring_change(changed_at))
+        other = lost_node(other_loss, node_id=3)
+        assert worst_case_expiry(node, [other], STOCK) == pytest.approx(expiry)
 
-        It polls once more for a vote from Corosync's queue.
-        """
-        gives_up_at = A + 2 * H
-        first_poll_at = gives_up_at + SLEEP_S + C
-        second_poll_at = first_poll_at + TOKEN_HOLD_S + C
-
-        expiry = quorum_expiry(lost_node(POWER_CUT, ring_change(A + 4), ring_change(A + 5)))
-
-        assert expiry == pytest.approx(second_poll_at + QUEUED_VOTE_S + SAFETY_MARGIN_S, abs=0.01)
-
-    def test_killed_daemon_on_other_node_extends_wait(self):
-        """A new ring waits for the daemons of all its members."""
-        overrides = {"last_activity_at": A, "members": (1, 2, 3)}
-        node = lost_node(POWER_CUT, ring_change(A + 9), **overrides)
-
-        running = quorum_expiry(node, lost_node(POWER_CUT, node_id=3, **overrides))
-        killed = quorum_expiry(node, lost_node(KILLED, node_id=3, **overrides))
-
-        assert killed > running
-        assert killed == pytest.approx(A + 2 * H + T + S + DETECTION_S + SAFETY_MARGIN_S, abs=0.01)
-
-    def test_observed_sync_timeout_shortens_wait(self):
-        observed = replace(ring_change(A + 9), waited_until=A + 24)
-        expiry = quorum_expiry(lost_node(KILLED, ring_change(A + 4), observed))
-        assert expiry < quorum_expiry(lost_node(KILLED, ring_change(A + 4), ring_change(A + 9)))
+    def test_observed_sync_timeout_shortens_only_its_own_wait(self):
+        observed = RingChange(109, 109, waited_until=124)
+        node = lost_node(KILLED, ring_change(104), observed)
+        assert quorum_expiry(node) == pytest.approx(134.25)  # 104 + S + 0.25
 
 
-class TestSilent:
+class TestFormulas:
+    """The release time of a settled node. Unless a row changes them, a = e = 100 and g = 116."""
+
     @pytest.mark.differs("S41")
     def test_giving_up_is_first_poll_after_early_ring_change(self):
-        expiry = release_time(POWER_CUT, ring_change(A + 9))
-        assert expiry == pytest.approx(A + 2 * H + SAFETY_MARGIN_S)
+        assert release_time(POWER_CUT, 109) == pytest.approx(116.2)
 
-    def test_late_echo_reply_may_not_have_arrived(self):
-        """The node may give up as early as A + 8, sleep until A + 12.5, and poll on its timer."""
-        late = replace(POWER_CUT, echo_reply_unconfirmed=True)
-        assert release_time(late, ring_change(A + 7)) == pytest.approx(A + 2 * H + SAFETY_MARGIN_S)
-        assert A + H + SLEEP_S + C < release_time(late, ring_change(A + 11)) < A + 20
+    @pytest.mark.parametrize(
+        ("facts", "changed_at", "expiry"),
+        [
+            # In an unchanged ring, the daemon may be hung: e + H + T + 0.2
+            ({}, None, 118.2),
+            ({"last_echo_at": 104}, None, 122.2),
+            # It gives up in the new ring: g + 0.2
+            ({"last_echo_at": 108}, 109, 116.2),
+            ({"last_echo_at": 108, "answered_echo_at": 108}, 109, 124.2),
+            ({"last_echo_at": 110}, 109, 118.2),
+            ({"may_vote_until": 120}, 109, 120.2),
+            # From R = g - 0.1, it may give up in the old ring, and then sleep.
+            ({}, 115.89, 116.713),  # R + D + 0.25
+            ({}, 115.91, 126.273),  # g + 10.073 + 0.2
+            ({}, 130, 135.823),  # R + 5.623 + 0.2
+            # Without our last reply, it gives up at 108.
+            ({"echo_reply_unconfirmed": True}, 107, 116.2),
+            ({"echo_reply_unconfirmed": True}, 111, 118.273),  # 108 + 10.073 + 0.2
+            ({"echo_reply_unconfirmed": True}, 117, 126.273),
+            # After a delayed echo, it gives up at any time from 113.
+            ({"echo_delay": 3}, 112.95, 116.2),
+            ({"echo_delay": 3}, 112.96, 123.333),  # R + 0.1 + 10.073 + 0.2
+            # It was still in a superseded ring more than 7.896 s later, so its token may be 30 s.
+            ({"behind_since": 92.1}, 109, 171.26),  # 92.1 + (2.25 + 2 * 0.191) * 30 + 0.2
+            ({"behind_since": 10}, 109, 116.2),
+            ({"behind_since": 92.104}, 109, 116.2),
+            ({"behind_since": 90, "last_alive_at": None}, 109, 116.2),
+        ],
+    )
+    def test_silent_node(self, facts, changed_at, expiry):
+        assert release_time(replace(POWER_CUT, **facts), changed_at) == pytest.approx(expiry)
 
-    def test_delayed_echo_means_node_may_give_up_earlier(self):
-        delayed = replace(POWER_CUT, echo_delay=3.0)
+    @pytest.mark.parametrize(
+        ("loss", "change", "expiry"),
+        [
+            (HANGS, None, 118.2),  # e + H + T + 0.2
+            (replace(HANGS, may_vote_until=120), None, 120.2),
+            (HANGS, 109, 139.25),  # R + S + 0.25
+            (HANGS, 160, 165.823),  # It may have resumed: R + 5.623 + 0.2
+            (KILLED, None, 113.2),  # c + T + 0.2
+            (KILLED, 102, 132.25),  # R + S + 0.25
+            # Its ring may change 3.05 s before the survivor's, and so before c + T = 113.
+            (KILLED, 116.04, 146.29),
+            (KILLED, 116.05, 121.873),  # It may have been restarted: R + 5.623 + 0.2
+            (KILLED, ring_change(130, earliest=116), 160.25),
+            # The survivor's sync wait shows S to be shorter, but T still applies.
+            (KILLED, RingChange(104, 104, waited_until=116), 116.25),
+            (KILLED, RingChange(104, 104, waited_until=106), 113.2),
+            (KILLED, RingChange(104, 104, waited_until=140), 134.25),
+            (GAVE_UP, None, 116.2),
+            (GAVE_UP, 117, 126.273),  # 116 + 10.073 + 0.2
+            (GAVE_UP, 130, 135.823),  # R + 5.623 + 0.2
+            (STOPPED, None, 103.3),  # Corosync may be shutting down: c + 0.3
+            (STOPPED, 102, 103.3),
+            (STOPPED, 104.99, 105.613),  # R + 0.05 + D
+            (STOPPED, 105, 110.623),  # After 2 s, it may have been restarted: R + 5.623
+            # We closed the connection at 112, so it gives up between then and g.
+            (DROPPED, None, 118.2),
+            (DROPPED, 111.95, 116.2),
+            (DROPPED, 111.96, 122.283),  # R + 0.05 + 10.073 + 0.2
+            (DROPPED, 117, 126.273),  # g + 10.073 + 0.2
+            (replace(DROPPED, at=100), 101, 116.2),
+            # After a restart of the arbitrator, the daemon may be hung: 100 + H + T + 0.2
+            (assume_lost(100), None, 118.2),
+            (assume_lost(100), 101, 118.2),
+            (replace(assume_lost(100), may_vote_until=120), 99, 120.2),
+            (assume_lost(100), 115, 125.323),  # R + 0.05 + 10.073 + 0.2
+        ],
+    )
+    def test_other_kinds_of_loss(self, loss, change, expiry):
+        assert release_time(loss, change) == pytest.approx(expiry)
 
-        # The ring changes before the node can have given up, so the delay makes no difference.
-        expiry = release_time(delayed, ring_change(A + 12))
-        assert expiry == release_time(POWER_CUT, ring_change(A + 12))
-        assert expiry == pytest.approx(A + 2 * H + SAFETY_MARGIN_S)
+    @pytest.mark.parametrize(
+        ("loss", "changed_at", "timing", "expiry"),
+        [
+            # Heuristics delay the first poll and the survivor's report by 2 s.
+            (POWER_CUT, 117, HEURISTICS, 128.273),
+            (GAVE_UP, 130, HEURISTICS, 137.823),
+            (KILLED, 118.04, HEURISTICS, 148.29),
+            (KILLED, 118.05, HEURISTICS, 125.873),
+            (KILLED, 104, replace(STOCK, sync_timeout=60), 164.25),
+            # A node that cannot send forms its ring 3 s later.
+            (KILLED, 104, replace(STOCK, one_way_delay=3), 137.25),
+            (POWER_CUT, 113, replace(STOCK, one_way_delay=3), 126.273),
+            (DROPPED, 109, replace(STOCK, one_way_delay=3), 122.323),
+            (STOPPED, 104, replace(STOCK, one_way_delay=3), 107.623),
+            # Giving up at 108 leads to a poll before g, but it may not have given up then.
+            (
+                replace(POWER_CUT, echo_reply_unconfirmed=True),
+                109,
+                replace(STOCK, timeout=2),
+                116.2,
+            ),
+            # 20.3 s of silence before R suggest a token of 10 s, so D = 1.91.
+            (POWER_CUT, 120.3, GUESSED_TOKEN, 127.61),  # g + 4.5 + C + 1.91 + 0.2
+            (DROPPED, 120.3, GUESSED_TOKEN, 127.61),
+            (replace(POWER_CUT, last_alive_at=95), 115.3, GUESSED_TOKEN, 117.46),  # R + 1.91 + 0.25
+            # Nothing is inferred if another fault broke the ring, and never a shorter token.
+            (KILLED, 130, GUESSED_TOKEN, 135.823),
+            (KILLED, 116.05, GUESSED_TOKEN, 121.873),
+            (assume_lost(100), 130, GUESSED_TOKEN, 135.823),
+            (replace(POWER_CUT, last_alive_at=127), 130, GUESSED_TOKEN, 135.823),
+        ],
+    )
+    def test_other_timeouts(self, loss, changed_at, timing, expiry):
+        assert release_time(loss, changed_at, timing) == pytest.approx(expiry)
 
-        # The node may have given up at A + 13, and be asleep when the ring changes.
-        assert release_time(delayed, ring_change(A + 14)) > A + 14 + SLEEP_S + C
+    @pytest.mark.parametrize(
+        ("loss", "changed_at", "timing", "if_in_its_ring", "if_elsewhere"),
+        [
+            # An unseen ring adds 13.519 s for a running daemon.
+            (POWER_CUT, None, STOCK, 129.719, 129.719),
+            (POWER_CUT, 109, STOCK, 129.719, 129.719),
+            (GAVE_UP, None, STOCK, 129.719, 129.719),
+            (DROPPED, None, STOCK, 129.719, 129.719),
+            (DROPPED, 113, STOCK, 136.842, 136.842),
+            (HANGS, 160, STOCK, 179.342, 179.342),
+            (KILLED, 160, STOCK, 179.342, 179.342),
+            (STOPPED, 105, STOCK, 124.142, 124.142),
+            # With C = 10, it is still asleep when that ring forms: 116 + 9 + 10 + D + 0.2
+            (GAVE_UP, None, replace(STOCK, timeout=20), 135.773, 135.773),
+            # For a dead daemon, it adds S or 7.896 s, whichever is longer.
+            (HANGS, None, STOCK, 148.2, 148.2),
+            (KILLED, None, STOCK, 143.2, 143.2),
+            (KILLED, 109, STOCK, 169.25, 169.25),
+            (KILLED, None, replace(STOCK, sync_timeout=5), 121.096, 121.096),
+            # A stopped node loses its members within 7.896 s. New members poll within P + C + D.
+            (STOPPED, None, STOCK, 110.896, 108.573),
+            (STOPPED, None, replace(STOCK, heuristics=15), 123.573, 123.573),
+            (STOPPED, 104, STOCK, 112.519, 104.623),
+            # An expired lease keeps the full margin: 107.623 + 7.896 + 0.05 + D + 0.2
+            (POWER_CUT, 107, LEASED, 116.342, 116.342),
+        ],
+    )
+    def test_other_lost_nodes(self, loss, changed_at, timing, if_in_its_ring, if_elsewhere):
+        places = (OtherLostNodes.IN_ITS_RING, OtherLostNodes.ELSEWHERE)
+        expiries = [release_time(loss, changed_at, timing, place) for place in places]
+        assert expiries == pytest.approx([if_in_its_ring, if_elsewhere])
+
+    @pytest.mark.parametrize(
+        ("loss", "changed_at", "expiry"),
+        [
+            (POWER_CUT, None, 103.7),  # a + L + T + 0.2
+            (replace(KILLED, at=100.2), None, 103.7),
+            (replace(KILLED, at=104), None, 104.7),  # c + T + 0.2
+            (replace(POWER_CUT, last_echo_at=105), None, 106.7),  # e + H + T + 0.2
+            (replace(assume_lost(100), may_vote_until=120), None, 120.7),
+            (POWER_CUT, 101, 103.2),  # a + L + 0.2
+            (replace(POWER_CUT, last_echo_at=105), 101, 103.2),
+            (HANGS, 103, 105.823),  # R + P + D + 0.25
+            # A lease that expired more than 0.1 s before R saves P, and most of the margin.
+            (POWER_CUT, 103.1, 105.923),
+            (POWER_CUT, 103.11, 103.783),  # R + D + 0.1
+            (replace(DROPPED, at=104), 107, 107.673),
+            # This needs a silence that we have observed.
+            (assume_lost(100), 107, 109.823),
+            (replace(GAVE_UP, at=104), 107, 109.823),
+        ],
+    )
+    def test_lease(self, loss, changed_at, expiry):
+        assert release_time(loss, changed_at, LEASED) == pytest.approx(expiry)
+
+    def test_expired_lease_saves_time_only_in_a_pair(self):
+        expiry = release_time(POWER_CUT, 107, replace(LEASED, is_pair=False))
+        assert expiry == pytest.approx(109.823)  # R + P + D + 0.25
+
+
+class TestClassification:
+    def make_node(self, lease=None, **state):
+        """Return a node whose last echo was due at 96, arrived at 100, and is unanswered."""
+        node = connected(2, ring=8, members=(1, 2), sent_after=95.0, lease=lease)
+        node.session.last_message_at = 101.0
+        echoes = {"answered_echo_at": 88.0, "last_echo_at": 100.0, "echo_expected_at": 96.0}
+        for name, value in ({"membership_list": (), "behind_since": 99.0} | echoes | state).items():
+            setattr(node, name, value)
+        return node
+
+    @pytest.mark.parametrize(
+        ("state", "now", "kind"),
+        [
+            # Its echo was sent at 95 or later, and times out 0.05 s and a round trip before 95 + H.
+            ({}, 102.94, LossKind.STOPPED),
+            ({}, 102.95, LossKind.GAVE_UP),
+            ({"round_trip": 0.5}, 102.44, LossKind.STOPPED),
+            ({"round_trip": 0.5}, 102.45, LossKind.GAVE_UP),
+            # With a lease, it waits for three leases, but at most for 3 s.
+            ({"lease": replace(LEASE, lease_ms=500)}, 96.44, LossKind.STOPPED),
+            ({"lease": replace(LEASE, lease_ms=500)}, 96.45, LossKind.GAVE_UP),
+            ({"lease": replace(LEASE, lease_ms=2000)}, 97.94, LossKind.STOPPED),
+            ({"lease": replace(LEASE, lease_ms=2000)}, 97.95, LossKind.GAVE_UP),
+            ({"errors_sent": 1}, 102, LossKind.GAVE_UP),
+            ({"membership_list": None}, 102, LossKind.GAVE_UP),
+        ],
+    )
+    def test_goodbye_is_a_stop_only_without_other_cause(self, state, now, kind):
+        node = self.make_node(**state)
+        assert classify_disconnect(node, ConnectionEnd.GOODBYE, True, now).kind is kind
+
+    @pytest.mark.parametrize(
+        ("end", "kind"),
+        [(ConnectionEnd.GOODBYE, LossKind.GAVE_UP), (ConnectionEnd.CLOSED, LossKind.KILLED)],
+    )
+    def test_close_without_acknowledgement_is_not_a_stop(self, end, kind):
+        loss = classify_disconnect(self.make_node(), end, is_acknowledged=False, now=102)
+        assert loss == NodeLoss(kind, 102, 88, 100, last_alive_at=102, behind_since=99)
+
+    silent = NodeLoss(LossKind.SILENT, 101, 88, 100, last_alive_at=101, echo_delay=4)
+
+    @pytest.mark.parametrize(
+        "state", [{"unanswered_since": 101}, {"is_tcp_acknowledged": True}, {"through_proxy": True}]
+    )
+    def test_node_is_silent_without_acknowledged_probe(self, state):
+        node = self.make_node(**state)
+        dropped = replace(self.silent, kind=LossKind.DROPPED, at=110, behind_since=99)
+
+        assert classify_silence(node) == self.silent
+        assert classify_disconnect(node, ConnectionEnd.LOST, True, now=110) == dropped
+
+    @pytest.mark.parametrize("through_proxy", [False, True])
+    def test_acknowledged_probe_means_hung_daemon_or_proxy(self, through_proxy):
+        node = self.make_node(
+            unanswered_since=101, is_tcp_acknowledged=True, through_proxy=through_proxy
+        )
+        silent = self.silent if through_proxy else None
+        dropped = replace(self.silent, kind=LossKind.DROPPED, at=110) if through_proxy else None
+        hangs = replace(self.silent, kind=LossKind.HANGS)
+
+        assert classify_silence(node) == replace(hangs, loss_if_proxied=silent)
+        loss = classify_disconnect(node, ConnectionEnd.LOST, True, now=110)
+        assert loss == replace(hangs, loss_if_proxied=dropped, behind_since=99)
+
+    @pytest.mark.parametrize(
+        ("was_unconfirmed", "answered_echo_at", "is_unconfirmed"),
+        [(True, 100, True), (True, 88, False), (False, 100, False)],
+    )
+    def test_later_echo_confirms_reply(self, was_unconfirmed, answered_echo_at, is_unconfirmed):
+        node = self.make_node(
+            echo_reply_unconfirmed=was_unconfirmed, answered_echo_at=answered_echo_at
+        )
+        assert classify_silence(node).echo_reply_unconfirmed is is_unconfirmed
 
     def test_timer_drift_does_not_accumulate_as_echo_delay(self):
         node = connected(1)
@@ -392,306 +623,3 @@ class TestSilent:
 
         node.on_echo(EchoRequest(0), now + H + 3)
         assert classify_silence(node).echo_delay == pytest.approx(3, abs=0.1)
-
-    def test_daemon_may_be_asleep_at_ring_change(self):
-        """It gave up at A + 16, sleeps until at most A + 20.5, and polls 5 s after heuristics."""
-        latest_poll_at = A + 2 * H + SLEEP_S + C
-        expiry = release_time(POWER_CUT, ring_change(A + 16.5))
-        assert latest_poll_at < expiry <= latest_poll_at + SLACK_S
-
-    def test_daemon_is_awake_long_after_giving_up(self):
-        latest_poll_at = A + 60 + RING_CHANGE_SKEW_S + C
-        token_hold_s = 5.65  # So late a ring change implies a token timeout of almost 30 s.
-
-        expiry = release_time(POWER_CUT, ring_change(A + 60))
-
-        assert latest_poll_at < expiry <= latest_poll_at + token_hold_s + SAFETY_MARGIN_S + 0.01
-
-    def test_hung_daemon_times_out_in_unchanged_ring(self):
-        expiry = release_time(make_loss(LossKind.SILENT, A + 4, echoed=A + 4))
-        assert expiry == pytest.approx(A + 4 + H + T + SAFETY_MARGIN_S, abs=0.01)
-
-    def test_unanswered_echo_saves_one_heartbeat(self):
-        answered = release_time(
-            make_loss(LossKind.SILENT, A + 8, answered=A + 8, echoed=A + 8), ring_change(A + 9)
-        )
-        unanswered = release_time(
-            make_loss(LossKind.SILENT, A + 8, answered=A, echoed=A + 8), ring_change(A + 9)
-        )
-        assert answered - unanswered == pytest.approx(H)
-
-    @pytest.mark.parametrize("others_lost", [OtherLostNodes.IN_ITS_RING, OtherLostNodes.ELSEWHERE])
-    @pytest.mark.parametrize("kind", [LossKind.SILENT, LossKind.DROPPED, LossKind.GAVE_UP])
-    def test_other_silent_nodes_allow_one_more_ring_change(self, kind, others_lost):
-        alone = release_time(make_loss(kind, A + 4), ring_change(A + 6))
-        expiry = release_time(make_loss(kind, A + 4), ring_change(A + 6), others_lost=others_lost)
-        assert expiry > alone + DETECTION_S + C
-
-    @pytest.mark.parametrize("told_token_ms", [None, 10_000])
-    def test_early_ring_change_does_not_shorten_token_timeout(self, told_token_ms):
-        """The ring changes 3 s after the last sign of life, as with `token: 1500`.
-
-        However, another fault may have broken the ring earlier.
-        """
-        quick = make_timing(heartbeat_ms=1000, policy=replace(SAFE, told_token_ms=told_token_ms))
-        expiry = release_time(POWER_CUT, ring_change(A + 3), quick)
-        assert expiry == pytest.approx(
-            A + 3 + RING_CHANGE_SKEW_S + quick.poll_interval + quick.token_hold + SAFETY_MARGIN_S
-        )
-
-
-class TestKilled:
-    def test_vote_times_out_in_unchanged_ring(self):
-        assert release_time(KILLED) == pytest.approx(A + 3 + T + SAFETY_MARGIN_S, abs=0.01)
-
-    @pytest.mark.parametrize("at", [A + 2, A + 5, A + 12.9])
-    def test_ring_change_adds_sync_timeout(self, at):
-        assert at + S < release_time(KILLED, ring_change(at)) <= at + S + 1.2 + SAFETY_MARGIN_S
-
-    def test_daemon_may_restart_before_late_ring_change(self):
-        expiry = release_time(KILLED, ring_change(A + 30))
-        assert expiry == pytest.approx(
-            A + 30 + TOKEN_HOLD_S + C + RING_CHANGE_SKEW_S + SAFETY_MARGIN_S, abs=0.01
-        )
-
-    def test_undated_ring_change_may_have_been_early(self):
-        assert release_time(KILLED, ring_change(A + 30, earliest=-inf)) >= A + 30 + S
-
-    def test_other_silent_nodes_allow_unseen_ring_change(self):
-        expiry = release_time(KILLED, others_lost=OtherLostNodes.IN_ITS_RING)
-        assert expiry == pytest.approx(A + 3 + T + S + SAFETY_MARGIN_S, abs=0.01)
-
-    def test_token_loss_may_outlast_short_sync_timeout(self):
-        """With `token: 10000`, Corosync needs 26 s to form a new ring."""
-        slow = make_timing(policy=replace(SAFE, sync_timeout_ms=12_000, token_ms=10_000))
-        expiry = release_time(KILLED, timing=slow, others_lost=OtherLostNodes.IN_ITS_RING)
-        assert expiry == pytest.approx(A + 3 + T + slow.detection_time + SAFETY_MARGIN_S, abs=0.01)
-
-    def test_longer_sync_timeout_extends_wait(self):
-        longer = make_timing(policy=replace(SAFE, sync_timeout_ms=60_000))
-
-        with_default = release_time(KILLED, ring_change(A + 4))
-        with_longer = release_time(KILLED, ring_change(A + 4), longer)
-
-        assert with_longer - with_default == pytest.approx(60 - S)
-
-    def test_observed_sync_timeout_shortens_wait(self):
-        expiry = release_time(KILLED, replace(ring_change(A + 4), waited_until=A + 16))
-        assert expiry == pytest.approx(A + 16 + RING_CHANGE_SKEW_S + SAFETY_MARGIN_S)
-
-    def test_ring_may_lose_token_again_after_ring_change(self):
-        """Corosync dropped the vote long ago, but the ring's own votes kept the node quorate."""
-        expiry = release_time(
-            make_loss(LossKind.HANGS, A),
-            ring_change(A + 60),
-            others_lost=OtherLostNodes.IN_ITS_RING,
-        )
-        assert expiry > A + 60 + RING_CHANGE_SKEW_S + TOKEN_HOLD_S + DETECTION_S + SAFETY_MARGIN_S
-
-
-class TestHangs:
-    """The node's kernel acknowledges TCP segments, but its daemon does nothing."""
-
-    def test_daemon_may_have_resumed_while_unreachable(self):
-        expiry = release_time(make_loss(LossKind.HANGS, A), ring_change(A + 60))
-        assert expiry == pytest.approx(
-            A + 60 + RING_CHANGE_SKEW_S + C + TOKEN_HOLD_S + SAFETY_MARGIN_S, abs=0.01
-        )
-
-    def test_vote_times_out_in_unchanged_ring(self):
-        expiry = release_time(make_loss(LossKind.HANGS, A + 4, echoed=A + 4))
-        assert expiry == pytest.approx(A + 4 + H + T + SAFETY_MARGIN_S, abs=0.01)
-
-    def test_ring_change_adds_sync_timeout(self):
-        expiry = release_time(make_loss(LossKind.HANGS, A + 4, echoed=A + 4), ring_change(A + 9))
-        assert A + 9 + S < expiry <= A + 9 + S + 1.2
-
-
-class TestStopped:
-    stopped = make_loss(LossKind.STOPPED, A + 3, alive=A + 3)
-
-    def test_release_allows_for_corosync_shutdown(self):
-        assert release_time(self.stopped) == A + 3 + COROSYNC_SHUTDOWN_S
-
-    def test_shutdown_changes_ring_right_after_daemon_stops(self):
-        """Corosync leaves 10 ms after the daemon. A ring that was lost earlier looks the same."""
-        expiry = release_time(self.stopped, ring_change(A + 3.01))
-        assert expiry == pytest.approx(A + 3.01 + TOKEN_HOLD_S, abs=0.1)
-
-    def test_silent_ring_members_may_have_been_lost_earlier(self):
-        expiry = release_time(self.stopped, others_lost=OtherLostNodes.IN_ITS_RING)
-        assert expiry == A + 3 + DETECTION_S
-
-    def test_silent_nodes_of_other_ring_may_have_just_joined(self):
-        """In the new ring, Corosync waits until their daemons have polled."""
-        expiry = release_time(self.stopped, others_lost=OtherLostNodes.ELSEWHERE)
-        assert expiry == pytest.approx(A + 3 + TOKEN_HOLD_S + C, abs=0.01)
-
-    def test_other_ring_is_irrelevant_after_shutdown(self):
-        change = ring_change(A + 3.01)
-        expiry = release_time(self.stopped, change, others_lost=OtherLostNodes.ELSEWHERE)
-        assert expiry == release_time(self.stopped, change)
-
-    def test_daemon_may_restart_before_late_ring_change(self):
-        assert A + 30 + C < release_time(self.stopped, ring_change(A + 30)) < A + 30 + C + 2
-
-    @pytest.mark.parametrize("others_lost", [OtherLostNodes.IN_ITS_RING, OtherLostNodes.ELSEWHERE])
-    def test_other_silent_nodes_allow_one_more_ring_change(self, others_lost):
-        alone = release_time(self.stopped, ring_change(A + 30))
-        with_others = release_time(self.stopped, ring_change(A + 30), others_lost=others_lost)
-        assert with_others > alone + DETECTION_S + C
-
-
-class TestGaveUp:
-    def test_node_has_already_withdrawn_its_vote(self):
-        expiry = release_time(make_loss(LossKind.GAVE_UP, A + 16))
-        assert expiry == pytest.approx(A + 16 + SAFETY_MARGIN_S)
-
-    def test_timer_polls_after_ring_change(self):
-        expiry = release_time(make_loss(LossKind.GAVE_UP, A + 16), ring_change(A + 17))
-        assert A + 16 + SLEEP_S + C < expiry <= A + 16 + SLEEP_S + C + SLACK_S
-
-    def test_heuristics_delay_poll(self):
-        loss = make_loss(LossKind.GAVE_UP, A + 16)
-        change = ring_change(A + 60)
-
-        without_heuristics = release_time(loss, change)
-        with_heuristics = release_time(loss, change, make_timing(heuristics=True))
-
-        # Heuristics may run for half of S.
-        assert with_heuristics - without_heuristics >= S / 2 - 1.1
-
-    def test_silent_ring_members_may_have_been_lost_earlier(self):
-        expiry = release_time(
-            make_loss(LossKind.GAVE_UP, A + 16), others_lost=OtherLostNodes.IN_ITS_RING
-        )
-        assert expiry > A + 16 + DETECTION_S + C
-
-
-class TestDropped:
-    def test_daemon_may_hang_after_arbitrator_restart(self):
-        assert release_time(assume_lost(A)) == pytest.approx(A + H + T + SAFETY_MARGIN_S, abs=0.01)
-
-    def test_daemon_needs_two_heartbeats_after_restart(self):
-        assert release_time(assume_lost(A), ring_change(A + 1)) >= A + 2 * H
-
-    def test_daemon_may_give_up_just_before_ring_change(self):
-        expiry = release_time(make_loss(LossKind.DROPPED, A + 12), ring_change(A + 13))
-        assert A + 12 + SLEEP_S + C < expiry <= A + 13 + SLEEP_S + C + SLACK_S
-        assert release_time(assume_lost(A), ring_change(A + 15)) >= A + 15 + SLEEP_S + C
-
-    def test_node_with_earlier_ring_change_counts_as_silent(self):
-        """Closing the connection can only make the daemon give up sooner."""
-        expiry = release_time(make_loss(LossKind.DROPPED, A + 12), ring_change(A + 9))
-        assert expiry == pytest.approx(A + 2 * H + SAFETY_MARGIN_S)
-
-
-class TestToken:
-    def test_known_token_timeout_delays_ring_change(self):
-        policy = replace(SAFE, token_ms=2000)
-        expiry = release_time(KILLED, ring_change(A + 4), make_timing(policy=policy))
-        assert expiry >= A + 4 + 2.0 + S
-
-    def test_short_heartbeat_still_waits_for_token_holds(self):
-        """With H = 1 s, the node gives up long before two holds of a long token timeout end."""
-        timing = make_timing(heartbeat_ms=1000, policy=replace(SAFE, token_ms=10_000))
-        expiry = release_time(POWER_CUT, ring_change(A + 1.5), timing)
-        assert expiry >= A + 1.5 + 3.6
-
-
-class TestLease:
-    """`thirdvote node` has the lease L instead of 2H, no sleep, and short timeouts."""
-
-    L = 1.0
-    T = 0.5
-    S = 1.0
-
-    def lease_timing(self, *, nodes=2, heuristics=False, policy=SAFE, lease=LEASE):
-        return derive_timing(
-            heartbeat_ms=8000,
-            algorithm=Algorithm.LMS,
-            node_count=nodes,
-            uses_heuristics=heuristics,
-            policy=policy,
-            lease=lease,
-        )
-
-    def test_only_configured_token_timeout_delays_ring_change(
-        self,
-    ):
-        """A node whose packets are lost changes its ring one token timeout later.
-
-        A node without power looks the same and must not take longer, so the lease alone does not
-        add that time.
-        """
-        lease = replace(LEASE, token_ms=1_000)
-        at = A + 2.1
-        loss = make_loss(LossKind.SILENT, at, echoed=A)
-        reported = self.lease_timing(lease=lease)
-        configured = self.lease_timing(lease=lease, policy=replace(SAFE, token_ms=1000))
-
-        assert release_time(loss, ring_change(at), reported) < at + 0.4
-        assert release_time(loss, ring_change(at), configured) > at + 1.0 + TOKEN_HOLD_RATIO
-
-    def test_silent_node_times_out_after_lease(self):
-        expiry = release_time(make_loss(LossKind.SILENT, A + 3), timing=self.lease_timing())
-        assert expiry == pytest.approx(A + self.L + self.T + SAFETY_MARGIN_S)
-
-    def test_killed_daemon_times_out_after_lease(self):
-        expiry = release_time(make_loss(LossKind.KILLED, A + 0.2), timing=self.lease_timing())
-        assert expiry == pytest.approx(A + self.L + self.T + SAFETY_MARGIN_S)
-
-    def test_ring_change_adds_sync_timeout_for_killed_daemon(self):
-        expiry = release_time(
-            make_loss(LossKind.KILLED, A + 0.2), ring_change(A + 0.3), self.lease_timing()
-        )
-        assert expiry == pytest.approx(
-            A + 0.3 + RING_CHANGE_SKEW_S + self.S + SAFETY_MARGIN_S, abs=0.2
-        )
-
-    @pytest.mark.parametrize("token", [3.0, 10.0])
-    def test_expired_lease_needs_one_token_hold(self, token):
-        at = A + 2.1 * token
-        expiry = release_time(
-            make_loss(LossKind.SILENT, at, echoed=A), ring_change(at), self.lease_timing()
-        )
-
-        wait_s = expiry - at - RING_CHANGE_SKEW_S - LEASE_SAFETY_MARGIN_S
-        token_holds = wait_s / (TOKEN_HOLD_RATIO * token)
-        assert 0.999 < token_holds < 1.06
-
-    def test_active_lease_needs_two_token_holds(self):
-        at = A + self.L
-        expiry = release_time(
-            make_loss(LossKind.SILENT, at, echoed=A), ring_change(at), self.lease_timing()
-        )
-        assert expiry >= at + RING_CHANGE_SKEW_S + TOKEN_HOLD_RATIO * 1.0 + SAFETY_MARGIN_S
-
-    def test_more_than_two_nodes_need_two_token_holds(self):
-        at = A + 2.1
-        expiry = release_time(
-            make_loss(LossKind.SILENT, at, echoed=A), ring_change(at), self.lease_timing(nodes=3)
-        )
-        assert expiry >= at + RING_CHANGE_SKEW_S + TOKEN_HOLD_RATIO * 1.0 + SAFETY_MARGIN_S
-
-    def test_heuristics_delay_is_capped_by_lease(self):
-        slow = self.lease_timing(heuristics=True, lease=replace(LEASE, sync_timeout_ms=20_000))
-        assert slow.heuristics_delay == self.L
-
-        at = A + 2.1
-        loss = make_loss(LossKind.SILENT, at, echoed=A)
-        expiry = release_time(loss, ring_change(at), slow)
-        assert expiry == release_time(loss, ring_change(at), self.lease_timing())
-
-
-@pytest.mark.parametrize(("lease", "kind"), [(None, LossKind.GAVE_UP), (LEASE, LossKind.STOPPED)])
-def test_only_stock_daemon_gives_up_when_echo_is_due(lease, kind):
-    node = connected(2, ring=8, members=(1, 2), heartbeat_ms=1_000, lease=lease)
-    node.membership_list = ()
-    due = node.session.echo_interval_s
-
-    def classify_goodbye(now):
-        return classify_disconnect(node, ConnectionEnd.GOODBYE, is_acknowledged=True, now=now).kind
-
-    assert classify_goodbye(now=due / 2) is LossKind.STOPPED
-    assert classify_goodbye(now=due - 0.01) is kind
