@@ -230,7 +230,7 @@ def test_port_in_use_is_reported_once(tmp_path):
             line = arbitrator.wait_for_log(
                 f"ssh cannot be used: {address} is in use by another program"
             )
-            assert f"with --enroll-ssh {port + 1}). Votes are not affected" in line
+            assert f"with --enroll-ssh 127.0.0.1:{port + 1}). Votes are not affected" in line
             assert "is in use by another program" in run_thirdvote(arbitrator, "enroll", "status")
             assert arbitrator.log().count("cannot be used") == 1
 

@@ -215,8 +215,9 @@ def test_interrupted_join_is_undone(lab, signal_number):
     finally:
         # Send the signal even after a failure, so that the nodes are restored for the next test.
         program.signal(signal_number)
-        status = program.wait(COMMAND_TIMEOUT_S)
+        # The rollback revokes the new certificate only if the arbitrator says that nobody needs it.
         arbitrator.signal(signal.SIGCONT)
+        status = program.wait(COMMAND_TIMEOUT_S)
         output = program.log.read_text()
         program.log.unlink()
 
