@@ -12,7 +12,6 @@ from tests.support.fakes.world import (
     SAFE_SETTINGS,
     STOCK_SETTINGS,
     VotingWorld,
-    format_plain_reason,
     make_connected_pair,
     make_node_infos,
     make_settled_pair,
@@ -97,7 +96,9 @@ def test_invalid_list_is_logged_and_ignored(algorithm, message, code, hint):
     event = world.events[-1]
     assert (event.level, event.kind, event.node) == (LogLevel.WARNING, EventKind.PROTOCOL_ERROR, 1)
     assert (event.why.code, event.why.figures) == (ReasonCode.ERROR_SENT, (code,))
-    assert hint in event.why.parts[0].detail
+    (cause,) = event.why.parts
+    assert hint in cause.detail
+    assert (cause.code is ReasonCode.PROTOCOL) is (code is not ReplyCode.UNSUPPORTED_ALGORITHM)
 
 
 @pytest.mark.parametrize(
@@ -266,7 +267,9 @@ class TestPolicyChange:
 
     def test_stock_records_the_nodes_that_it_takes_over(self):
         world = VotingWorld(SAFE_SETTINGS)
-        world.join(1, 1, 2, 3).membership(RING, 1)
+        node1 = world.join(1, 1, 2, 3)
+        node1.auto_reply = False
+        node1.membership(RING, 1)
         world.step(Reconfigure(STOCK_SETTINGS))
 
         assert [holder.presumed for holder in world.ledger[b"c"].holders] == [False, True, True]
@@ -293,7 +296,8 @@ class TestPolicyChange:
 
 
 def test_stock_records_that_a_daemon_was_killed():
-    world, _, node2 = make_connected_pair()
+    world, node1, node2 = make_connected_pair()
+    node1.auto_reply = False
     node2.leave(ConnectionEnd.CLOSED)
     assert [holder.unattended for holder in world.ledger[b"c"].holders] == [False, True]
 
@@ -342,5 +346,6 @@ def test_summary_names_granted_and_missing_nodes(rings, summary, is_fully_connec
         if members:
             client.membership(ring(members[0], 10), *members)
 
-    assert world.snapshot().summary == format_plain_reason(summary)
+    snapshot = world.state_machine.snapshot(b"c", world.now, format_reason=repr)
+    assert snapshot.summary == repr(summary)
     assert world.state_machine.is_fully_connected(b"c") is is_fully_connected
