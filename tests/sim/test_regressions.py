@@ -767,3 +767,18 @@ def test_regression_schedule_keeps_invariants(schedule):
     for seed in (schedule.seed, *OTHER_SEEDS):
         outcome = run(replace(schedule, seed=seed, setup=setup))
         assert outcome.failure is None
+
+
+def test_killed_daemon_that_could_only_send_is_awaited():
+    """Node 2 forms its ring first, and is then killed. `is_excused` would hide the overlap."""
+    schedule = Schedule(
+        seed=1,
+        setup=Setup(token_ms=10_000, timeout_ms=2_500, tells_times=True),
+        faults=(OneWayLoss(at=20.0, source=1, target=2), KillDaemon(at=40.0, node=2)),
+        until=100.0,
+    )
+
+    outcome = run(schedule)
+
+    assert outcome.failure is None
+    assert outcome.measures.excused_overlap_s == 0
