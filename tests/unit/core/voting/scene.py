@@ -20,7 +20,7 @@ from thirdvote.core.voting.outbox import Outbox
 from thirdvote.core.voting.release_rules import ReleaseRules
 from thirdvote.core.voting.view import Verdict
 from thirdvote.core.voting.vote_tracking import VoteTracker
-from thirdvote.types import Algorithm, Heuristics, Vote
+from thirdvote.types import Algorithm, Heuristics, Lease, Vote
 
 GRANT = Verdict(Vote.ACK, Reason(ReasonCode.ONLY_HALF))
 DENIAL = Verdict(Vote.NACK, Reason(ReasonCode.OUT_OF_DATE))
@@ -109,3 +109,10 @@ class Scene:
         """Return until when the safety check counts each node as quorate."""
         blockers = self.holders.safety_check.find_blockers((), {}, -inf)
         return {blocker.node_id: round(blocker.expires_at, 6) for blocker in blockers}
+
+
+def make_survivor_scene(node_count=2, **settings):
+    """Return a scene with node 1 connected. Its timeouts differ, so that a mix-up would show."""
+    scene = Scene(node_count, **settings)
+    scene.connect(1, lease=Lease(90_000, timeout_ms=1000, sync_timeout_ms=1000, token_ms=1000))
+    return scene

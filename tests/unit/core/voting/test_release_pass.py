@@ -7,7 +7,7 @@ from math import inf
 
 import pytest
 
-from tests.unit.core.voting.scene import Scene
+from tests.unit.core.voting.scene import DENIAL, make_survivor_scene
 from thirdvote.core.model.events import EventKind
 from thirdvote.core.model.reasons import Reason, ReasonCode, make_reason
 from thirdvote.core.voting.handover_report import HandoverReporter
@@ -17,12 +17,6 @@ from thirdvote.core.voting.release_pass import ReleasePass
 from thirdvote.types import Algorithm, Handover, Vote
 
 WINNERS = frozenset({1})
-
-
-def make_scene(node_count=2, **settings):
-    scene = Scene(node_count, **settings)
-    scene.connect(1)
-    return scene
 
 
 def make_pass(scene):
@@ -44,10 +38,10 @@ def drain_releases(scene):
 
 
 def test_holders_and_configured_nodes_both_block():
-    """Node 2 never had the vote, and node 4 is no longer configured. Node 3 need not wait."""
-    scene = make_scene(3)
+    """Node 2 never had the vote, and node 4 is no longer configured. Node 3 is long gone."""
+    scene = make_survivor_scene(3)
     scene.update_evidence(2, last_activity_at=1000.0)
-    scene.lose_holder(3, at=900.0)
+    scene.add_holder(3)
     scene.lose_holder(4)
 
     assert [blocker.node_id for blocker in run_pass(scene)] == [2, 4]
@@ -55,7 +49,7 @@ def test_holders_and_configured_nodes_both_block():
 
 
 def test_each_partition_has_its_own_blockers():
-    scene = make_scene()
+    scene = make_survivor_scene()
     scene.lose_holder(2)
     release_pass = make_pass(scene)
 
@@ -64,7 +58,7 @@ def test_each_partition_has_its_own_blockers():
 
 
 def test_longer_of_quorum_and_ha_wait_is_reported():
-    scene = make_scene(ha_guests=True)
+    scene = make_survivor_scene(ha_guests=True)
     scene.lose_holder(2)
     assert [blocker.until for blocker in run_pass(scene)] == [None]
 
@@ -74,7 +68,7 @@ def test_longer_of_quorum_and_ha_wait_is_reported():
     [(999.5, {}, True), (999.51, {}, False), (990.0, {"last_activity_at": -inf}, False)],
 )
 def test_timed_release_needs_a_report_of_last_half_second(heard_at, facts, is_probed):
-    scene = make_scene()
+    scene = make_survivor_scene()
     scene.context.nodes[1].session.last_message_at = heard_at
     scene.lose_holder(2, at=900.0, **facts)
     blockers = make_pass(scene).run(WINNERS)
@@ -87,7 +81,7 @@ def test_timed_release_needs_a_report_of_last_half_second(heard_at, facts, is_pr
 class TestResponsiveLoser:
     def make_scene(self, **settings):
         """Return a scene and node 2, which has just confirmed its NACK."""
-        scene = make_scene(**settings)
+        scene = make_survivor_scene(**settings)
         scene.add_holder(2)
         scene.update_evidence(2, members=frozenset({2}), lost_its_ring=True)
         node = scene.connect(2)
@@ -124,6 +118,16 @@ class TestResponsiveLoser:
 
         assert run_pass(scene, now)
         assert scene.drain_votes() == ([(2, Vote.NACK)] if is_repeated else [])
+        assert scene.holders.evidence.get(2).has_queued_vote is not is_repeated
+
+    def test_queued_ack_outlasts_an_unconfirmed_nack(self):
+        scene, node = self.make_scene()
+        scene.update_evidence(2, has_queued_vote=True)
+        scene.tracker.send_vote(node, DENIAL)
+        scene.report_quorum(node, quorate=True)
+
+        assert run_pass(scene)
+        assert scene.holders.evidence.get(2).has_queued_vote
 
     def test_nack_is_not_repeated_without_queued_ack(self):
         scene, node = self.make_scene()
@@ -133,6 +137,15 @@ class TestResponsiveLoser:
 
 
 class TestReleasedHolder:
+    @pytest.mark.parametrize(("last_winners", "diverged"), [({2}, {2}), ({1, 2}, set())])
+    def test_has_diverged_if_it_had_the_vote_alone(self, last_winners, diverged):
+        scene = make_survivor_scene(proxmox=True, ha_guests=False)
+        scene.holders.partition = frozenset(last_winners)
+        scene.lose_holder(2, at=900.0)
+
+        assert run_pass(scene) == []
+        assert scene.holders.diverged_nodes == diverged
+
     @pytest.mark.parametrize(
         ("handover", "kinds", "log_count"),
         [
@@ -142,7 +155,7 @@ class TestReleasedHolder:
         ],
     )
     def test_policy_decides_if_it_stays_on_record(self, handover, kinds, log_count):
-        scene = make_scene(handover=handover)
+        scene = make_survivor_scene(handover=handover)
         scene.lose_holder(2, at=900.0, lost_its_ring=True)
 
         assert run_pass(scene) == run_pass(scene) == []
@@ -152,7 +165,7 @@ class TestReleasedHolder:
     @pytest.mark.parametrize("handover", [Handover.SAFE, Handover.FAST])
     def test_expired_holder_is_dropped_unless_overtaken(self, handover):
         """Under `safe`, it does not matter that an earlier `fast` handover has overtaken it."""
-        scene = make_scene(handover=handover)
+        scene = make_survivor_scene(handover=handover)
         scene.lose_holder(2, at=900.0)
         if handover is Handover.SAFE:
             scene.holders.overtake(2)
@@ -169,7 +182,7 @@ class TestReleasedHolder:
         ],
     )
     def test_silent_connection_is_closed_under_safe(self, handover, loss, is_closed):
-        scene = make_scene(handover=handover)
+        scene = make_survivor_scene(handover=handover)
         node = scene.connect_silent_holder(2, since=900.0)
         node.on_tcp_ack_checked(1000.0, acknowledged=False)
         scene.update_evidence(2, loss=loss)
@@ -182,12 +195,13 @@ class TestReconnectingWinner:
     """Node 2 had the vote, and gave up at 1000. It sleeps for up to 0.9 C, and needs 1 s more."""
 
     def make_scene(self, partition=(2,), kind=LossKind.GAVE_UP, **settings):
-        scene = make_scene(**settings)
+        scene = make_survivor_scene(**settings)
         scene.holders.partition = frozenset(partition)
         scene.lose_holder(2, kind, reported_no_quorum=True)
+        scene.connect(2)  # It stays lost until its ring report is recorded.
         return scene
 
-    def test_is_awaited_for_5_5_s(self):
+    def test_is_awaited_for_its_sleep_and_1_s(self):
         scene = self.make_scene()
         reason = Reason(ReasonCode.RETURNS, since=1000.0)
         assert run_pass(scene, 1005.49) == [Blocker(2, reason, 1005.5)]
@@ -207,7 +221,7 @@ class TestReconnectingWinner:
 
     @pytest.mark.parametrize("loss", [None, assume_lost(1000.0, LossKind.GAVE_UP)])
     def test_only_nodes_seen_to_give_up_are_awaited(self, loss):
-        scene = make_scene(3)
+        scene = make_survivor_scene(3)
         scene.holders.partition = frozenset({2, 3})
         scene.update_evidence(2, loss=loss)
         scene.lose_holder(3, last_activity_at=-inf)

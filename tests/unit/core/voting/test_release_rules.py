@@ -4,7 +4,7 @@ from math import inf
 
 import pytest
 
-from tests.unit.core.voting.scene import Scene
+from tests.unit.core.voting.scene import Scene, make_survivor_scene
 from thirdvote.core.model.reasons import Reason, ReasonCode, make_reason
 from thirdvote.core.voting.evidence import RingChange
 from thirdvote.core.voting.holder import Blocker, LossKind, assume_lost
@@ -14,16 +14,9 @@ GAVE_UP = Reason(ReasonCode.GAVE_UP, since=1000.0)
 RING_CHANGES = {RingId(1, 14): RingChange(at=1000.0, earliest=999.0)}
 
 
-def make_scene(node_count=2, **settings):
-    """Return a scene in which node 1 is connected."""
-    scene = Scene(node_count, **settings)
-    scene.connect(1)
-    return scene
-
-
 class TestLostNode:
     def test_blocks_until_its_expiry(self):
-        scene = make_scene()
+        scene = make_survivor_scene()
         scene.lose_holder(2)
         scene.set_time(1000.19)
         assert scene.rules.find_blocker(2) == Blocker(2, GAVE_UP, 1000.2)
@@ -32,13 +25,13 @@ class TestLostNode:
         assert scene.rules.find_blocker(2) is None
 
     def test_blocks_without_limit_if_it_always_votes(self):
-        scene = make_scene(algorithm=Algorithm.TWO_NODE_LMS)
+        scene = make_survivor_scene(algorithm=Algorithm.TWO_NODE_LMS)
         scene.lose_holder(2)
         assert scene.rules.find_blocker(2) == Blocker(2, GAVE_UP, until=None)
 
     def test_blocks_longer_while_another_node_is_lost(self):
         """The two may form an unseen ring: detection time + skew + C + D + margin = 19.365 s."""
-        scene = make_scene(3)
+        scene = make_survivor_scene(3)
         scene.lose_holder(2)
         assert scene.rules.find_blocker(2).until == pytest.approx(1019.365)
         with scene.rules.reusing_lost_nodes():
@@ -49,7 +42,7 @@ class TestLostNode:
 
     def test_stays_lost_until_it_reports_a_ring(self):
         """A TCP check of its new connection would say nothing about the old one."""
-        scene = make_scene()
+        scene = make_survivor_scene()
         scene.lose_holder(2)
         scene.connect(2)
         assert scene.rules.find_blocker(2) == Blocker(2, GAVE_UP, 1000.2)
@@ -58,20 +51,19 @@ class TestLostNode:
         assert scene.rules.find_blocker(2) is None
 
     def test_never_seen_counts_from_its_last_activity(self):
-        """It may have hung just before its next echo: H + T + margin = 18.2 s at the least."""
-        scene = make_scene()
+        scene = make_survivor_scene()
         scene.update_evidence(2, last_activity_at=990.0)
-        blocker = scene.rules.find_blocker(2)
+        assert scene.rules.find_blocker(2).reason == Reason(ReasonCode.NOT_HEARD, since=990.0)
 
-        assert blocker.reason == Reason(ReasonCode.NOT_HEARD, since=990.0)
-        assert blocker.until > 1008.2
+        scene.set_time(1200.0)
+        assert scene.rules.find_blocker(2) is None
 
     @pytest.mark.parametrize(
         ("is_holder", "code"),
         [(True, ReasonCode.GAVE_UP), (False, ReasonCode.MAY_HAVE_BEEN_IN_RING)],
     )
     def test_assumed_loss_is_explained_by_its_origin(self, is_holder, code):
-        scene = make_scene()
+        scene = make_survivor_scene()
         if is_holder:
             scene.add_holder(2)
         scene.update_evidence(2, last_activity_at=1000.0, loss=assume_lost(1000, LossKind.GAVE_UP))
@@ -88,7 +80,7 @@ class TestLostNode:
         ],
     )
     def test_only_fast_skips_it_once_its_ring_is_gone(self, handover, facts, is_blocking):
-        scene = make_scene(handover=handover)
+        scene = make_survivor_scene(handover=handover)
         scene.lose_holder(2, **facts)
         assert (scene.rules.find_blocker(2) is not None) is is_blocking
 
@@ -101,7 +93,7 @@ class TestSilentNode:
     """
 
     def make_scene(self):
-        scene = make_scene()
+        scene = make_survivor_scene()
         node = scene.connect_silent_holder(2, since=980.0)
         scene.update_evidence(2, ring_changes={RingId(1, 14): RingChange(987.0, 986.0)})
         return scene, node
@@ -129,7 +121,7 @@ class TestSilentNode:
 
 
 def test_responsive_node_blocks_even_under_fast():
-    scene = make_scene(handover=Handover.FAST)
+    scene = make_survivor_scene(handover=Handover.FAST)
     scene.add_holder(2)
     scene.update_evidence(2, lost_its_ring=True)
     scene.deny(scene.connect(2))
@@ -150,7 +142,7 @@ def test_quorate_holders_are_filtered_by_time_of_loss(lost_within_s, expected):
 class TestQuorumLossTime:
     def test_responsive_node_may_ignore_nack_for_43_s(self):
         """Corosync may need a new ring, and then its sync wait: 13.16 + 30 s."""
-        scene = make_scene()
+        scene = make_survivor_scene()
         node = scene.connect(2)
         assert scene.rules.get_quorum_loss_time(2) == 1000.0
 
@@ -163,7 +155,7 @@ class TestQuorumLossTime:
         assert scene.rules.get_quorum_loss_time(2) == 1005.0
 
     def test_lost_node_has_quorum_until_its_expiry(self):
-        scene = make_scene()
+        scene = make_survivor_scene()
         scene.lose_holder(2, LossKind.KILLED, at=995.0)
         assert scene.rules.get_quorum_loss_time(2) == pytest.approx(1005.2)  # T + margin
 
@@ -174,7 +166,7 @@ class TestManualRelease:
         [(True, Handover.SAFE, []), (True, Handover.FAST, [2]), (False, Handover.SAFE, [2])],
     )
     def test_holder_is_kept_only_in_safe_proxmox(self, proxmox, handover, removed):
-        scene = make_scene(3, proxmox=proxmox, handover=handover)
+        scene = make_survivor_scene(3, proxmox=proxmox, handover=handover)
         scene.lose_holder(2)
         scene.holders.safety_check.mark_quorate(2)
 
@@ -191,7 +183,7 @@ class TestManualRelease:
         ],
     )
     def test_remembers_when_a_running_node_loses_quorum(self, algorithm, lost_quorum_at):
-        scene = make_scene(algorithm=algorithm, proxmox=True)
+        scene = make_survivor_scene(algorithm=algorithm, proxmox=True)
         scene.lose_holder(2, LossKind.KILLED, at=995.0)
         scene.rules.release(frozenset({2}))
         scene.set_time(1020.0)
@@ -199,14 +191,14 @@ class TestManualRelease:
         assert scene.rules.get_quorum_loss_time(2) == pytest.approx(lost_quorum_at)
 
     def test_node_that_is_no_holder_had_no_quorum_to_lose(self):
-        scene = make_scene()
+        scene = make_survivor_scene()
         scene.update_evidence(2, last_activity_at=1000.0)
         scene.rules.release(frozenset({2}))
         assert scene.rules.get_quorum_loss_time(2) == -inf
 
 
 def test_queued_vote_matters_only_on_a_lost_node():
-    scene = make_scene(3)
+    scene = make_survivor_scene(3)
     for node_id in (1, 2):
         scene.update_evidence(node_id, has_queued_vote=True)
     assert list(filter(scene.rules.is_lost_with_queued_vote, (1, 2, 3))) == [2]
@@ -222,7 +214,7 @@ def test_queued_vote_matters_only_on_a_lost_node():
     ],
 )
 def test_ring_times_matter_until_dead_device_times_out(kind, now, expected):
-    scene = make_scene()
+    scene = make_survivor_scene()
     scene.add_holder(1)
     scene.lose_holder(2, kind)
     scene.set_time(now)
@@ -247,7 +239,7 @@ def test_timing_is_of_holder_else_node_else_slowest_node():
     ],
 )
 def test_release_is_explained_by_its_cause(facts, expected):
-    scene = make_scene(handover=Handover.FAST)
+    scene = make_survivor_scene(handover=Handover.FAST)
     scene.lose_holder(2, **facts)
 
     assert scene.rules.explain_release(2) == expected

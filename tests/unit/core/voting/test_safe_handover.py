@@ -28,6 +28,7 @@ from thirdvote.core.model.events import EventKind
 from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.core.protocol.messages import EchoReply, NodeListReply, VoteInfo
 from thirdvote.core.settings import ClusterSettings
+from thirdvote.core.voting.holder import LossKind
 from thirdvote.core.voting.interface import ConnectionEnd, RecoveredState, ReleaseNodes
 from thirdvote.core.voting.safe_handover import SafeHandover
 from thirdvote.core.voting.timing import MIN_DETECTION_TOKENS
@@ -792,6 +793,27 @@ class TestLmsRequests:
         send(node2)
         assert world.votes()[2] is vote
 
+    def test_first_report_of_another_node_is_a_request(self):
+        """A node that was told to wait is no longer a newcomer, so it wins the tie."""
+        world = restart_with(make_cluster_record(2, algorithm=Algorithm.LMS, ring=14))
+        world.join(2, 1, 2, algorithm=Algorithm.LMS).membership(ring(2, 14), 2)
+        node1 = world.join(1, 1, 2, algorithm=Algorithm.LMS)
+        node1.membership(ring(1, 10), 1, 2)
+        node1.membership(ring(1, 14), 1)
+
+        assert world.votes() == {1: WAIT, 2: NACK}
+
+    def test_presumed_holder_is_a_newcomer(self):
+        record = make_cluster_record(1, 2, partition=(2,), algorithm=Algorithm.LMS, ring=14)
+        holders = (replace(record.holders[0], presumed=True), record.holders[1])
+        world = restart_with(replace(record, holders=holders))
+        for node_id in (2, 1):
+            node = world.join(node_id, 1, 2, algorithm=Algorithm.LMS)
+            node.membership(ring(node_id, 14), node_id)
+        node.quorum(1, quorate=False)
+
+        assert world.votes() == {1: NACK, 2: ACK}
+
     def test_first_reports_after_reconnect_are_no_request(self):
         world = restart_with(make_cluster_record(2, algorithm=Algorithm.LMS, ring=14))
         node2 = world.join(2, 1, 2, algorithm=Algorithm.LMS)
@@ -864,6 +886,7 @@ class TestSafetyCheck:
         node2.on_quorum(quorate)
         scene.update_evidence(2, reported_no_quorum=True)
         scene.holders.safety_check.mark_quorate(2)
+        scene.holders.safety_check.expire_at(2, 1020.0)
         evaluate(scene, handover)
 
         reason, wait_until = handover.longest_wait
@@ -942,6 +965,32 @@ class TestEvaluation:
         verdict = handover.on_heuristics_changed(scene.connect(1))
         assert (verdict.vote, verdict.reason.code) == (WAIT, ReasonCode.OLD_RING)
 
+    def test_unresponsive_node_in_an_old_ring_has_to_wait(self):
+        scene, handover = make_handover()
+        scene.connect(1)
+        node2 = scene.connect(2, 1, 2, ring=10)
+        node2.on_vote_info_sent(Vote.NO_CHANGE, 990.0)
+        verdict = handover.on_config_changed(node2)
+
+        assert (verdict.vote, verdict.reason.code) == (WAIT, ReasonCode.UNDECIDED)
+
+    def test_removed_node_gets_no_nack_before_its_ring(self):
+        scene, handover = make_handover()
+        scene.connect(1).config_version = 2
+        scene.connect(3).membership_list = None
+        evaluate(scene, handover)
+
+        assert scene.drain_votes() == [(1, ACK)]
+
+    def test_contact_counts_from_the_grant(self):
+        scene, handover = make_handover()
+        scene.connect(1, 1, 2)
+        scene.holders.add_diverged_node(2)
+        evaluate(scene, handover)
+
+        assert scene.holders.evidence.get(2).together_since == 1000.0
+        assert scene.holders.rejoined_at == {2: 1000.0}
+
     def test_expired_lease_needs_a_new_grant(self):
         scene, handover = make_handover()
         node1 = scene.connect(1, lease=LEASE)
@@ -959,9 +1008,10 @@ class TestEvaluation:
         ("has_queued_vote", "votes"), [(True, [(1, NACK)]), (False, [])], ids=["queued", "none"]
     )
     def test_queued_vote_of_lost_node_denies_winner_once(self, has_queued_vote, votes):
-        scene, handover = make_handover()
+        scene, handover = make_handover(3, algorithm=Algorithm.LMS)
         scene.connect(1)
         scene.lose_holder(2, has_queued_vote=has_queued_vote)
+        scene.lose_holder(3)
         evaluate(scene, handover)
 
         assert scene.drain_votes() == votes
@@ -1013,12 +1063,71 @@ class TestProbes:
         assert node.echo_reply_due_at is None
         assert scene.drain_votes() == ([(1, Vote.NO_CHANGE)] if is_probed else [])
 
-    def test_new_policy_is_followed_by_a_probe(self):
-        """The old timeouts apply to a holder until it replies."""
+    @pytest.mark.parametrize("event", ["new policy", "overdue echo"])
+    def test_probe_is_sent_and_timed(self, event):
+        scene, handover = make_handover()
+        node = scene.connect(1)
+        if event == "new policy":
+            handover.on_policy_changed()
+        else:
+            handover.on_echo_overdue(node)
+
+        assert scene.drain_votes() == [(1, Vote.NO_CHANGE)]
+        assert handover.deadline == 1001.0
+
+    def test_survivor_is_probed_while_a_dead_daemon_may_vote(self):
         scene, handover = make_handover()
         scene.connect(1)
-        handover.on_policy_changed()
+        scene.lose_holder(2, LossKind.KILLED)
+        handover.on_persisted()
+
         assert scene.drain_votes() == [(1, Vote.NO_CHANGE)]
+
+
+class TestAdoption:
+    """The policy changes from `stock`, which keeps no evidence."""
+
+    def test_any_node_may_just_have_been_granted_the_vote(self):
+        scene, handover = make_handover()
+        node1 = scene.connect(1)
+        scene.outbox.send_vote(node1, GRANT)
+        handover.adopt_nodes()
+
+        assert handover.get_delay_reason(node1).code is ReasonCode.THEN_VOTE
+
+    def test_denied_node_stays_a_newcomer_under_lms(self):
+        """Node 1 would win the tie."""
+        scene, handover = make_handover(algorithm=Algorithm.LMS)
+        scene.outbox.send_vote(scene.connect(1), DENIAL)
+        scene.outbox.send_vote(scene.connect(2), GRANT)
+        scene.outbox.drain()
+        handover.adopt_nodes()
+
+        assert scene.drain_votes() == [(1, NACK)]
+
+
+def test_node_that_has_only_joined_may_be_quorate():
+    scene, handover = make_handover()
+    handover.on_joined(scene.connect(2))
+    del scene.context.nodes[2]
+    scene.connect(1)
+    evaluate(scene, handover)
+
+    assert scene.drain_votes() == []
+
+
+def test_release_confirms_only_the_named_live_node():
+    """No partition is on record, so each node waits for the guests of the other."""
+    scene, handover = make_handover(proxmox=True)
+    for node_id in (1, 2):
+        scene.add_holder(node_id)
+        scene.report_quorum(scene.connect(node_id), quorate=False)
+    evaluate(scene, handover)
+    handover.release(frozenset({2}))
+
+    evidence = [scene.holders.evidence.get(node_id) for node_id in (1, 2)]
+    assert [facts.confirmed_no_guests for facts in evidence] == [False, True]
+    assert not evidence[1].is_off
 
 
 def test_release_of_live_node_needs_a_wait_for_its_guests():
@@ -1029,3 +1138,12 @@ def test_release_of_live_node_needs_a_wait_for_its_guests():
     handover.release(frozenset({1}))
 
     assert not scene.holders.evidence.get(1).is_confirmed_by_operator
+
+
+def test_manual_release_is_logged_with_its_node():
+    scene, handover = make_handover()
+    scene.lose_holder(2)
+    handover.release(frozenset({2}))
+
+    (event,) = scene.outbox.drain()
+    assert (event.node, event.why.parts) == (2, (Reason(ReasonCode.OPERATOR),))

@@ -51,6 +51,8 @@ def test_earliest_expiry_ends_the_quorum(now, expected):
     for at in (120.0, 110.0, 130.0):
         check.expire_at(2, at)
     check.expire_at(3, 120.0)  # Node 3 was never quorate.
+    check.mark_quorate(4)
+    check.expire_at(4, 50.0)
 
     assert find_waits(check, now=now) == expected
     assert check.has_quorate_nodes(now) is bool(expected)

@@ -75,8 +75,15 @@ class TestReportOfNoQuorum:
         scene.confirm(node)
         assert scene.rules.find_blocker(2) is not None
 
+        scene.report_quorum(node, quorate=True)
+        assert scene.rules.find_blocker(2) is not None
+
         scene.report_quorum(node, quorate=False)
         assert scene.rules.find_blocker(2) is None
+
+        # A NACK is repeated if the ACK was queued, and so may have taken effect since.
+        scene.deny(node)
+        assert scene.rules.find_blocker(2) is not None
 
     @pytest.mark.parametrize("has_ring", [True, False])
     def test_counts_at_once_in_a_ring_without_ack(self, has_ring):
