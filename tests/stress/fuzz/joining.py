@@ -68,7 +68,7 @@ class _FakeCaContext(EnrolmentContext):
     signed: list[str] = field(default_factory=list)
     attempted: list[str] = field(default_factory=list)
 
-    def sign(self, request, cluster_name, *, method, requested_by, replace=False):
+    def sign(self, request, cluster_name, *, method, requested_by, replace=False, force=False):
         self.attempted.append(cluster_name)
         signing.validate_request(request, cluster_name)
         self.signed.append(cluster_name)
@@ -77,7 +77,7 @@ class _FakeCaContext(EnrolmentContext):
     def revoke(self, serial_number, reason):
         self.signed.pop()
 
-    def revoke_others(self, cluster_name, serial_number):
+    def revoke_others(self, cluster_name, serial_number, *, force):
         return True
 
     def notify_arbitrator(self, removed_cluster=None):
