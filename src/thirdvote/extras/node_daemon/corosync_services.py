@@ -166,7 +166,7 @@ class Votequorum(CorosyncConnection):
 
     def track(self) -> None:
         """Have Corosync report the current ring and quorum, and then every change."""
-        self.check_call("votequorum_trackstart", 0, TRACK_CHANGES)
+        self.call_once("votequorum_trackstart", 0, TRACK_CHANGES)
 
     def register(self, name: str) -> None:
         """Register the device. Corosync replies once the whole ring knows it. Idempotent."""
@@ -447,10 +447,7 @@ class Cpg(CorosyncConnection):
 
     def join(self, group: str) -> None:
         name = group.encode()
-        code = self.call("cpg_join", ctypes.byref(_GroupName(len(name), name)))
-        # EXIST means that an earlier call timed out, but succeeded after all.
-        if code != CsError.EXIST:
-            check_status(code, "cpg_join")
+        self.call_once("cpg_join", ctypes.byref(_GroupName(len(name), name)))
 
     def multicast(self, message: bytes) -> None:
         """Send a message to the group.

@@ -224,6 +224,13 @@ class CorosyncConnection:
         """Like `call`, but raise `CorosyncError` for any status code except CS_OK."""
         check_status(self.call(name, *args), name)
 
+    def call_once(self, name: str, *args: Any) -> None:
+        """Like `check_call`, for a function that Corosync accepts only once per connection."""
+        code = self.call(name, *args)
+        # EXIST means that an earlier call timed out, but succeeded after all.
+        if code != CsError.EXIST:
+            check_status(code, name)
+
     def run_in_worker(self, name: str, job: Callable[[], _T]) -> _T:
         """Run a job, which may make several calls, under one timeout. `name` appears in errors."""
         self._require_handle(name)
