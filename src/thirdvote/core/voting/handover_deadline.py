@@ -3,7 +3,7 @@
 The deadline is the earliest of these times that is still in the future:
 
 * The wait for a *blocker* ends. That is a node which keeps the winners from getting the vote.
-* A failed ledger write is to be retried.
+* A warning about a rejoin expires, and has to leave the ledger.
 * The nodes are to be probed again, to find out exactly when their ring changes.
 * A probe times out, or the next one is due, for a node whose silence could affect the vote.
 """
@@ -33,8 +33,6 @@ def compute_deadline(
             # A blocker whose time has passed may still be waiting for a fresh check of whether its
             # host acknowledges our data. Its deadline must stay in the future, or no timer is set.
             deadlines.append(max(blocker.until, now + TCP_ACK_CHECK_TTL_S))
-    if holders.retry_write_at is not None:
-        deadlines.append(holders.retry_write_at)
     if context.nodes and rules.needs_exact_ring_times():
         deadlines.append(now + IDLE_PROBE_INTERVAL_S)
 

@@ -141,6 +141,30 @@ class TestLedger:
         world.complete_writes(world.persists[-1])
         assert world.votes() == {1: ACK}
 
+    @pytest.mark.parametrize(
+        ("settings", "killed"),
+        [(SAFE_SETTINGS, (1, 2)), (STOCK, (2,))],
+        ids=["offline cluster", "stock policy"],
+    )
+    def test_killed_daemon_is_recorded_once_the_disk_recovers(self, settings, killed):
+        """No further message arrives. Without the record, a restart would wait too briefly."""
+        world = VotingWorld(settings)
+        clients = {node_id: world.join(node_id, 1, 2) for node_id in (1, 2)}
+        for client in clients.values():
+            client.membership(ring(1, 10), 1, 2)
+        world.is_disk_blocked = True
+        for node_id in killed:
+            clients[node_id].leave(ConnectionEnd.CLOSED)
+        world.complete_writes(world.persists[-1], problem="the disk is full")
+        world.pass_time(5.1)
+        world.complete_writes(world.persists[-1], problem="the disk is full")
+        world.is_disk_blocked = False
+
+        world.pass_time(5.1)
+
+        holders = world.ledger[CLUSTER].holders
+        assert tuple(holder.node_id for holder in holders if holder.unattended) == killed
+
     def test_older_write_does_not_persist_newer_holder(self):
         world = VotingWorld(SAFE_SETTINGS)
         world.is_disk_blocked = True
