@@ -70,13 +70,15 @@ def report_module(source: Path) -> tuple[int, int]:
     survived = 0
     for name, status in results.items():
         description = descriptions[name.rpartition(".")[2]]
-        if status is None or description in equivalents:
+        if status is None:
             continue
-        if status in SURVIVED_STATUSES:
+        if status not in SURVIVED_STATUSES:
+            killed += 1
+            if description in equivalents:
+                print(f"{source.stem}: killed, although marked as equivalent: {description}")
+        elif description not in equivalents:
             print(f"{source.stem}: {description}")
             survived += 1
-        else:
-            killed += 1
     return killed, survived
 
 
