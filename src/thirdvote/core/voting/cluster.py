@@ -347,6 +347,7 @@ class Cluster:
     def _handle_heuristics_change(self, node: Node, message: messages.HeuristicsChange) -> None:
         assert message.heuristics is not None
         node.on_heuristics(message.heuristics)
+        self.holders.on_heuristics(node)
         reason = Reason(ReasonCode.HEURISTICS, detail=message.heuristics.name.lower())
         self._outbox.emit_node_event(LogLevel.INFO, EventKind.CHANGED, reason, node)
         verdict = self._decide_if_ready(node, self.handover.on_heuristics_changed)

@@ -112,8 +112,6 @@ class Holder:
     heartbeat_ms: int
     kind: HolderKind = HolderKind.GRANTED
     lease: Lease | None = None
-    # None if the node has not reported a ring to this process, as after a restart.
-    uses_heuristics: bool | None = None
     # The node is to get the extended lease of an unopposed partition, once the ledger records it.
     needs_lone_lease: bool = False
     # The algorithm and policy from before a change, which the node may still be using because it

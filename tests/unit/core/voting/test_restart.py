@@ -1,4 +1,4 @@
-"""A restart of the arbitrator must not shorten the wait for a lost node."""
+"""A restart of the arbitrator, or a reload on the nodes, must not shorten a wait."""
 
 import pytest
 
@@ -41,3 +41,22 @@ def measure_wait(heuristics, restart=None):
 def test_restart_does_not_shorten_the_wait(heuristics, restart):
     # The arbitrator cannot know for how long node 2 had been silent, and may round differently.
     assert measure_wait(heuristics, restart) >= measure_wait(heuristics) - 1
+
+
+@pytest.mark.parametrize("reported", ["between rings", "in the new ring"])
+def test_heuristics_enabled_by_a_reload_lengthen_the_wait(reported):
+    """They can suspend the lost node's polls for half of `sync_timeout`, which adds 15 s to 10 s."""
+    world = VotingWorld(SAFE_SETTINGS)
+    survivor, lost = world.connect_cluster(1, 2)
+    if reported == "between rings":
+        lost.heuristics(Heuristics.PASS)
+    world.pass_time(12, survivor, lost)
+    lost.auto_reply = False
+    world.pass_time(7, survivor)
+    result = Heuristics.PASS if reported == "in the new ring" else None
+    survivor.membership(ring(1, 14), 1, heuristics=result)
+
+    world.pass_time(20, survivor)
+    assert survivor.effective_vote is not Vote.ACK
+    world.pass_time(15, survivor)
+    assert survivor.effective_vote is Vote.ACK
