@@ -22,7 +22,10 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_200), needs_openssh]
 
 # test_take_over.py has the other two combinations. pytest groups tests by the position of their
 # parameter, so each cluster is set up only once if all tests use the start of this list.
-SYSTEMS = ["trixie thirdvote-node", "bookworm corosync-qdevice"]
+SYSTEMS = [
+    "trixie thirdvote-node",
+    pytest.param("bookworm corosync-qdevice", marks=pytest.mark.versions),
+]
 on_one_system = pytest.mark.parametrize("lab", SYSTEMS[:1], indirect=True)
 on_both_systems = pytest.mark.parametrize("lab", SYSTEMS, indirect=True)
 with_and_without_ha = pytest.mark.parametrize("has_ha", [True, False], ids=["HA", "no HA"])

@@ -17,8 +17,13 @@ from tests.e2e.lab.terminal import Terminal
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_200)]
 
 # Debian 13, 12 and 11 have Python 3.13, 3.11 and 3.9, and the Corosync of Proxmox VE 9, 8 and 7.
-# Sid has the newest versions.
-SUITES = (pytest.param("sid", marks=pytest.mark.versions), "trixie", "bookworm", "bullseye")
+# Sid has the newest versions. test_take_over.py also pastes the command on Debian 12 and 11.
+SUITES = (
+    "trixie",
+    pytest.param("bookworm", marks=pytest.mark.versions),
+    pytest.param("bullseye", marks=pytest.mark.versions),
+    pytest.param("sid", marks=pytest.mark.versions),
+)
 
 QUESTION = "Type y or n: "
 RELOAD_TEXT = "all nodes: reload corosync.conf"

@@ -23,11 +23,10 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(KILL_TEST_TIMEOUT_S)]
 # The number of steps of `join`, and of `remove`, at which the script is killed.
 KILL_POINTS = 1
 
-# A fixed sample of the Python versions on this machine.
-INSTALLED_VERSIONS = list(find_interpreters())
+# The oldest Python on this machine is the one most likely to reject the script.
 VERSIONS = [
-    INSTALLED_VERSIONS[index]
-    for index in choose_kill_points(len(INSTALLED_VERSIONS), sample_size=2)
+    pytest.param(version, marks=pytest.mark.versions if index else ())
+    for index, version in enumerate(find_interpreters())
 ]
 
 KILLED = -signal.SIGKILL
