@@ -62,7 +62,8 @@ class DoctorRunner:
         deadline = time.monotonic() + DETECTION_TIMEOUT_S
         while not set(ids) <= (findings := self.local_findings(machine)).keys():
             assert time.monotonic() < deadline, f"{ids} in {findings}\n{self.lab.evidence()}"
-            time.sleep(1)
+            # Each run takes about a second of processor time.
+            time.sleep(2)
         return findings
 
     def status(self, node):

@@ -7,6 +7,7 @@ import signal
 
 import pytest
 
+from tests.e2e.lab.settled_group import wait_until_settled
 from tests.e2e.test_group import is_leader, wait
 from tests.e2e.test_group_files import copy_group_key
 from tests.support.fakes.notification_servers import FakeWebhookServer
@@ -43,6 +44,7 @@ def test_corrupt_file_list_blocks_takeover_until_deleted(tmp_path, etcd):
         with arbitrator_process(
             tmp_path / "b", "--ledger", url, "--notify", webhook.url()
         ) as second:
+            assert wait_until_settled(first, second) is first
             wait(lambda: (second.data / "group.files").exists())
 
             # Both arbitrators report the damage.

@@ -9,7 +9,6 @@ import os
 import re
 import shutil
 import signal
-import socket
 import ssl
 import subprocess
 import sys
@@ -23,6 +22,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import NameOID
 
+from tests.e2e.lab.settled_group import wait_until_settled
 from tests.support.ports import free_port
 from tests.support.servers.arbitrator_process import (
     WAIT_TIMEOUT_S,
@@ -71,7 +71,7 @@ def is_leader(arbitrator):
 
 
 def wait(condition):
-    return poll_until(condition, "the group reaches the expected state", interval_s=0.02)
+    return poll_until(condition, "the group reaches the expected state", interval_s=0.1)
 
 
 def wait_until_leader(arbitrator):
@@ -91,7 +91,7 @@ def kill_leader(first, second):
 
     Without that proof, the standby would wait for a minute.
     """
-    wait(lambda: second.status()["group"]["leader"] == socket.gethostname())
+    assert wait_until_settled(first, second) is first
     first.stop(signal.SIGKILL)
 
 
@@ -242,7 +242,7 @@ def test_enroll_commands_work_on_a_standby(start, etcd, tmp_path):
     )
     copy_group_key(first, tmp_path / "b")
     second = start_with_https(start, "b", etcd.url("anywhere"))
-    wait(lambda: is_leader(second) is False)
+    assert wait_until_settled(first, second) is first
 
     opened = run_thirdvote(second, "enroll", "open", "--cluster", "office", "--json")
     assert opened.returncode == 0, opened.stderr

@@ -5,6 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from tests.e2e.lab.settled_group import wait_until_settled
 from tests.e2e.test_group import is_leader, wait
 from tests.e2e.test_group_files import run_thirdvote
 from tests.support.ports import free_port
@@ -65,7 +66,7 @@ def test_second_arbitrator_gets_the_files_for_etcd(tmp_path, etcd):
         join_url = re.search(r"echo (\S+) \| thirdvote serve --join -", result.stdout)[1]
 
         with arbitrator_process(tmp_path / "b", "--join", join_url) as second:
-            wait(lambda: is_leader(second) is False)
+            assert wait_until_settled(first, second) is first
             first.stop()
             for path in credential_files:
                 # A real second host would never have had these files.

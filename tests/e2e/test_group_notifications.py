@@ -10,6 +10,7 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
+from tests.e2e.lab.settled_group import wait_until_settled
 from tests.e2e.test_group import is_leader, make_ring, wait
 from tests.support.fakes.notification_servers import FakeWebhookServer
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S, arbitrator_process
@@ -57,7 +58,7 @@ def test_each_arbitrator_notifies_once_about_missing_leader(tmp_path):
         etcd = stack.enter_context(run_etcd(tmp_path))
         options = ("--ledger", etcd.url("told"), "--tls", "off", "--notify-delay", "1s")
         (first, second), receivers = start_two_arbitrators(stack, tmp_path, *options)
-        wait(lambda: is_leader(first) or is_leader(second))
+        wait_until_settled(first, second)
 
         # Kill the only member of etcd.
         etcd.kill(0)
@@ -107,8 +108,7 @@ def test_next_leader_resolves_alert_of_previous_leader(tmp_path):
         etcd = stack.enter_context(run_etcd(tmp_path))
         options = ("--ledger", etcd.url("ends"), "--tls", "off", "--notify-delay", "8s")
         arbitrators, receivers = start_two_arbitrators(stack, tmp_path, *options)
-        wait(lambda: any(is_leader(arbitrator) for arbitrator in arbitrators))
-        if not is_leader(arbitrators[0]) and is_leader(arbitrators[1]):
+        if wait_until_settled(*arbitrators) is arbitrators[1]:
             arbitrators.reverse()
             receivers.reverse()
         first, second = arbitrators

@@ -6,9 +6,9 @@ import signal
 
 import pytest
 
+from tests.e2e.lab.settled_group import wait_until_settled
 from tests.e2e.test_group_files import (
     copy_group_key,
-    is_leader,
     run_thirdvote,
     wait,
     wait_until_leader,
@@ -53,7 +53,7 @@ def test_latest_change_applies_whichever_arbitrator_made_it(tmp_path):
         with arbitrator_process(
             tmp_path / "b", "--ledger", etcd.url(), "--config", str(second_file)
         ) as second:
-            wait(lambda: is_leader(second) is False)
+            assert wait_until_settled(first, second) is first
             wait(lambda: len(read_reporter_ids(second.data)) == 2)
             assert effective_config(second, second_file)["handover"]["value"] == "fast"
 

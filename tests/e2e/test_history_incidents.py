@@ -3,7 +3,6 @@
 `tests/golden/incidents` has longer incidents, with simulated nodes.
 """
 
-import json
 import random
 import re
 import time
@@ -17,6 +16,7 @@ from tests.e2e.lab.cluster import running_cluster
 from tests.e2e.lab.faults import cut_paths_to_arbitrator, kill_daemon, power_cut, shut_down, split
 from tests.e2e.lab.scene import Scene
 from tests.e2e.lab.settings import QUICK_TOKEN_MS, Settings
+from tests.support.waiting import pause_after_poll
 from thirdvote.common.explain.incidents import MAX_EVENT_DELAY_S, RECONNECT_GRACE_S, SETTLE_TIME_S
 
 pytestmark = pytest.mark.slow
@@ -76,11 +76,12 @@ def wait_for_history(cluster, expected_lines):
     """Wait until the history begins with these lines."""
     deadline = time.monotonic() + REPORT_TIMEOUT_S
     while True:
+        started_at = time.monotonic()
         lines = read_history(cluster)
         if lines[: len(expected_lines)] == expected_lines:
             return
         assert time.monotonic() < deadline, lines
-        time.sleep(0.5)
+        pause_after_poll(started_at, 1.0)
 
 
 @pytest.mark.parametrize("name", INCIDENTS)
@@ -104,7 +105,8 @@ def test_history_describes_incident(name, real_nodes, certificates, tmp_path):
 
 def is_between_echoes(cluster):
     """Return whether each node has sent an echo, and its next is over two seconds away."""
-    (report,) = json.loads(cluster.arbitrator.thirdvote("clusters", "--json"))
+    with cluster.arbitrator.control_client() as client:
+        (report,) = client.request({"command": "snapshot"})["snapshot"]["clusters"]
     return all(
         node["connected_for_s"] > HEARTBEAT_S + 1 and node["last_heard_s"] < HEARTBEAT_S - 2
         for node in report["nodes"]

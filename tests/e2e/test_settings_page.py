@@ -10,6 +10,7 @@ from contextlib import ExitStack
 import httpx2
 import pytest
 
+from tests.e2e.lab.settled_group import wait_until_settled
 from tests.e2e.test_group import make_ring, wait
 from tests.e2e.test_group_files import copy_group_key, wait_until_leader
 from tests.e2e.test_group_notifications import DELIVERY_TIMEOUT_S, connect_fake_pair
@@ -99,6 +100,7 @@ def test_next_leader_sends_to_the_saved_email(tmp_path):
         first = wait_until_leader(start("a", ports[0]))
         copy_group_key(first, tmp_path / "b")
         second = start("b", ports[1])
+        assert wait_until_settled(first, second) is first
         add_email(first, ports[0], smtp)
         poll_until((second.data / SAVED_TARGETS_FILE).exists, "the standby has the target")
 

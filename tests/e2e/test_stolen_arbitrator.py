@@ -182,10 +182,6 @@ def read_ca_key(host):
     return (host.data / "pki" / "ca.key").read_bytes()
 
 
-def count_members(leader):
-    return len(run_json(leader, "status")["group"]["members"])
-
-
 class EnrollingGroup(Group):
     """A group whose arbitrators accept enrolments over HTTPS."""
 
@@ -203,7 +199,6 @@ def test_renewal_locks_out_stolen_group_member(real_nodes, tmp_path):
         leader = group.leader()
         other, stolen = (host for host in group.hosts if host is not leader)
         wait(lambda: (stolen.data / "pki" / "ca.key").exists(), "the CA key is replicated")
-        wait(lambda: count_members(leader) == len(group.hosts), "the leader knows all members")
         old_key = read_ca_key(stolen)
         stolen.power_off()
 

@@ -8,7 +8,8 @@ from http import HTTPStatus
 
 import pytest
 
-from tests.e2e.test_group import is_leader, wait
+from tests.e2e.lab.settled_group import wait_until_settled
+from tests.e2e.test_group import wait
 from tests.support.ports import free_port
 from tests.support.servers.arbitrator_process import arbitrator_process
 from tests.support.servers.etcd import needs_etcd, run_etcd
@@ -85,7 +86,7 @@ def test_mark_survives_a_change_of_leader(tmp_path):
         (tmp_path / "b" / "data").mkdir(parents=True)
         shutil.copy(first.data / GROUP_KEY_FILE, tmp_path / "b" / "data")
         second = stack.enter_context(run_with_https(tmp_path / "b", second_port, *options))
-        wait(lambda: is_leader(second) is False and second.status()["group"]["leader"])
+        assert wait_until_settled(first, second) is first
         certificate = first.authority().issue(CLUSTER)
 
         # A standby's port is closed, so curl tries the next address of the group's name.

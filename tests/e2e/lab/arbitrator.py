@@ -13,6 +13,7 @@ from pathlib import Path
 from tests.e2e.lab.machine import Machine
 from tests.e2e.lab.namespaces import POLL_INTERVAL_S, LabCommandError, Program, run
 from tests.e2e.lab.settings import ServerTlsMode
+from thirdvote.control_client import ControlClient
 
 STOCK_PROGRAMS = ("corosync-qnetd", "corosync-qnetd-tool", "corosync-qnetd-certutil")
 STOCK_DATABASE = "qnetd/nssdb"
@@ -142,6 +143,10 @@ class ThirdvoteArbitrator(Arbitrator):
     def start_server(self):
         command = (*self.program, "serve", *self.options)
         self._start_and_wait("thirdvote", command, CONTROL_SOCKET, STATUS_REQUEST)
+
+    def control_client(self):
+        """Return a client for the control socket, which is much cheaper than a command."""
+        return ControlClient(Path(f"/proc/{self.pid}/root{CONTROL_SOCKET}"))
 
     def thirdvote(self, *arguments):
         """Run a `thirdvote` command on this machine, and return its standard output."""

@@ -9,21 +9,19 @@ from __future__ import annotations
 import shutil
 import signal
 import sys
-import time
 from contextlib import contextmanager, suppress
 from itertools import product
 from pathlib import Path
 
 from tests.e2e.lab.arbitrator import (
     ARBITRATOR_NUMBER,
-    CONTROL_SOCKET,
     WITHOUT_HA_GUESTS,
     ThirdvoteArbitrator,
 )
 from tests.e2e.lab.cluster import Cluster
-from tests.e2e.lab.namespaces import POLL_INTERVAL_S
 from tests.e2e.lab.network import Switch
-from thirdvote.control_client import ControlClient
+from tests.e2e.lab.settled_group import wait_until_settled
+from tests.support.waiting import poll_until
 from thirdvote.errors import UserError
 
 GROUP_DNS_NAME = "arbitrators.lab"
@@ -34,6 +32,8 @@ ETCD_PEER_PORT = 2380
 
 # A change of leader takes 9 s. The rest is a margin for a busy host.
 START_TIMEOUT_S = 120.0
+# Most polls ask all three arbitrators for their status.
+POLL_INTERVAL_S = 0.2
 
 
 class Host(ThirdvoteArbitrator):
@@ -90,6 +90,11 @@ class Host(ThirdvoteArbitrator):
         """Undo `block_etcd`, if it was called."""
         self.run("nft", "add table inet etcd; delete table inet etcd")
 
+    def status(self):
+        """Return the arbitrator's status, or raise `UserError`."""
+        with self.control_client() as client:
+            return client.request({"command": "status"})["status"]
+
     @property
     def is_leader(self):
         status = query_arbitrator(self, "status")
@@ -99,10 +104,7 @@ class Host(ThirdvoteArbitrator):
     def term(self):
         """The current leader's term, according to this arbitrator."""
         # An arbitrator is briefly unresponsive when it becomes the leader.
-        deadline = time.monotonic() + START_TIMEOUT_S
-        while (status := query_arbitrator(self, "status")) is None:
-            assert time.monotonic() < deadline, f"{self.name} does not answer"
-            time.sleep(POLL_INTERVAL_S)
+        status = wait(lambda: query_arbitrator(self, "status"), f"{self.name} answers")
         return status["group"]["term"]
 
 
@@ -145,7 +147,7 @@ class Group:
         return self.leader().sign(request, cluster_name)
 
     def start_server(self):
-        """Start or resume etcd and the arbitrator on all hosts, and wait for a leader."""
+        """Start or resume etcd and the arbitrator on all hosts, and wait until they settle."""
         first, *others = self.hosts
         for host in self.hosts:
             host.heal()
@@ -159,7 +161,7 @@ class Group:
                 host.data.mkdir()
                 shutil.copy(first.data / "group.key", host.data)
             host.start_server()
-        self.leader()
+        wait_until_settled(*self.hosts)
 
     def leader(self, but=None):
         """Wait until a host other than `but` is the leader, and return that host."""
@@ -240,16 +242,11 @@ def query_arbitrator(arbitrator, command):
     server = arbitrator.server
     if server is None or not server.running or server.stopped:
         return None
-    socket_path = f"/proc/{arbitrator.pid}/root{CONTROL_SOCKET}"
-    with suppress(UserError), ControlClient(socket_path) as client:
+    with suppress(UserError), arbitrator.control_client() as client:
         return client.request({"command": command})[command]
     return None
 
 
 def wait(condition, description, seconds=START_TIMEOUT_S):
     """Poll `condition` until it returns a true value, and return that value."""
-    deadline = time.monotonic() + seconds
-    while not (result := condition()):
-        assert time.monotonic() < deadline, f"not within {seconds} s: {description}"
-        time.sleep(POLL_INTERVAL_S)
-    return result
+    return poll_until(condition, description, seconds, POLL_INTERVAL_S)

@@ -19,6 +19,7 @@ from tests.e2e.lab.machine import SYSTEM_PATH
 from tests.e2e.lab.namespaces import LabCommandError, run
 from tests.e2e.lab.network import Switch
 from tests.e2e.lab.node import Node
+from tests.support.waiting import pause_after_poll
 from thirdvote.node_setup import running_cluster
 
 CLUSTER_NAME = "office"
@@ -278,6 +279,7 @@ class JoiningLab:
         """Poll until `condition` is true. An exception counts as false, and is shown on timeout."""
         deadline = time.monotonic() + WAIT_TIMEOUT_S
         while True:
+            started_at = time.monotonic()
             last_error = None
             try:
                 if condition():
@@ -285,7 +287,7 @@ class JoiningLab:
             except Exception as error:
                 last_error = error
             assert time.monotonic() < deadline, f"{description}: {last_error}\n{self.evidence()}"
-            time.sleep(POLL_INTERVAL_S)
+            pause_after_poll(started_at, POLL_INTERVAL_S)
 
     def evidence(self):
         """Return the tails of all logs, as diagnostics for a failed test."""
