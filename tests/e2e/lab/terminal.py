@@ -29,6 +29,11 @@ LOGIN_ENVIRONMENT = {
 # The prompt includes the exit status of the last command.
 _PROMPT = re.compile(r"\[(\d+)\] \w+# $")
 _ANSI_ESCAPE = re.compile(r"\x1b\[[?0-9;]*[A-Za-z]")
+_CLEAR_SCREEN = b"\x1b[H\x1b[J"
+
+
+def _to_plain_text(output):
+    return _ANSI_ESCAPE.sub("", output.decode(errors="replace")).replace("\r\n", "\n")
 
 
 class Terminal:
@@ -60,7 +65,7 @@ class Terminal:
     @property
     def screen(self):
         """All output that has been read so far, without escape sequences."""
-        return _ANSI_ESCAPE.sub("", self._output.decode(errors="replace")).replace("\r\n", "\n")
+        return _to_plain_text(self._output)
 
     def type(self, text):
         os.write(self._master, text.encode())
@@ -87,6 +92,15 @@ class Terminal:
         self._read_until(lambda: has_text() or self._find_prompt(), repr(text), seconds)
         assert has_text(), f"the command has ended before {text!r}:\n{self.screen}"
         self._offset = self.screen.index(text, self._offset) + len(text)
+
+    def wait_for_frame(self, seconds=WAIT_TIMEOUT_S):
+        """Return the first complete frame of a full-screen program, or None if it ends first."""
+
+        def split_frames():
+            return self._output.split(_CLEAR_SCREEN)[1:-1]
+
+        self._read_until(lambda: split_frames() or self._find_prompt(), "a frame", seconds)
+        return next(map(_to_plain_text, split_frames()), None)
 
     def wait_for_prompt(self, seconds=WAIT_TIMEOUT_S):
         """Wait for the next prompt, and return the exit status of the last command."""

@@ -3,7 +3,6 @@
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from dataclasses import dataclass
 
 from tests.e2e.lab.terminal import Terminal
@@ -38,8 +37,8 @@ class ReportCollector:
         self._home = home
         self._mails_seen = 0
 
-    def collect(self):
-        """Return a report for each source. Mail from earlier calls is left out."""
+    def collect(self, names=None):
+        """Return a report for each named source, by default for all. Earlier mail is left out."""
         sources = {
             "the nodes": self._nodes,
             "page, overview": lambda: self._page("/"),
@@ -59,6 +58,8 @@ class ReportCollector:
             "mail": self._mail,
             "Home Assistant": self._entities,
         }
+        if names is not None:
+            sources = {name: sources[name] for name in names}
         with ThreadPoolExecutor(len(sources)) as pool:
             futures = {
                 name: pool.submit(lambda query: Report(time.monotonic(), query()), source)
@@ -81,16 +82,10 @@ class ReportCollector:
         return extract_text_lines(page) if "<main" in page else ["(no answer)", *page.splitlines()]
 
     def _watch(self):
-        """Return the last screen of `thirdvote watch` before Ctrl-C."""
+        """Return the first screen of `thirdvote watch`, or its error."""
         with Terminal(self._arbitrator) as terminal:
-            # If a shell started the tests in the background, they inherit an ignored SIGINT.
-            terminal.type(f"env --default-signal=INT {sys.executable} -m thirdvote watch\n")
-            with suppress(AssertionError):  # The command may have exited with an error.
-                terminal.wait_for("Ctrl-C ends")
-            terminal.type("\x03")
-            terminal.wait_for_prompt()
-            _, head, last = terminal.screen.rpartition("thirdvote  ")
-            return _nonempty_lines(head + last if head else terminal.screen.partition("\n")[2])[:-1]
+            terminal.type(f"{sys.executable} -m thirdvote watch\n")
+            return _nonempty_lines(terminal.wait_for_frame() or terminal.screen)
 
     def _mail(self):
         mails = self._home.mails()

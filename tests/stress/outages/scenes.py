@@ -10,16 +10,14 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from pathlib import Path
 
-from tests.e2e.lab.arbitrator import CONTROL_SOCKET, ThirdvoteArbitrator
+from tests.e2e.lab.arbitrator import ThirdvoteArbitrator
 from tests.e2e.lab.cluster import ALL_VOTES_TIMEOUT_S, running_cluster
 from tests.e2e.lab.faults import kill_daemon, power_cut, shut_down, split
 from tests.e2e.lab.scene import Scene
 from tests.e2e.lab.settings import Settings
 from tests.stress.outages.home import Home, start_module
 from tests.stress.outages.reports import OPTIONS, Report, ReportCollector
-from thirdvote.control_client import ControlClient
 
 CLUSTER = "office"
 NEW_NAME = "headquarters"
@@ -39,7 +37,7 @@ PULLS = 3
 PULLED_S = 30.0
 PLUGGED_S = 30.0
 
-POLL_S = 0.1
+POLL_S = 0.25
 
 
 @dataclass(frozen=True)
@@ -67,9 +65,10 @@ class Stage:
         self._started_at = time.monotonic()
         fault(self._scene)
 
-    def capture(self, moment):
-        """Capture all reports under the label `moment`."""
-        self.captures.append(Capture(moment, self._started_at, self._collector.collect()))
+    def capture(self, moment, sources=None):
+        """Capture the reports of these sources, by default of all, under the label `moment`."""
+        reports = self._collector.collect(sources)
+        self.captures.append(Capture(moment, self._started_at, reports))
 
     def capture_twice(self):
         """Capture once the arbitrator has noticed the outage, and again a minute later."""
@@ -91,8 +90,7 @@ class Stage:
 
     def clusters(self):
         """Return the arbitrator's cluster snapshots by name."""
-        path = Path(f"/proc/{self.cluster.arbitrator.pid}/root{CONTROL_SOCKET}")
-        with ControlClient(path) as client:
+        with self.cluster.arbitrator.control_client() as client:
             snapshot = client.request({"command": "snapshot"})["snapshot"]
         return {cluster["name"]: cluster for cluster in snapshot["clusters"]}
 
