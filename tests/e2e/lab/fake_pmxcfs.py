@@ -11,14 +11,19 @@ there, so a test decides how long quorum precedes the synchronisation.
 import fcntl
 import json
 import os
-import re
 import shutil
 import socket
 import sqlite3
-import subprocess
 import sys
 import time
 from pathlib import Path
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from tests.e2e.lab import monitor
+else:
+    # This file runs as a script, so its own directory is on the path.
+    import monitor
 
 DB_DIR = Path("/var/lib/pve-cluster")
 # /etc/pve is a link to MOUNT. The unit renames MOUNT to UNMOUNTED when this program has exited.
@@ -35,13 +40,10 @@ def write_atomically(path, text):
     temporary.rename(path)
 
 
-def query_corosync():
-    """Return whether this node has quorum, and whether Corosync has met the other node."""
-    command = ["/usr/sbin/corosync-quorumtool", "-s"]
-    status = subprocess.run(command, capture_output=True, text=True, check=False).stdout
-    is_quorate = re.search(r"^Quorate: +Yes", status, re.MULTILINE) is not None
-    has_met_peer = re.search(r"^Nodes: +2", status, re.MULTILINE) is not None
-    return is_quorate, has_met_peer
+def track_corosync():
+    """Keep `monitor.Reported` up to date, which is much cheaper than polling with a command."""
+    library, _ = monitor.load_libraries()
+    monitor.start_quorum_threads(library)
 
 
 def synchronise(database, exchange):
@@ -92,10 +94,12 @@ def main(exchange):
         fcntl.flock(lock, fcntl.LOCK_EX)
         database = sqlite3.connect(DB_DIR / "config.db", timeout=60, isolation_level=None)
         mount(database)
+        track_corosync()
         while True:
             if not (exchange / f"{NAME}.late").exists():
                 write_atomically(exchange / NAME, json.dumps(read_copy(database)))
-                is_quorate, has_met_peer = query_corosync()
+                is_quorate = monitor.Reported.quorate
+                has_met_peer = len(monitor.Reported.members) == 2
                 peer_has_joined = has_met_peer and synchronise(database, exchange)
                 _, owner = read_copy(database)
                 write_files(MOUNT, owner, is_quorate=is_quorate, peer_has_joined=peer_has_joined)

@@ -85,7 +85,7 @@ ExecStop={vpn} delete
 COPY_CONF_SCRIPT = """\
 #!/bin/sh
 # Install a new corosync.conf, as Proxmox VE's cluster file system does.
-while sleep 0.2; do
+while sleep 0.5; do
     cmp -s /etc/pve/corosync.conf /etc/corosync/corosync.conf || \
 cp /etc/pve/corosync.conf /etc/corosync/corosync.conf
 done
@@ -102,7 +102,7 @@ install -m 600 "$1/host" /etc/ssh/ssh_host_ed25519_key
 install -D -m 600 "$1/root" /root/.ssh/id_ed25519
 install -m 600 "$1/root.pub" /root/.ssh/authorized_keys
 systemctl log-target journal
-systemctl enable --quiet corosync ssh $3
+SYSTEMCTL_SKIP_SYSV=1 systemctl enable --quiet corosync ssh $3
 systemctl start copy-conf ssh
 until cmp -s /etc/pve/corosync.conf /etc/corosync/corosync.conf; do sleep 0.1; done
 systemctl start multi-user.target
@@ -112,6 +112,18 @@ THIRDVOTE_SCRIPT = f"""\
 #!/bin/sh
 PYTHONPATH={ROOT}/src exec /usr/bin/python3 -m thirdvote "$@"
 """
+
+# These units, and systemd's generators, do nothing that the lab needs, but run at each boot.
+MASKED_UNITS = (
+    "e2scrub_reap.service",
+    "getty.target",
+    "ldconfig.service",
+    "systemd-journal-catalog-update.service",
+    "systemd-sysusers.service",
+    "systemd-update-done.service",
+    "timers.target",
+)
+GENERATORS_DIR = "lib/systemd/system-generators"
 
 # What a node keeps while it is off. All other changes to its file system are lost.
 PERSISTENT_PATHS = (
@@ -220,7 +232,7 @@ class ProxmoxLab:
             assert time.monotonic() < deadline, [
                 node.run_unchecked("corosync-quorumtool", "-s").stdout for node in self.nodes
             ]
-            time.sleep(0.3)
+            time.sleep(0.5)
 
 
 @contextmanager
@@ -242,9 +254,12 @@ def proxmox_lab(suite, folder):
         arbitrator.power_on()
         cleanup.callback(arbitrator.end)
         arbitrator.start_server()
+        root = shared_root(suite)
+        masks = folder / "masks"
+        _write_masks(masks, root)
         nodes = []
         for node_id in (1, 2):
-            node = ProxmoxNode(switch, node_id, shared_root(suite), folder, shared)
+            node = ProxmoxNode(switch, node_id, f"{masks}:{root}", folder, shared)
             cleanup.callback(node.end)
             nodes.append(node)
         for node in nodes:
@@ -252,6 +267,16 @@ def proxmox_lab(suite, folder):
         lab = ProxmoxLab(nodes, arbitrator)
         lab.wait_for_votes(2)
         yield lab
+
+
+def _write_masks(layer, root):
+    """Write an overlay layer that masks `MASKED_UNITS`, and all generators of `root`."""
+    generators = [path.name for path in (root / GENERATORS_DIR).iterdir()]
+    for directory, names in (("system", MASKED_UNITS), ("system-generators", generators)):
+        masks = layer / "etc/systemd" / directory
+        masks.mkdir(parents=True)
+        for name in names:
+            (masks / name).symlink_to("/dev/null")
 
 
 def _write_units(shared):

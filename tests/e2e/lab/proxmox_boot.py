@@ -99,7 +99,7 @@ done
 
 def wait_until(condition, description):
     """Poll with the lab's longer timeout, and slowly, as each check runs a command on a node."""
-    poll_until(condition, description, WAIT_TIMEOUT_S, interval_s=0.3)
+    poll_until(condition, description, WAIT_TIMEOUT_S, interval_s=0.5)
 
 
 def read_file(node, path):
@@ -115,15 +115,15 @@ def is_running_guest(node):
     return has_file(node, "/run/guest")
 
 
-def get_state(node, unit):
-    """Return a unit's substate, or "" while systemd does not answer yet."""
+def get_state(node, *units):
+    """Return each unit's substate on its own line, or "" while systemd does not answer yet."""
     return node.run_unchecked(
-        "systemctl", "show", "--value", "--property=SubState", unit
+        "systemctl", "show", "--value", "--property=SubState", *units
     ).stdout.strip()
 
 
 def is_guard_waiting(node):
-    return any(get_state(node, unit) == "start-pre" for unit in (*HA_UNITS, "pve-guests"))
+    return "start-pre" in get_state(node, *HA_UNITS, "pve-guests").split()
 
 
 def wait_for_guests(node):
@@ -220,7 +220,9 @@ class BootLab:
         return clusters[0] if clusters else {}
 
     def _is_pve2_awaited(self):
-        cluster = self.cluster
+        with self.arbitrator.control_client() as client:
+            clusters = client.request({"command": "snapshot"})["snapshot"]["clusters"]
+        cluster = clusters[0] if clusters else {}
         connected = [node["node"] for node in cluster.get("nodes", ())]
         holders = [(holder["node"], holder["why"]) for holder in cluster.get("holders", ())]
         return connected == [1] and (2, "knows-guests") in holders
