@@ -69,7 +69,14 @@ def results(request, real_nodes, tmp_path_factory, certificates):
     cluster_count = module.CLUSTERS_AT_ONCE
     batches = [faults[index::cluster_count] for index in range(cluster_count)]
     plans = [
-        Plan(f"c{index}", module.SETTINGS, module.NODES, create_arbitrator, batch)
+        Plan(
+            f"c{index}",
+            module.SETTINGS,
+            module.NODES,
+            create_arbitrator,
+            batch,
+            records_events=True,
+        )
         for index, batch in enumerate(batches)
         if batch
     ]

@@ -16,8 +16,6 @@ POWER_CUT = Fault("node 2 without power", power_cut(2), NODE_1_WINS, keeps=True)
 POLICIES = ("fast", "stock")
 SETTINGS = Settings()
 
-MAX_PROBE_S = 1.0
-
 # The time from a vote until Corosync notifies its services: up to three steps of 0.18 token
 # timeouts each.
 MAX_COROSYNC_DELAY_S = 0.6 * SETTINGS.token_ms / 1000
@@ -26,7 +24,9 @@ MAX_COROSYNC_DELAY_S = 0.6 * SETTINGS.token_ms / 1000
 def create_plan(policy):
     """Return the plan for a cluster whose arbitrator has this handover policy."""
     create_arbitrator = partial(ThirdvoteArbitrator, options=("--handover", policy))
-    return Plan(policy, SETTINGS, nodes=2, kind=create_arbitrator, faults=(POWER_CUT,))
+    return Plan(
+        policy, SETTINGS, nodes=2, kind=create_arbitrator, faults=(POWER_CUT,), records_events=True
+    )
 
 
 @pytest.fixture(scope="module")
@@ -37,11 +37,12 @@ def results_by_policy(real_nodes, tmp_path_factory, certificates):
 
 
 def test_fast_handover_waits_only_for_probe(results_by_policy):
-    outcome = results_by_policy["fast"].expect_safe()
+    result = results_by_policy["fast"]
+    result.expect_safe()
 
-    assert outcome.detected_s is not None
-    delay_s = outcome.handover_s - outcome.detected_s
-    assert delay_s < MAX_PROBE_S + MAX_COROSYNC_DELAY_S, outcome.evidence
+    (release,) = result.get_reasons("released")
+    assert release["why"] == "ring-gone"
+    assert result.longest_planned_wait_s == 0, result.events
 
 
 def test_stock_handover_waits_for_heartbeat_timeout(results_by_policy):

@@ -28,9 +28,6 @@ SETTINGS = Settings()
 NODES = 2
 CLUSTERS_AT_ONCE = 7
 
-# A round trip to the arbitrator, plus up to three Corosync steps of 0.18 token timeouts each.
-MAX_CLEAN_HANDOVER_S = 0.4 + 0.6 * SETTINGS.token_ms / 1000
-
 # How long Corosync waits for an unresponsive device during a membership change.
 SYNC_TIMEOUT_S = 30.0
 
@@ -85,9 +82,12 @@ def test_healthy_cluster_keeps_quorum_during_fault(results, fault):
 @pytest.mark.parametrize("fault", select_faults("node 2 shuts down"), ids=fault_name)
 @pytest.mark.differs("L5")
 def test_handover_after_clean_shutdown_is_immediate(results, fault):
-    outcome = results[fault.name].expect_safe()
-    assert outcome.detected_s is not None
-    assert outcome.handover_s - outcome.detected_s < MAX_CLEAN_HANDOVER_S, outcome.evidence
+    result = results[fault.name]
+    result.expect_safe()
+
+    # The arbitrator waits only for Corosync to act, and not for a heartbeat of 8 s.
+    assert result.get_reasons("released"), result.events
+    assert result.longest_planned_wait_s < 1.0, result.events
 
 
 @pytest.mark.parametrize("fault", [UNREACHABLE_AND_HUNG], ids=fault_name)

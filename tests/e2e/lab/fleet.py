@@ -9,7 +9,9 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
+from datetime import datetime
 from pathlib import Path
+from typing import Any
 
 from tests.e2e.lab.arbitrator import Arbitrator
 from tests.e2e.lab.certificates import CertificateCache
@@ -26,6 +28,9 @@ MAX_PARALLEL_STARTS = 2
 START_TIMEOUT_S = 600
 
 MAX_ATTEMPTS = 3
+
+# More events than one fault and its repair cause.
+MAX_EVENTS = 500
 
 # Corosync logs this after a stall, with a Unix time and a duration, both in milliseconds.
 NOT_SCHEDULED = re.compile(r"was not scheduled \(@(\d+)\) for ([\d.]+) ms")
@@ -46,6 +51,8 @@ class Plan:
     faults: tuple[Fault, ...]
     # The range of the random delay before each fault. None means up to two heartbeats.
     pause_s: tuple[float, float] | None = None
+    # Whether results have `events`. The arbitrator must then be `thirdvote serve`.
+    records_events: bool = False
 
 
 @dataclass(frozen=True)
@@ -58,6 +65,22 @@ class Result:
     # The error that prevented an outcome, or the cluster's recovery afterwards.
     error: Exception | None
     logs: str
+    # The arbitrator's history as JSON, from the fault until the cluster had settled.
+    events: tuple[dict[str, Any], ...] = ()
+
+    def get_reasons(self, kind):
+        """Return the reason that each event of this kind gives, as JSON."""
+        return [_get_reason(event) for event in self.events if event["event"] == kind]
+
+    @property
+    def longest_planned_wait_s(self):
+        """The longest delay that the arbitrator announced for a vote. Load cannot increase it."""
+        waits_s = [
+            _get_reason(event)["until"] - _get_time(event)
+            for event in self.events
+            if event["event"] == "held-back" and "until" in _get_reason(event)
+        ]
+        return max(waits_s, default=0.0)
 
     def expect(self):
         """Return the outcome, or raise the run's error."""
@@ -193,8 +216,10 @@ def _try_fault(plan, cluster, fault, seed):
         outcome = observe(
             cluster, fault, seed, plan.pause_s or (0.0, 2 * heartbeat_s(plan.settings))
         )
+        settled_at = time.monotonic()
         logs = cluster.evidence()
         cluster.restore()
+        events = _read_events(cluster, outcome.start, settled_at) if plan.records_events else ()
         overlap_s = cluster.watch.overlap(outcome.start)
         # An overlap during the repair counts too.
         if overlap_s > outcome.overlap_s:
@@ -204,4 +229,20 @@ def _try_fault(plan, cluster, fault, seed):
         error.add_note(f"{plan.name}: {fault.name}")
         error.add_note(cluster.evidence())
         return Result(plan, fault, outcome, error, logs)
-    return Result(plan, fault, outcome, None, logs)
+    return Result(plan, fault, outcome, None, logs, events)
+
+
+def _read_events(cluster, start, end):
+    """Return the arbitrator's events between two monotonic times."""
+    with cluster.arbitrator.control_client() as client:
+        events = client.request({"command": "history", "limit": MAX_EVENTS})["events"]
+    clock_offset_s = time.time() - time.monotonic()
+    return tuple(event for event in events if start <= _get_time(event) - clock_offset_s <= end)
+
+
+def _get_time(event):
+    return datetime.fromisoformat(event["time"]).timestamp()
+
+
+def _get_reason(event):
+    return event["fact"]["why"]["parts"][0]
