@@ -18,10 +18,23 @@ pytestmark = [pytest.mark.slow, needs_etcd]
 
 
 # No group was recorded for the first release.
-@pytest.fixture(params=RELEASES[1:])
-def recording(request, tmp_path):
+OLDEST, *INTERMEDIATE, LATEST = RELEASES[1:]
+
+# Each case waits about 40 s for its vote on the real clock.
+CASES = [
+    *(pytest.param(release, False, id=f"{release}-same") for release in RELEASES[1:]),
+    *(pytest.param(release, True, id=f"{release}-new") for release in (OLDEST, LATEST)),
+    *(
+        pytest.param(release, True, id=f"{release}-new", marks=pytest.mark.versions)
+        for release in INTERMEDIATE
+    ),
+]
+
+
+@pytest.fixture
+def recording(release, tmp_path):
     """The directory with a release's etcd snapshot and data directory."""
-    with tarfile.open(COMPAT_DIR / request.param / "group.tar.gz") as archive:
+    with tarfile.open(COMPAT_DIR / release / "group.tar.gz") as archive:
         archive.extractall(tmp_path / "recorded", filter="data")
     return tmp_path / "recorded"
 
@@ -47,7 +60,7 @@ def fetch_event_names(arbitrator):
     return set()
 
 
-@pytest.mark.parametrize("is_new", [False, True], ids=["the same arbitrator", "another one"])
+@pytest.mark.parametrize(("release", "is_new"), CASES)
 def test_group_from_earlier_release_keeps_its_state(recording, etcd, tmp_path, is_new):
     """Node 1 held the vote in the recording, and keeps it."""
     data = tmp_path / "a" / "data"

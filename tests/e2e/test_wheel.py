@@ -21,8 +21,8 @@ TOOLS = ROOT / "build" / "dist-venv" / "bin"
 
 # In these scripts, $1 is the target directory, $2 the package, and $3 the directory of the tools.
 INSTALLERS = {
-    "pip": 'python3 -m venv --system-site-packages "$1" && "$1/bin/pip" install -q "$2"',
     "pipx": 'PIPX_HOME="$1/pipx" PIPX_BIN_DIR="$1/bin" "$3/pipx" install "$2"',
+    "pip": 'python3 -m venv --system-site-packages "$1" && "$1/bin/pip" install -q "$2"',
     "uv": 'UV_TOOL_DIR="$1/uv" UV_TOOL_BIN_DIR="$1/bin" "$3/uv" tool install "$2"',
     "git": 'python3 -m venv "$1" && "$1/bin/pip" install -q "$2"',
 }
@@ -50,7 +50,11 @@ def program(wheel, request, tmp_path_factory):
     directory = tmp_path_factory.mktemp(request.param)
     source = request.getfixturevalue("git_url") if request.param == "git" else wheel
     command = ["sh", "-c", INSTALLERS[request.param], "sh", directory, source, TOOLS]
-    installed = subprocess.run(command, capture_output=True, text=True, check=False, timeout=600)
+    # The tests import only a part of the libraries, so compiling all of them would waste time.
+    environment = os.environ | {"PIP_COMPILE": "false"}
+    installed = subprocess.run(
+        command, capture_output=True, text=True, check=False, env=environment, timeout=600
+    )
     assert installed.returncode == 0, installed.stdout + installed.stderr
     return directory / "bin" / "thirdvote"
 
@@ -93,7 +97,9 @@ def test_dashboard_runs_outside_the_checkout(program, tmp_path, monkeypatch):
     assert status == 0, arbitrator.log()
 
 
+@pytest.mark.parametrize("program", ["pipx"], indirect=True)
 def test_installed_arbitrator_provides_third_vote(program, real_nodes, tmp_path):
+    """The other installers unpack the same files."""
     with joining_lab(tmp_path, suite="bookworm") as lab:
         lab.arbitrator.stop_server()
         lab.arbitrator.program = (str(program),)

@@ -10,26 +10,26 @@ from tests.style.tree import ROOT
 from tests.support.interpreters import find_interpreters
 
 
+def set_up(venv, *variables):
+    """Run `make setup-run`, check that thirdvote works, and return the version of Python."""
+    # Compiling all libraries would take longer than installing them.
+    environment = os.environ | {"PIP_COMPILE": "false"}
+    command = ["make", "setup-run", f"VENV={venv}", *variables]
+    subprocess.run(command, cwd=ROOT, env=environment, check=True)
+    subprocess.run([venv / "bin/thirdvote", "--version"], check=True)
+    return subprocess.check_output([venv / "bin/python", "--version"], text=True)
+
+
 @pytest.mark.slow
-def test_interrupted_setup_is_redone(tmp_path):
+def test_interrupted_setup_is_redone_and_python_is_replaced(tmp_path):
     """Ctrl-C can leave a virtual environment that has Python but no pip."""
     venv = tmp_path / "venv"
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", venv], check=True)
-    subprocess.run(
-        [ROOT / "scripts" / "setup", "run"], env={**os.environ, "VENV": str(venv)}, check=True
-    )
-    subprocess.run([venv / "bin" / "thirdvote", "--version"], check=True)
+    first_python = set_up(venv)
 
+    version = "3.12" if first_python.startswith("Python 3.13.") else "3.13"
+    if version not in find_interpreters():
+        pytest.skip(f"replacing the interpreter needs Python {version}")
+    second_python = set_up(venv, f"PYTHON={find_interpreters()[version]}")
 
-@pytest.mark.slow
-def test_python_variable_replaces_another_interpreter(tmp_path):
-    versions = ("3.12", "3.13")
-    if not set(versions) <= find_interpreters().keys():
-        pytest.skip("needs Python 3.12 and 3.13")
-    venv = tmp_path / "venv"
-    for version in versions:
-        command = ["make", "setup-run", f"VENV={venv}", f"PYTHON={find_interpreters()[version]}"]
-        subprocess.run(command, cwd=ROOT, check=True)
-        output = subprocess.check_output([venv / "bin/python", "--version"], text=True)
-        assert output.startswith(f"Python {version}.")
-        subprocess.run([venv / "bin/thirdvote", "--version"], check=True)
+    assert second_python.startswith(f"Python {version}.")
