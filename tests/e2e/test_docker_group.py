@@ -18,9 +18,9 @@ from tests.e2e.lab.docker_group import (
     start_name_server,
     use_name_server,
     wait_for_leader,
+    wait_patiently,
 )
 from tests.e2e.lab.docker_host import get_docker_skip_reason
-from tests.e2e.lab.group import wait
 from tests.e2e.lab.joining import CLUSTER_NAME, joining_lab
 from tests.e2e.test_docker import paste_join_command
 from tests.support.doc_commands import read_marked_blocks
@@ -47,7 +47,8 @@ def lab(real_nodes, tmp_path_factory):
     def create_first_host(switch):
         machines.append(start_name_server(switch, directory / "names"))
         builder = GroupHost(switch, directory / "images", HOST_NAMES[0])
-        builder.build()
+        builder.copy_build_cache(tmp_path_factory)
+        builder.build_etcd_image()
         machines.append(new_host(switch, directory, HOST_NAMES[0]))
         return machines[-1]
 
@@ -116,7 +117,7 @@ def wait_for_all_names(lab):
         return sorted(member["name"] for member in host.group["members"]) == sorted(HOST_NAMES)
 
     for host in lab.hosts:
-        wait(partial(lists_all_names, host), f"{host.name} lists all arbitrators")
+        wait_patiently(partial(lists_all_names, host), f"{host.name} lists all arbitrators")
 
 
 def wait_for_etcd(host):
@@ -124,7 +125,7 @@ def wait_for_etcd(host):
         group = host.group
         return group and [member["answers"] for member in group["etcd"]] == [True] * 3
 
-    wait(all_members_respond, "all members of etcd respond")
+    wait_patiently(all_members_respond, "all members of etcd respond")
 
 
 def test_arbitrators_are_named_after_their_hosts(lab):
@@ -149,7 +150,7 @@ def test_keepalived_check_succeeds_only_on_the_leader(lab):
         ]
         return (roles, succeeded) if all(roles) and roles == read_roles() else None
 
-    roles, succeeded = wait(run_checks_within_one_term, "the leader stays the same")
+    roles, succeeded = wait_patiently(run_checks_within_one_term, "the leader stays the same")
 
     assert succeeded == [leads for leads, _term in roles]
 

@@ -3,11 +3,8 @@
 They cover each way in which container engines store images.
 """
 
-import os
 import re
 import shutil
-import subprocess
-import sys
 from tempfile import TemporaryDirectory
 
 import pytest
@@ -18,65 +15,29 @@ from tests.e2e.lab.container import (
     HARDENING_OPTIONS,
     ROOT,
     TEST_HOST_OPTIONS,
-    BaseImage,
-    find_missing_programs,
     podman,
 )
 from tests.e2e.lab.docker_host import DockerHost, get_docker_skip_reason
 from tests.e2e.lab.network import Switch
-from tests.e2e.lab.source import commit_version, copy_checkout
+from tests.e2e.lab.releases import NEXT_VERSION, VERSION, ensure_releases, find_image_file
 from tests.support.doc_commands import read_doc_commands
 from thirdvote import __version__
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_800)]
 
-VERSIONS = ("9.9.1", "9.9.2")
-UPGRADE_AND_ROLLBACK = (*VERSIONS, VERSIONS[0])
-
-TOOLS = ("dh", "dh_python3", "dpkg-buildpackage")
+UPGRADE_AND_ROLLBACK = (VERSION, NEXT_VERSION, VERSION)
 
 
 @pytest.fixture(scope="module")
 def releases(real_nodes, tmp_path_factory):
-    """A directory with the release files of each version, in a subdirectory named after it."""
-    missing_tools = [tool for tool in TOOLS if shutil.which(tool) is None]
-    if missing := [*find_missing_programs(), *missing_tools]:
-        pytest.skip(f"not installed: {', '.join(missing)}")
-    directory = tmp_path_factory.mktemp("releases")
-    copy_checkout(directory / "source")
-    base = BaseImage(directory)
-    try:
-        for version in VERSIONS:
-            build_release(directory / "source", version, base).rename(directory / version)
-        yield directory
-    finally:
-        base.remove()
-        # The images are large.
-        shutil.rmtree(directory)
-
-
-def build_release(source, version, base):
-    commit_version(source, version)
-    environment = os.environ | {"BUILD_OPTIONS": base.options}
-    command = [sys.executable, "-m", "scripts.release.artifacts"]
-    result = subprocess.run(
-        command,
-        cwd=source,
-        env=environment,
-        capture_output=True,
-        text=True,
-        timeout=BUILD_TIMEOUT_S,
-        check=False,
-    )
-    assert result.returncode == 0, result.stdout + result.stderr
-    return source / "dist"
+    return ensure_releases(tmp_path_factory)
 
 
 def download_release(release, destination):
     """Copy a release's files next to earlier downloads, and to one for another architecture."""
     for architecture in ("amd64", "arm64"):
         (destination / f"thirdvote-{release.name}-{architecture}.oci.tar").touch()
-    for path in (release / "compose.yaml", *release.glob("*.oci.tar")):
+    for path in (release / "compose.yaml", find_image_file(release)):
         shutil.copy(path, destination)
 
 
@@ -132,7 +93,7 @@ def test_podman_runs_most_recently_loaded_release(releases):
         store = ("--root", f"{directory}/images", "--runroot", f"{directory}/run")
         try:
             for version in UPGRADE_AND_ROLLBACK:
-                (file,) = (releases / version).glob("*.oci.tar")
+                file = find_image_file(releases / version)
                 podman(*store, "load", "--input", file, seconds=BUILD_TIMEOUT_S)
                 result = podman(*store, "run", *options, image, "--version")
                 assert result.stdout.split()[-1] == version

@@ -7,9 +7,7 @@ import shutil
 import subprocess
 import time
 from pathlib import Path
-from unittest.mock import patch
 
-from scripts.release import image
 from tests.e2e.lab.arbitrator import STATUS_REQUEST, ThirdvoteArbitrator, is_responding
 
 ROOT = Path(__file__).parents[3]
@@ -27,13 +25,21 @@ DATA_DIR = "/var/lib/thirdvote"
 
 HARDENING_OPTIONS = ("--read-only", "--cap-drop", "ALL", "--security-opt", "no-new-privileges")
 # Options that the test host needs. By default, podman requests more open files than a host may
-# allow, and relies on systemd to run health checks.
+# allow, and relies on systemd to run health checks. In a job's container, it cannot create cgroups.
 TEST_HOST_OPTIONS = (
+    "--cgroups=disabled",
     "--ulimit",
     "nofile=1024:4096",
     "--ulimit",
     "nproc=4096:4096",
     "--no-healthcheck",
+)
+
+# These make the base like debian:bookworm-slim. Its size counts each time that an image is copied.
+SLIM_OPTIONS = (
+    *(f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in ("doc", "info", "locale", "man")),
+    "--dpkgopt=force-unsafe-io",
+    '--aptopt=Acquire::Languages "none"',
 )
 
 # A host with both versions of cgroups confuses podman, so hide v2 in a private mount namespace.
@@ -92,30 +98,22 @@ def _prepare_pip_volumes(pip_conf):
 
 
 class Image:
-    """An image of this checkout in podman, built as by `make release` but on a `BaseImage`."""
+    """The image in a release's `file`, loaded into podman."""
 
-    def __init__(self, folder):
-        self.base = BaseImage(folder)
+    def __init__(self, file):
+        self.file = file
         self.tag = f"localhost/thirdvote-test:{os.getpid()}"
-        environment = {"SOURCE_DATE_EPOCH": "1700000000", "BUILD_OPTIONS": self.base.options}
-        with patch.dict(os.environ, environment):
-            self.file, _ = image.build("1.0.0", "abc")
         result = podman("load", "--quiet", "--input", self.file, seconds=BUILD_TIMEOUT_S)
         loaded_name = result.stdout.split()[-1]
         podman("tag", loaded_name, self.tag)
         podman("rmi", loaded_name)
 
     def bytes_above_base(self):
-        return _get_image_size(self.tag) - _get_image_size(self.base.name)
+        size = int(podman("image", "inspect", "-f", "{{.Size}}", self.tag).stdout)
+        return size - ensure_base_archive().stat().st_size
 
     def remove(self):
-        self.file.unlink()
         podman("rmi", "--force", self.tag, check=False)
-        self.base.remove()
-
-
-def _get_image_size(name):
-    return int(podman("image", "inspect", "-f", "{{.Size}}", name).stdout)
 
 
 class ContainerArbitrator(ThirdvoteArbitrator):
@@ -180,8 +178,8 @@ def ensure_base_archive():
     """
     cache = Path(os.environ.get("TEST_ROOTS", "/var/cache/thirdvote-tests"))
     cache.mkdir(parents=True, exist_ok=True)
-    archive = cache / "bookworm-minbase.tar"
-    with (cache / "bookworm-minbase.lock").open("w") as lock:
+    archive = cache / "bookworm-slim.tar"
+    with (cache / "bookworm-slim.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not archive.exists():
             staging = archive.with_suffix(".new.tar")
@@ -191,7 +189,14 @@ def ensure_base_archive():
 
 
 def _bootstrap_debian(archive):
-    command = ["mmdebstrap", "--quiet", "--variant=minbase", "bookworm", str(archive)]
+    command = [
+        "mmdebstrap",
+        "--quiet",
+        "--variant=minbase",
+        *SLIM_OPTIONS,
+        "bookworm",
+        str(archive),
+    ]
     result = subprocess.run(
         command,
         capture_output=True,

@@ -3,11 +3,16 @@
 import json
 import re
 import shutil
-import subprocess
 import sys
-from pathlib import Path
+import time
 
-from tests.e2e.lab.docker_host import BASE_IMAGE, CLONE_COMMAND, HOST_NETWORK_OVERRIDE, DockerHost
+from tests.e2e.lab.docker_host import (
+    BASE_IMAGE,
+    CLONE_COMMAND,
+    EXEC_POLL_INTERVAL_S,
+    HOST_NETWORK_OVERRIDE,
+    DockerHost,
+)
 from tests.e2e.lab.group import GROUP_DNS_NAME, NAME_SERVER_PATH, wait
 from tests.e2e.lab.machine import Machine
 from tests.e2e.lab.namespaces import LabCommandError
@@ -48,8 +53,8 @@ class GroupHost(DockerHost):
             "arbitrators.example.com": GROUP_DNS_NAME,
         }
 
-    def build(self):
-        """Fill the build cache, and build a stand-in for the published image of etcd."""
+    def build_etcd_image(self):
+        """Build a stand-in for the published image of etcd."""
         (image,) = re.findall(r"\S+/etcd:\S+", read_marked_blocks()["start-etcd"])
         context = self.home / "etcd"
         context.mkdir()
@@ -59,12 +64,7 @@ class GroupHost(DockerHost):
             f'FROM {BASE_IMAGE}\nCOPY etcd etcdctl /usr/local/bin/\nCMD ["/usr/local/bin/etcd"]\n'
         )
         (context / "Dockerfile").write_text(dockerfile, encoding="ascii")
-        super().build(f"cd ~/etcd && docker build -t {image} .")
-
-    def copy_images_from(self, disk):
-        """Copy the images and the source from another host's folder. Both hosts must be off."""
-        for path in Path("lib/docker"), Path("root/source"):
-            subprocess.run(["cp", "-a", disk / path, self.folder / path.parent], check=True)
+        self.type_with_internet(f"cd ~/etcd && docker build -t {image} .")
 
     def power_on(self):
         super().power_on()
@@ -115,6 +115,18 @@ class GroupHost(DockerHost):
         return json.loads(status)["group"]
 
 
+def wait_patiently(condition, description):
+    """Like `wait`, for a condition that runs commands in containers."""
+
+    def check_and_pause():
+        result = condition()
+        if not result:
+            time.sleep(EXEC_POLL_INTERVAL_S)
+        return result
+
+    return wait(check_and_pause, description)
+
+
 def wait_for_leader(hosts):
     """Wait until one of the hosts is the leader, and return it."""
 
@@ -125,7 +137,7 @@ def wait_for_leader(hosts):
                 return host
         return None
 
-    return wait(find_leader, "an arbitrator leads")
+    return wait_patiently(find_leader, "an arbitrator leads")
 
 
 def start_name_server(switch, folder):

@@ -11,6 +11,7 @@ from tests.e2e.lab.container import CA_BUNDLE, ensure_base_archive
 from tests.e2e.lab.debian import remove_cgroup
 from tests.e2e.lab.machine import Machine
 from tests.e2e.lab.namespaces import Program
+from tests.e2e.lab.shared_build import build_once
 from tests.e2e.lab.source import copy_checkout
 from tests.e2e.lab.terminal import Terminal
 from tests.support.doc_commands import read_doc_commands
@@ -19,6 +20,11 @@ CLONE_COMMAND = "git clone ~/source thirdvote && cd thirdvote"
 
 BUILD_TIMEOUT_S = 900
 START_TIMEOUT_S = 60
+# Each poll with `docker exec` starts an interpreter, and slows down what it waits for.
+EXEC_POLL_INTERVAL_S = 1.0
+
+# Docker's animated progress display writes megabytes to the terminal during one build.
+PLAIN_OUTPUT_ENVIRONMENT = {"BUILDKIT_PROGRESS": "plain", "COMPOSE_ANSI": "never"}
 
 CGROUP_ROOT = Path("/sys/fs/cgroup")
 
@@ -45,6 +51,11 @@ for group in $(cut -d : -f 2 /proc/self/cgroup); do
 done
 """
 
+CGROUP_V2_SCRIPT = """
+mount -t sysfs sysfs /sys
+mount -t cgroup2 cgroup2 /sys/fs/cgroup
+"""
+
 # Store images as new installations of Docker 29 and later do.
 CONTAINERD_STORE_SCRIPT = """
 mkdir -p /etc/docker
@@ -60,7 +71,7 @@ NO_NETWORK_SETUP_OPTIONS = (
     "--ip-masq=false",
 )
 
-# A compose.override.yaml with which a build uses the cache that `DockerHost.build` has filled.
+# A compose.override.yaml with which a build uses the cache that `copy_build_cache` provides.
 HOST_NETWORK_OVERRIDE = "services:\n  thirdvote:\n    build:\n      network: host\n"
 
 # The name of the base image. The lab creates a stand-in with mmdebstrap.
@@ -71,14 +82,14 @@ def get_docker_skip_reason():
     """Return the reason to skip tests that need a Docker engine, or "" if they can run."""
     if shutil.which("mmdebstrap") is None:
         return "not installed: mmdebstrap; scripts/test-programs installs it"
+    return ""
+
+
+def has_cgroup_v1():
+    """Return whether this machine's cgroup v1 has the controllers that Docker needs."""
     hierarchies = Path("/proc/self/cgroup").read_text(encoding="ascii").splitlines()
     controllers = {name for line in hierarchies for name in line.split(":")[1].split(",")}
-    if missing := {"cpu", "devices", "memory"} - controllers:
-        return (
-            "the engine is set up for control groups of version 1, "
-            f"and this machine has none for {', '.join(sorted(missing))}"
-        )
-    return ""
+    return {"cpu", "devices", "memory"} <= controllers
 
 
 class DockerHost(Machine):
@@ -99,7 +110,7 @@ class DockerHost(Machine):
         return [
             *super()._prepare_root(),
             PRIVATE_DEV_SCRIPT,
-            CGROUP_V1_SCRIPT,
+            CGROUP_V1_SCRIPT if has_cgroup_v1() else CGROUP_V2_SCRIPT,
             self._image_store_script,
             f"mount --bind {self.home} /root",
             f"hostname {self.name}",
@@ -108,24 +119,41 @@ class DockerHost(Machine):
     def start_server(self):
         """Start the engine, which restarts earlier containers, and open the terminal."""
         self._start_engine(self.command("dockerd", *self.options))
-        self._terminal = Terminal(self)
+        self._terminal = Terminal(self, **PLAIN_OUTPUT_ENVIRONMENT)
 
-    def build(self, *extra_commands):
-        """Fill the engine's build cache, run `extra_commands`, and power off again.
+    def copy_build_cache(self, tmp_path_factory):
+        """Get ~/source, and an engine that has built its image before. The host must be off."""
+
+        def build(directory):
+            builder = DockerHost(self._switch, directory, self.suite)
+            copy_checkout(builder.source)
+            builder._write_base_archive()
+            builder.type_with_internet(
+                f"docker import base.tar {BASE_IMAGE} && rm base.tar",
+                "cd source && docker build -t cache -f packaging/container/Containerfile .",
+            )
+
+        self.copy_images_from(build_once(tmp_path_factory, f"docker-{self.suite}", build))
+
+    def copy_images_from(self, disk):
+        """Copy the images and the source from another host's folder. Both hosts must be off."""
+        for path in Path("lib/docker"), Path("root/source"):
+            subprocess.run(["cp", "-a", disk / path, self.folder / path.parent], check=True)
+
+    def type_with_internet(self, *lines):
+        """Power on, run the commands, and power off again.
 
         For this, the engine runs in the test host's network, because the lab's has no route out.
         """
-        copy_checkout(self.source)
         self.power_on()
-        nsenter = ["nsenter", "--target", str(self.pid), "--mount", "--pid", "--"]
-        self._start_engine([*nsenter, "dockerd", *NO_NETWORK_SETUP_OPTIONS])
-        self._terminal = Terminal(self)
-        self._write_base_archive()
-        self.type(f"docker import base.tar {BASE_IMAGE}")
-        self.type("cd source && docker build -t cache -f packaging/container/Containerfile .")
-        for command in extra_commands:
-            self.type(command)
-        self.power_off()
+        try:
+            nsenter = ["nsenter", "--target", str(self.pid), "--mount", "--pid", "--"]
+            self._start_engine([*nsenter, "dockerd", *NO_NETWORK_SETUP_OPTIONS])
+            self._terminal = Terminal(self, **PLAIN_OUTPUT_ENVIRONMENT)
+            for line in lines:
+                self.type(line)
+        finally:
+            self.power_off()
 
     def type(self, line, *answers):
         """Run a command from the docs, assert that it succeeds, and return its output.
@@ -150,6 +178,7 @@ class DockerHost(Machine):
         deadline = time.monotonic() + START_TIMEOUT_S
         while subprocess.run(probe, capture_output=True).returncode != 0:
             assert time.monotonic() < deadline, "the enrolment does not answer"
+            time.sleep(EXEC_POLL_INTERVAL_S)
         return self.type(line)
 
     def type_doc_block(self, name):
@@ -185,12 +214,12 @@ class DockerHost(Machine):
         while not self._is_engine_responding():
             assert engine.running, engine.log.read_text(errors="replace")[-4000:]
             assert time.monotonic() < deadline, "the engine does not answer"
-            time.sleep(0.1)
+            time.sleep(0.3)
 
     def _is_engine_responding(self):
-        result = subprocess.run(
-            self.command("docker", "info"), capture_output=True, env=self.environment(), check=False
-        )
+        # `docker info` would also start each of the client's plugins.
+        probe = self.command("docker", "version")
+        result = subprocess.run(probe, capture_output=True, env=self.environment(), check=False)
         return result.returncode == 0
 
     def _write_base_archive(self):
@@ -206,5 +235,7 @@ class DockerHost(Machine):
         super().end()
         if self._terminal is not None:
             self._terminal.close()
-        for cgroup in CGROUP_ROOT.glob(f"*/{self._cgroup_name}"):
-            remove_cgroup(cgroup)
+        # With cgroup v1, each controller has its own directory.
+        for pattern in (self._cgroup_name, f"*/{self._cgroup_name}"):
+            for cgroup in CGROUP_ROOT.glob(pattern):
+                remove_cgroup(cgroup)

@@ -22,8 +22,7 @@ def copy_checkout(folder):
     )
     if release.returncode == 0:
         subprocess.run(["tar", "-x", "-C", str(folder)], input=release.stdout, check=True)
-        _git(folder, "add", "--all")
-        _commit(folder, "the first release")
+        commit_all(folder, "the first release")
         _git(folder, "tag", "first")
         _git(folder, "rm", "-r", "--quiet", ".")
     run(["git", f"--git-dir={folder}/.git", f"--work-tree={ROOT}", "add", "--all"])
@@ -43,8 +42,12 @@ def commit_version(folder, version):
     entry = CHANGELOG_ENTRY.format(version)
     changelog.write_text(preamble + entry + marker + releases, encoding="utf-8")
 
-    _git(folder, "add", "--all")
-    _commit(folder, version)
+    commit_all(folder, version)
+
+
+def commit_all(repository, subject):
+    _git(repository, "add", "--all")
+    _commit(repository, subject)
 
 
 def _commit(repository, subject):
