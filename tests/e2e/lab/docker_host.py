@@ -137,8 +137,13 @@ class DockerHost(Machine):
 
     def copy_images_from(self, disk):
         """Copy the images and the source from another host's folder. Both hosts must be off."""
-        for path in Path("lib/docker"), Path("root/source"):
-            subprocess.run(["cp", "-a", disk / path, self.folder / path.parent], check=True)
+        subprocess.run(["cp", "-a", disk / "root/source", self.home], check=True)
+        storage = self.folder / "lib/docker"
+        storage.mkdir()
+        for path in (disk / "lib/docker").iterdir():
+            # The engine never changes a layer's files in place, so hard links can replace copies.
+            options = "-al" if path.name == "overlay2" else "-a"
+            subprocess.run(["cp", options, path, storage], check=True)
 
     def type_with_internet(self, *lines):
         """Power on, run the commands, and power off again.
