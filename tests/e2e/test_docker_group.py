@@ -58,8 +58,11 @@ def lab(real_nodes, tmp_path_factory):
             lab.hosts = [first_host]
             for node in lab.nodes:
                 use_name_server(node)
-            set_up_group(lab, directory)
-            yield lab
+            try:
+                set_up_group(lab, directory)
+                yield lab
+            finally:
+                machines += lab.hosts[1:]
     finally:
         for machine in machines:
             machine.end()
