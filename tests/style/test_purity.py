@@ -73,7 +73,7 @@ def walk_package(package):
     modules = [module for module in package_modules() if is_within(module.name, package)]
     assert modules, f"thirdvote.{package} does not exist"
     for module in modules:
-        for node in ast.walk(module.tree):
+        for node in module.nodes:
             yield module.path, node
 
 

@@ -2,7 +2,7 @@
 
 import ast
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, cached_property
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
@@ -18,14 +18,18 @@ class Module:
 
     path: Path
     name: str
-    tree: ast.Module
+
+    @cached_property
+    def nodes(self):
+        """All nodes of the syntax tree."""
+        return tuple(ast.walk(ast.parse(self.path.read_bytes())))
 
 
 @cache
 def package_modules():
-    """Return all modules of the `thirdvote` package, parsed."""
+    """Return all modules of the `thirdvote` package."""
     paths = sorted(PACKAGE.rglob("*.py"))
-    return tuple(Module(path, _module_name(path), ast.parse(path.read_bytes())) for path in paths)
+    return tuple(Module(path, _module_name(path)) for path in paths)
 
 
 def python_files():
