@@ -23,7 +23,10 @@ def measure_decision_delay_s(seed, setup):
     fault = Split(at=20 + seed / 20, sides=((2,), (ARBITRATOR, 1)))
     world = World(Schedule(seed, setup, faults=(fault,), until=100.0))
     world.engine.at(fault.at, lambda: happen(world, fault))
-    world.engine.run(100.0)
+    while world.reports.latest[2].quorate or world.engine.now <= fault.at:
+        assert world.failure is None
+        assert world.engine.now < 100.0, "node 2 is still quorate"
+        world.engine.run(world.engine.now + 1.0)
     ring = world.nodes[2].corosync.ring
     return next(
         change.at - ring.since

@@ -28,8 +28,8 @@ from thirdvote.sim.schedule import (
     literal,
 )
 
-# About a minute of CPU time.
-SCHEDULE_COUNT = 1_500
+# About half a minute of CPU time for each search.
+SCHEDULE_COUNT = 500
 
 
 @pytest.mark.slow

@@ -44,7 +44,7 @@ def cut_power_and_measure_wait(world, survivor, lost, *, echo_age_s=0.0, detecti
     world.pass_time(detection_s, survivor)
     survivor.membership(ring(1, 14), 1)
     start = world.now
-    while world.votes()[1] is not ACK:
+    while survivor.effective_vote is not ACK:
         world.pass_time(0.1)
         survivor.echo()
         assert world.now < start + 2 * HANG_S
