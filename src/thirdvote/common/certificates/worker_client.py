@@ -13,7 +13,6 @@ from typing import Any
 
 from thirdvote.common.certificates.expiry_warning import CertificateWarning
 from thirdvote.common.certificates.paths import SERVER_NICKNAME, PreviousCaFiles, ServerPaths
-from thirdvote.common.children import child_process
 
 # A call takes a fraction of a second, or a few seconds on a small board.
 WORKER_TIMEOUT_S = 60.0
@@ -92,4 +91,7 @@ def record_uses(data_dir: Path, control_socket: Path) -> None:
 
 
 def _call_worker(function: str, *arguments: object) -> Any:
+    # The worker imports this module too, and starts sooner without asyncio.
+    from thirdvote.common.children import child_process
+
     return child_process.call_in_subprocess(function, *arguments, timeout_s=WORKER_TIMEOUT_S)
