@@ -16,6 +16,7 @@ import pytest
 from tests.support.loop_clock import wait_until
 from tests.support.ports import free_port
 from tests.support.samples.certificate_requests import make_csr
+from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from thirdvote.common.certificates import cluster_certificates, revocation_list, server_certificates
 from thirdvote.common.children import enrolment_settings as settings_module
 from thirdvote.common.children.child_process import EventReporter
@@ -33,6 +34,12 @@ from thirdvote.enrolment import process
 from thirdvote.enrolment.context import EnrolmentContext
 from thirdvote.enrolment.process import EnrolmentServer, create_services
 from thirdvote.errors import UserError
+
+
+@pytest.fixture(autouse=True)
+def long_shutdown_timeout(monkeypatch):
+    """Let every endpoint stop completely, which may take long on a busy machine."""
+    monkeypatch.setattr(process, "SHUTDOWN_TIMEOUT_S", WAIT_TIMEOUT_S)
 
 
 class FakeService:

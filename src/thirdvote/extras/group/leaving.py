@@ -143,7 +143,7 @@ def _is_still_closed(data_dir: Path, state: GroupMembership) -> bool:
     Raises `UserError` if etcd cannot be queried, and `ValueError` if its stored URL is invalid.
     """
     with closing(EtcdClient(parse_etcd_url(state.ledger))) as client:
-        leaders = _read_leader_key(client)
+        leaders = _read_leader_key(client, LEADER_READ_TIMEOUT_S)
     return bool(leaders) and etcd_operations.has_closed(
         leaders[0], state.closed_term, state.closed_as or load_or_create_id(data_dir)
     )
@@ -199,7 +199,7 @@ def _check_same_group(old_ledger: str, client: EtcdClient, new_ledger: str) -> N
         # The old etcd may be lost, or may have moved to the new addresses.
         with suppress(EtcdError), closing(EtcdClient(old)) as old_client:
             old_leader = _read_leader_key(old_client, MIGRATION_TIMEOUT_S)
-        if not old_leader or old_leader == _read_leader_key(client):
+        if not old_leader or old_leader == _read_leader_key(client, LEADER_READ_TIMEOUT_S):
             return
     raise UserError(
         "the setting ledger names another etcd than before, "
@@ -208,9 +208,7 @@ def _check_same_group(old_ledger: str, client: EtcdClient, new_ledger: str) -> N
     )
 
 
-def _read_leader_key(
-    client: EtcdClient, timeout_s: float = LEADER_READ_TIMEOUT_S
-) -> tuple[KeyValue, ...]:
+def _read_leader_key(client: EtcdClient, timeout_s: float) -> tuple[KeyValue, ...]:
     """Read the leader key. The result has one element, or none if the key does not exist."""
 
     def read(group: Group) -> etcd_operations.RequestGenerator[tuple[KeyValue, ...]]:

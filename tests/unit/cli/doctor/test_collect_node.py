@@ -218,7 +218,16 @@ def test_collects_last_connection_error_from_log(tmp_path):
 
 
 def test_hung_daemons_time_out(tmp_path, monkeypatch):
-    monkeypatch.setattr(collect_node, "QUICK_TIMEOUT_S", 0.5)
+    real_run = collect_node.run_with_timeout
+
+    def run(host, *command, **options):
+        # Any other command could exceed a short timeout on a busy machine.
+        if command[0] in ("corosync-quorumtool", "corosync-qdevice-tool"):
+            assert options["timeout_s"] == collect_node.QUICK_TIMEOUT_S
+            options["timeout_s"] = 0.1
+        return real_run(host, *command, **options)
+
+    monkeypatch.setattr(collect_node, "run_with_timeout", run)
     host = fake_host(tmp_path, corosync_quorumtool="sleep 60", corosync_qdevice_tool="sleep 60")
 
     node = collect_node.collect_quick(host)
