@@ -45,7 +45,7 @@ def test_restart_does_not_shorten_the_wait(heuristics, restart):
 
 @pytest.mark.parametrize("reported", ["between rings", "in the new ring"])
 def test_heuristics_enabled_by_a_reload_lengthen_the_wait(reported):
-    """They can suspend the lost node's polls for half of `sync_timeout`, which adds 15 s to 10 s."""
+    """Without them, the wait is 10 s. They can suspend the lost node's polls for 15 s more."""
     world = VotingWorld(SAFE_SETTINGS)
     survivor, lost = world.connect_cluster(1, 2)
     if reported == "between rings":
