@@ -1,10 +1,10 @@
 """Tests that this version can continue an arbitrator group created by an earlier release."""
 
-import tarfile
 from contextlib import suppress
 
 import pytest
 
+from tests.compat.archives import unpack
 from tests.compat.make_group_data import GROUP
 from tests.compat.releases import COMPAT_DIR, RELEASES
 from tests.e2e.test_group import is_leader, wait
@@ -34,8 +34,7 @@ CASES = [
 @pytest.fixture
 def recording(release, tmp_path):
     """The directory with a release's etcd snapshot and data directory."""
-    with tarfile.open(COMPAT_DIR / release / "group.tar.gz") as archive:
-        archive.extractall(tmp_path / "recorded", filter="data")
+    unpack((COMPAT_DIR / release / "group.tar.gz").read_bytes(), tmp_path / "recorded")
     return tmp_path / "recorded"
 
 

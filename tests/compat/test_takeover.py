@@ -5,12 +5,11 @@ That release must open a ledger with a takeover mark, and a names file with `boo
 
 import asyncio
 import subprocess
-import tarfile
 from contextlib import ExitStack
-from io import BytesIO
 
 import pytest
 
+from tests.compat.archives import unpack
 from tests.e2e.test_group import wait
 from tests.style.tree import ROOT
 from tests.support.ports import free_port
@@ -26,12 +25,13 @@ RELEASE = "7306fce0"
 
 @pytest.fixture(scope="module")
 def released_source(tmp_path_factory):
-    result = subprocess.run(["git", "archive", RELEASE, "src"], cwd=ROOT, capture_output=True)
+    result = subprocess.run(
+        ["git", "archive", "--format=tgz", RELEASE, "src"], cwd=ROOT, capture_output=True
+    )
     if result.returncode:
         pytest.skip("this checkout lacks the commit of the release")
     directory = tmp_path_factory.mktemp("release")
-    with tarfile.open(fileobj=BytesIO(result.stdout)) as archive:
-        archive.extractall(directory, filter="data")
+    unpack(result.stdout, directory)
     return directory / "src"
 
 
