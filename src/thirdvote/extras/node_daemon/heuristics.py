@@ -35,11 +35,6 @@ from thirdvote.types import Heuristics
 # At shutdown, how long to wait for running commands after SIGTERM, and again after SIGKILL.
 TERMINATE_TIMEOUT_S = 1.0
 
-# With vfork, these versions block all threads until the program's file has been opened. Python's
-# documentation allows setting this private flag.
-if sys.version_info < (3, 11, 4):
-    subprocess._USE_VFORK = False  # type: ignore[misc]
-
 
 @dataclass(slots=True, eq=False)
 class _Command:
@@ -227,6 +222,10 @@ class HeuristicsRunner:
         program = argv[0]
         if not self._advanced.heuristics_use_execvp and "/" not in program:
             raise ValueError(f"no such file or directory, so write the full path of {program}")
+        # With vfork, these versions block all threads until the program's file has been opened.
+        # Python's documentation allows setting this private flag.
+        if sys.version_info < (3, 11, 4):
+            subprocess._USE_VFORK = False  # type: ignore[misc]
         return subprocess.Popen(
             argv,
             stdin=subprocess.DEVNULL,
