@@ -144,6 +144,7 @@ class FakeSmtpServer(FakeNotificationServer):
     def __init__(self, *address, certificate=None, login=None, **replies):
         self.certificate = certificate
         self.login = login
+        self.unknown_recipients = set()
         self.replies = {"QUIT": "221 bye", **replies}
         if login:
             self.replies["EHLO"] = "250-mail.example.org\r\n250 AUTH PLAIN"
@@ -171,6 +172,8 @@ class _SmtpHandler(socketserver.StreamRequestHandler):
             verb = line.split()[0].upper().decode()
             if verb in ("MAIL", "DATA") and self._needs_login:
                 self._reply("530 5.7.0 authentication required")
+            elif verb == "RCPT" and self._is_unknown_recipient(line):
+                self._reply("550 5.1.1 no such user")
             elif verb == "DATA":
                 self._receive_mail()
             elif verb == "AUTH" and self.server.receiver.login:
@@ -179,6 +182,10 @@ class _SmtpHandler(socketserver.StreamRequestHandler):
                 self._reply(self.server.receiver.replies.get(verb, "250 ok"))
             if verb == "STARTTLS" and not self._start_tls():
                 return
+
+    def _is_unknown_recipient(self, line):
+        address = line.decode().partition("<")[2].partition(">")[0]
+        return address in self.server.receiver.unknown_recipients
 
     def _check_login(self, line):
         _, user, password = b64decode(line.split()[2]).decode().split("\0")

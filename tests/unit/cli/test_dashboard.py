@@ -302,6 +302,17 @@ def test_status_counts_the_test_message_as_sent(tmp_path, capsys):
     assert "last message" in capsys.readouterr().out
 
 
+def test_status_shows_failed_test_despite_invalid_line(tmp_path, capsys):
+    with FakeWebhookServer() as webhook:
+        webhook.is_failing = True
+        arguments = ("--data", tmp_path, "--notify", f"typo\n{webhook.url()}")
+        assert run_thirdvote("notify", "test", *arguments) == 1
+    assert "invalid setting" in capsys.readouterr().out
+
+    run_thirdvote("notify", "status", *arguments)
+    assert "503" in capsys.readouterr().out
+
+
 def test_missing_target_hint_names_settings_page(tmp_path, capsys):
     run_thirdvote("notify", "status", "--data", tmp_path)
     assert "nobody gets notifications" in capsys.readouterr().out

@@ -91,7 +91,9 @@ def shorten(items: Sequence[MessageItem], dashboard_url: str, form: Form) -> Ren
 
     lines.append(footer)
     body = "\n".join(line for line in lines if line)
-    return RenderedMessage(TITLE_PREFIX + title, body, full.tone)
+    # The link may be what the service has rejected, so the later forms go without it.
+    link = full.link if form is Form.SHORT else ""
+    return RenderedMessage(TITLE_PREFIX + title, body, full.tone, link)
 
 
 def _build_footer(link: str, form: Form) -> str:

@@ -9,7 +9,7 @@ from thirdvote.common.system.tasks import wait_with_timeout
 from thirdvote.dashboard.context import DashboardContext
 from thirdvote.dashboard.live_state import Change
 from thirdvote.dashboard.notify.outbox import Outbox, run_sender
-from thirdvote.dashboard.notify.targets import Target, load_targets
+from thirdvote.dashboard.notify.targets import Target, collect_targets
 from thirdvote.errors import UserError
 
 FAILURE_IMPACT_TEXT = "not everybody gets notifications"
@@ -35,27 +35,32 @@ async def run(context: DashboardContext) -> None:
 
 async def _check_forever(context: DashboardContext, targets_changed: asyncio.Event) -> None:
     checked_targets: tuple[Target, ...] | None = None
-    errors = ""
-    hint = ""
+    url_errors: list[str] = []
     while True:
         targets_changed.clear()
-        try:
-            targets = await asyncio.to_thread(load_targets, context.settings)
-            if targets != checked_targets:
-                # A failure here is harmless: only `thirdvote notify status` reads the names.
-                with suppress(UserError):
-                    await asyncio.to_thread(Outbox(context.data).save_target_names, targets)
-                results = await run_sender(
-                    context.settings, "thirdvote.dashboard.notify.delivery:check_urls"
-                )
-                errors = "; ".join(
-                    f"{result.target}: {result.error}" for result in results if result.error
-                )
-                hint = "`thirdvote notify test` tries all URLs"
-                checked_targets = targets
-        except UserError as error:
-            errors = str(error)
-            hint = error.hint or ""
+        # An invalid line must not hide the other targets, or their problems.
+        errors: list[UserError] = []
+        targets = await asyncio.to_thread(collect_targets, context.settings, errors)
+        if targets != checked_targets:
+            url_errors = []
             checked_targets = None
-        context.report.set_invalid_setting(FAILURE_IMPACT_TEXT, errors, hint)
+            try:
+                url_errors = await _check_urls(context, targets)
+                checked_targets = targets
+            except UserError as error:
+                errors.append(error)
+        text = "; ".join([*map(str, errors[:1]), *url_errors])
+        hint = errors[0].hint if errors else "`thirdvote notify test` tries all URLs"
+        context.report.set_invalid_setting(FAILURE_IMPACT_TEXT, text, hint or "")
         await wait_with_timeout(targets_changed.wait(), POLL_INTERVAL_S)
+
+
+async def _check_urls(context: DashboardContext, targets: tuple[Target, ...]) -> list[str]:
+    """Return a line for each target whose URL is unusable."""
+    # A failure here is harmless: only `thirdvote notify status` reads the names.
+    with suppress(UserError):
+        await asyncio.to_thread(Outbox(context.data).save_target_names, targets)
+    if not targets:
+        return []
+    results = await run_sender(context.settings, "thirdvote.dashboard.notify.delivery:check_urls")
+    return [f"{result.target}: {result.error}" for result in results if result.error]

@@ -23,6 +23,7 @@ from thirdvote.dashboard.notify.alerts import Alert, NotificationKind
 from thirdvote.dashboard.notify.delivery import deliver
 from thirdvote.dashboard.notify.messages import MessageItem, build_test_message
 from thirdvote.dashboard.notify.outbox import (
+    MAX_MESSAGES_BEFORE_EMERGENCY,
     MAX_RETRY_S,
     MIN_RETRY_S,
     DeliveryResult,
@@ -48,6 +49,10 @@ def make_item(cluster="office"):
         title=f"{cluster}: node 2 is offline",
         lines=("since then",),
     )
+
+
+EMERGENCY = replace(make_item(), is_urgent=True, title="office: no quorum")
+RECOVERY = replace(EMERGENCY, is_well=True, title="office is healthy again")
 
 
 def enqueue(outbox, *items, at, targets=TARGETS):
@@ -145,6 +150,58 @@ def test_queue_is_bounded_and_dropped_with_its_target(outbox, monkeypatch):
     assert outbox.next_attempt_at() is None
 
 
+def test_full_queue_keeps_emergencies(outbox, monkeypatch):
+    monkeypatch.setattr(outbox_module, "MAX_QUEUED_MESSAGES", 3)
+    for number, item in enumerate([EMERGENCY, RECOVERY, make_item(), make_item(), make_item()]):
+        enqueue(outbox, item, at=float(number))
+    assert [message.time for message in outbox.get_due_messages(UNFILTERED, 9.0)] == [0.0, 3.0, 4.0]
+
+
+def deliver_items(outbox, *items):
+    """Queue a message for each item, and return the titles in the order of their delivery."""
+    sent = []
+    for item in items:
+        enqueue(outbox, item, at=1.0, targets=[UNFILTERED])
+    deliver_all(outbox, lambda url, message: sent.append(message.title.partition("Delayed: ")[2]))
+    return sent
+
+
+def test_emergency_keeps_its_place_in_a_short_queue(outbox):
+    items = [make_item(), RECOVERY, EMERGENCY]
+    assert deliver_items(outbox, *items) == [item.title for item in items]
+
+
+def test_emergency_skips_a_long_queue_and_stale_news(outbox):
+    others = [make_item("branch")] * MAX_MESSAGES_BEFORE_EMERGENCY
+    titles = deliver_items(outbox, *others, RECOVERY, EMERGENCY)
+
+    assert titles == [item.title for item in (EMERGENCY, *others)]
+    assert outbox.get_state(UNFILTERED).dropped
+
+
+def test_emergency_is_not_reduced_to_a_line_of_a_list(outbox):
+    enqueue(outbox, *map(make_item, "abc"), EMERGENCY, at=1.0)
+    first, second = outbox.get_due_messages(UNFILTERED, now=1.0)
+    assert first.items == (EMERGENCY,)
+    assert len(second.items) == 3
+
+
+def test_failed_test_is_stored_and_postpones_nothing(outbox):
+    enqueue(outbox, make_item(), at=1.0)
+    list(delivery.send_test_to_all(outbox, [UNFILTERED], "", lambda url, message: "refused"))
+
+    assert outbox.get_state(UNFILTERED).problem == "refused"
+    assert outbox.next_attempt_at() == 0.0
+
+
+@pytest.mark.parametrize(
+    ("clusters", "passes"), [([], True), (["office", "branch"], True), (["Branch"], False)]
+)
+def test_test_fails_if_the_filter_matches_no_cluster(outbox, clusters, passes):
+    (result,) = delivery.send_test_to_all(outbox, [BRANCH], "", lambda url, message: None, clusters)
+    assert (result.error is None) is passes
+
+
 def test_file_contains_no_secret_and_is_private(outbox):
     enqueue(outbox, make_item(), at=10.0)
     assert b"secret" not in outbox.path.read_bytes()
@@ -235,6 +292,21 @@ def test_slow_target_does_not_delay_others(outbox, monkeypatch):
     assert first_result == DeliveryResult("json (x, line 3)")
     assert DeliveryResult("json (x, line 1)", "no answer within 60 s") in later_results
     assert outbox.get_state(UNFILTERED).waiting == 1
+
+
+def test_hanging_target_does_not_delay_a_new_message(outbox, monkeypatch):
+    monkeypatch.setattr(delivery, "POLL_INTERVAL_S", 0.01)
+    arrived = threading.Event()
+
+    def send(url, message):
+        if url == URGENT.url:
+            arrived.set()
+            return None
+        enqueue(outbox, EMERGENCY, at=2.0, targets=[URGENT])
+        return None if arrived.wait(WAIT_TIMEOUT_S) else "Connection refused"
+
+    enqueue(outbox, make_item(), at=1.0)
+    assert [result.error for result in deliver_all(outbox, send)] == [None, None]
 
 
 def test_no_send_starts_that_could_exceed_batch_timeout(outbox, monkeypatch):

@@ -120,3 +120,16 @@ async def test_invalid_url_is_reported_until_corrected(tmp_path, in_process_send
     *_, report, _log_entry = dashboard.events
     assert "is neither a URL nor" in report["text"]
     assert "secret" not in str(dashboard.events)
+
+
+async def test_invalid_line_hides_no_other_problem(tmp_path, in_process_sender):
+    dashboard = create_dashboard(tmp_path, notify="typo\nsmoke://signal")
+    task = asyncio.create_task(url_check.run(dashboard.context))
+    await wait_until(lambda: dashboard.events)
+    task.cancel()
+    with suppress(asyncio.CancelledError):
+        await task
+
+    assert "line 1" in dashboard.events[0]["text"]
+    assert "line 2" in dashboard.events[0]["text"]
+    assert len(Outbox(tmp_path).get_all_states()) == 1

@@ -1,0 +1,223 @@
+"""Tests of what real apprise sends to each service, and of which responses count as a success."""
+
+import io
+import json
+from base64 import b64encode
+from dataclasses import replace
+from urllib.parse import parse_qsl
+
+import pytest
+from requests import Response
+
+from tests.support.fakes.notification_servers import FakeSmtpServer
+from thirdvote.dashboard.notify import responses
+from thirdvote.dashboard.notify.apprise_client import (
+    AppriseLogCapture,
+    find_url_error,
+    redact,
+    send,
+)
+from thirdvote.dashboard.notify.attempts import FinalFailure
+from thirdvote.dashboard.notify.messages import MessageItem, render
+
+DASHBOARD_URL = "https://nas.example.org:5480"
+LINK = f"{DASHBOARD_URL}/clusters/office"
+
+URGENT = MessageItem(cluster="office", is_urgent=True, is_well=False, title="office: no quorum")
+ROUTINE = replace(URGENT, is_urgent=False)
+RECOVERY = replace(URGENT, is_well=True)
+MESSAGE = render([URGENT], DASHBOARD_URL)
+
+NTFY = "ntfys://ntfy.example.org/topic"
+GOTIFY = "gotifys://push.example.org/token"
+PUSHOVER = f"pover://{'u' * 30}@{'t' * 30}"
+TELEGRAM = f"tgram://123456789:{'t' * 35}"
+WEBHOOK = "jsons://hooks.example.org/path"
+MAIL = "mailto://127.0.0.1:1?from=me@example.org"
+API_URLS = [
+    NTFY,
+    GOTIFY,
+    "hassios://home.example.org/token",
+    "mmosts://chat.example.org/token",
+    "apprises://apprise.example.org/key",
+]
+WEB_PAGE = "<!DOCTYPE html>\n<html><body>Log in</body></html>"
+
+
+class FakeInternet:
+    """Takes the place of the network. `respond` returns a request's status, headers and body."""
+
+    def __init__(self):
+        self.requests = []
+        self.respond = lambda request: (200, {}, "{}")
+
+    def send(self, adapter, request, **options):
+        self.requests.append(request)
+        response = Response()
+        response.status_code, headers, body = self.respond(request)
+        response.headers.update(headers)
+        response.raw = io.BytesIO(body.encode())
+        response.url = request.url
+        response.request = request
+        return response
+
+    def receive(self, url, *items):
+        """Send a message with these items, and return its request."""
+        assert send(url, render(items, DASHBOARD_URL)) is None
+        return self.requests.pop()
+
+
+@pytest.fixture(autouse=True)
+def internet(apprise_log, monkeypatch):
+    AppriseLogCapture()
+    fake = FakeInternet()
+    monkeypatch.setattr(responses, "_original_send", fake.send)
+    return fake
+
+
+@pytest.mark.parametrize(
+    ("item", "ntfy", "gotify", "pushover"),
+    [(URGENT, "max", 8, "1"), (ROUTINE, None, 5, "0"), (RECOVERY, "low", 3, "-1")],
+    ids=["urgent", "routine", "recovery"],
+)
+def test_priority_follows_the_news(internet, item, ntfy, gotify, pushover):
+    for url in (NTFY, "https://ntfy.sh/topic"):
+        headers = internet.receive(url, item).headers
+        assert (headers.get("X-Priority"), headers["X-Click"]) == (ntfy, LINK)
+    assert json.loads(internet.receive(GOTIFY, item).body)["priority"] == gotify
+    fields = dict(parse_qsl(internet.receive(PUSHOVER, item).body))
+    assert (fields["priority"], fields["url"]) == (pushover, LINK)
+
+
+def test_recovery_does_not_make_routine_news_loud(internet):
+    assert "X-Priority" not in internet.receive(NTFY, RECOVERY, ROUTINE).headers
+
+
+def test_options_in_the_url_win(internet):
+    headers = internet.receive(f"{NTFY}?Priority=low&tags=bell&click=https://x.org", URGENT).headers
+    assert [headers[name] for name in ("X-Priority", "X-Tags", "X-Click")] == [
+        "low",
+        "bell",
+        "https://x.org",
+    ]
+
+
+def test_link_that_needs_encoding_leads_to_overview(internet):
+    request = internet.receive(NTFY, replace(URGENT, cluster="büro"))
+    assert request.headers["X-Click"] == DASHBOARD_URL
+
+
+@pytest.mark.parametrize("url", [*API_URLS, WEBHOOK])
+@pytest.mark.parametrize("status", [301, 302, 303])
+def test_redirect_that_loses_the_message_fails(internet, url, status):
+    redirect = (status, {"Location": "https://login.example.org/"}, "")
+    internet.respond = lambda request: redirect if request.body else (200, {}, "{}")
+    assert send(url, MESSAGE) == responses.REDIRECT_TEXT
+
+
+@pytest.mark.parametrize(
+    ("status", "error"), [(301, responses.REDIRECT_TO_HTTPS_TEXT), (308, None)]
+)
+def test_redirect_to_https_must_keep_the_message(internet, status, error):
+    redirect = (status, {"Location": "https://ntfy.example.org/"}, "")
+    internet.respond = lambda request: redirect if "http:" in request.url else (200, {}, "{}")
+    assert send("ntfy://ntfy.example.org/topic", MESSAGE) == error
+
+
+@pytest.mark.parametrize("url", [*API_URLS, WEBHOOK])
+def test_web_page_is_no_confirmation(internet, url):
+    internet.respond = lambda request: (200, {}, WEB_PAGE)
+    error = send(url, MESSAGE)
+
+    assert error == responses.WEB_PAGE_TEXT
+    # A webhook may have processed the message, so a retry could repeat it.
+    assert isinstance(error, FinalFailure) is (url == WEBHOOK)
+
+
+@pytest.mark.parametrize("body", ["", "ok", '{"echo": "<html>"}'])
+def test_webhook_may_label_its_response_as_html(internet, body):
+    internet.respond = lambda request: (200, {"Content-Type": "text/html"}, body)
+    assert send(WEBHOOK, MESSAGE) is None
+
+
+def test_pushover_without_a_device_fails(internet):
+    body = '{"info":"no active devices to send to","status":1}'
+    internet.respond = lambda request: (200, {}, body)
+    assert send(PUSHOVER, MESSAGE) == responses.NO_DEVICE_TEXT
+
+
+@pytest.mark.parametrize(("chats", "is_final"), [("41/42", True), ("42/43", True), ("42", False)])
+def test_failure_is_final_if_another_chat_succeeds(internet, chats, is_final):
+    def respond(request):
+        return 403 if int(json.loads(request.body)["chat_id"]) == 42 else 200, {}, "{}"
+
+    internet.respond = respond
+    error = send(f"{TELEGRAM}/{chats}", MESSAGE)
+
+    assert "403" in error
+    assert isinstance(error, FinalFailure) is is_final
+
+
+@pytest.mark.parametrize(
+    "recipients",
+    [
+        "to=gone@example.org,admin@example.org",
+        "to=admin@example.org,gone@example.org",
+        "to=admin@example.org&cc=gone@example.org",
+        "to=gone@example.org&bcc=admin@example.org",
+    ],
+)
+def test_failure_is_final_if_another_mailbox_succeeds(recipients):
+    with FakeSmtpServer() as smtp:
+        smtp.unknown_recipients = {"gone@example.org"}
+        error = send(f"mailto://127.0.0.1:{smtp.port}?from=me@example.org&{recipients}", MESSAGE)
+
+    assert len(smtp.messages) == 1
+    assert "550" in error
+    assert isinstance(error, FinalFailure)
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        f"{MAIL}&to=admin@example.org,root@nas",
+        f"{MAIL}&to=root@nas%20admin@example.org",
+        f"{MAIL}&to=admin@example.org,root",
+        f"{MAIL}&to=admin@example.org;other@example.org",
+        f"{MAIL}&to=admin@example.org&to=other@example.org",
+        f"{MAIL}&to=admin@example.org&cc=other@example.org,root@nas",
+        "mailto://127.0.0.1:1/admin@example.org/root?from=me@example.org",
+        f"{TELEGRAM}/",
+        f"{NTFY}/no.topic",
+        "ntfy://nas:8080",
+    ],
+)
+def test_recipient_that_apprise_skips_is_reported(url):
+    assert find_url_error(url)
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        MAIL,
+        f"{MAIL}&to=Admin+pve@example.org,%20other@example.org&bcc=third@example.org",
+        f"{MAIL}&to=Jo%20Doe%20%3Cjo@example.org%3E;format=text",
+        f"{TELEGRAM}/42/-43",
+        f"{NTFY}/other",
+        "ntfy://topic",
+        PUSHOVER,
+        *API_URLS,
+    ],
+)
+def test_valid_recipients_are_accepted(url):
+    assert find_url_error(url) is None
+
+
+@pytest.mark.parametrize(
+    "url", ["mailto://me:p%40ss%20word@h", "mailto://h?user=me&pass=p%40ss%20word"]
+)
+@pytest.mark.parametrize("login", [b"\0me\0p@ss word", b"p@ss word", b"me:p@ss word"])
+@pytest.mark.parametrize("part", [slice(None), slice(1, None), slice(-2)])
+def test_login_in_base64_is_redacted(url, login, part):
+    quoted = b64encode(login).decode()[part]
+    assert redact(f"535 rejected: AUTH {quoted}", url) == "535 rejected: AUTH …"
