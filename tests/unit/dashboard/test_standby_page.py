@@ -127,9 +127,10 @@ def test_unknown_host_name_needs_the_token(tmp_path, path):
     dashboard = create_dashboard(tmp_path, stands_by=True)
     dashboard.context.live_state.group = as_standby()
     reader = {"Authorization": f"Bearer {create_read_token(tmp_path)}"}
-    client = TestClient(make_app(dashboard.context), "http://rebind.example.com")
+    client = TestClient(make_app(dashboard.context), "https://rebind.example.com")
 
     assert client.get(path).status_code == 421
+    assert "IP address" in client.get(path).text
     assert client.get(path, headers=reader).status_code in (200, 503)
     assert client.get("/healthz").status_code == 200
 
