@@ -6,6 +6,7 @@ change the quorum device's timeout. This module only builds strings, and runs no
 
 from __future__ import annotations
 
+import ipaddress
 import re
 import shlex
 from collections.abc import Collection
@@ -27,6 +28,11 @@ SSH_PORT = 22
 ADDRESS_PLACEHOLDER = "ADDRESS-OF-THIS-HOST"
 
 PERMANENT_ADDRESS_HINT = "To change the address permanently, set `enroll-address` in the settings"
+
+# The addresses and names that Tailscale, NetBird and NordVPN's Meshnet assign. Other VPNs use
+# ordinary private addresses, and cannot be recognized.
+_VPN_NETWORKS = ("100.64.0.0/10", "fd7a:115c:a1e0::/48")
+_VPN_SUFFIXES = (".ts.net", ".tailscale.net", ".netbird.cloud", ".netbird.selfhosted", ".nord")
 
 # Removes the certificates that a failed setup has left on a node.
 CLEANUP_COMMAND = "rm -rf /etc/corosync/qdevice/net/nssdb"
@@ -148,6 +154,8 @@ def advise_on_dashboard_address(line: str, browser_host: str, guessed: bool) -> 
             f"browser, such as localhost. Either {reopen}, or replace {ADDRESS_PLACEHOLDER} with "
             r"that address. In a URL, put an IPv6 address between \[ and \]"
         )
+    if _is_vpn_host(browser_host):
+        return _vpn_warning(browser_host)
     if _is_ip_address(browser_host):
         return _reachability_hint(browser_host)
     if _is_hard_to_resolve(browser_host):
@@ -160,7 +168,15 @@ def advise_on_dashboard_address(line: str, browser_host: str, guessed: bool) -> 
 def _reachability_hint(host: str) -> str:
     return (
         f"the nodes will connect to {host}. If they reach the arbitrator at another address, "
-        "change it in the command"
+        "for example because this one belongs to a VPN, change it in the command"
+    )
+
+
+def _vpn_warning(host: str, alternatives: str = "") -> str:
+    return (
+        f"warning: {host} seems to belong to a VPN, so the vote would depend on that VPN running "
+        "on every node. If the nodes can reach the arbitrator without it, put the arbitrator's IP "
+        f"address on the local network{alternatives} into the command instead"
     )
 
 
@@ -176,6 +192,8 @@ def advise_on_address(host: str, guessed: bool, others: Collection[str] = ()) ->
             f"warning: on another host, {host} is that host itself. Unless a tunnel leads from "
             f"there to this one, {fix}. {PERMANENT_ADDRESS_HINT}"
         )
+    if _is_vpn_host(host):
+        return _vpn_warning(host, alternatives)
     if _is_hard_to_resolve(host):
         return (
             f"warning: nodes often cannot resolve a name like {host}. Unless `getent hosts "
@@ -192,17 +210,25 @@ def _is_ip_address(host: str) -> bool:
     return ":" in host or re.fullmatch(r"[0-9.]+", host) is not None
 
 
+def _is_vpn_host(host: str) -> bool:
+    try:
+        address = ipaddress.ip_address(host)
+    except ValueError:
+        return host.lower().rstrip(".").endswith(_VPN_SUFFIXES)
+    return any(address in ipaddress.ip_network(network) for network in _VPN_NETWORKS)
+
+
 def _is_hard_to_resolve(host: str) -> bool:
     """Return whether `host` is a name that a desktop computer resolves, but a node often does not.
 
-    Proxmox VE uses only DNS and /etc/hosts. Names in .local need mDNS, names in .ts.net need
-    Tailscale, and names without a dot need NetBIOS or a matching search domain.
+    Proxmox VE uses only DNS and /etc/hosts. Names in .local need mDNS, and names without a dot need
+    NetBIOS or a matching search domain.
     """
     name = host.lower().rstrip(".")
     # The placeholder and IPv6 addresses have no dot either, but are not names.
     if host == ADDRESS_PLACEHOLDER or ":" in name:
         return False
-    return "." not in name or name.endswith((".local", ".ts.net"))
+    return "." not in name or name.endswith(".local")
 
 
 def warn_about_foreign_address(host: str, local_addresses: Collection[str]) -> str:

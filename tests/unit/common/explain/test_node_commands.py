@@ -77,13 +77,27 @@ def test_loopback_address_has_a_warning(host):
     assert warning == ""
 
 
-@pytest.mark.parametrize("host", ["nas.local", "NAS.Local", "diskstation", "nas.tail1234.ts.net"])
+@pytest.mark.parametrize("host", ["nas.local", "NAS.Local", "diskstation"])
 @pytest.mark.parametrize("guessed", [True, False])
 def test_name_that_nodes_may_not_resolve_has_a_warning(host, guessed):
     line = node_commands.join_command(f"https://{host}:5443/join", "KEY", "TOKEN")
     _, warning = describe_join_command(line, guessed, others=["192.0.2.20"])
     assert warning.startswith("warning: nodes often cannot resolve")
     assert "the IP address of this host (192.0.2.20)" in warning
+
+
+@pytest.mark.parametrize(
+    "host", ["NAS.tail1234.ts.net", "nas.netbird.cloud", "100.101.2.3", "fd7a:115c:a1e0::7"]
+)
+def test_vpn_address_has_a_warning(host):
+    placeholder = node_commands.ADDRESS_PLACEHOLDER
+    notes = [
+        node_commands.advise_on_address(host, guessed=False),
+        node_commands.advise_on_dashboard_address(host, "192.0.2.20", guessed=True),
+        node_commands.advise_on_dashboard_address(placeholder, host, guessed=True),
+    ]
+    for note in notes:
+        assert note.startswith(f"warning: {host} seems to belong to a VPN")
 
 
 @pytest.mark.parametrize(
