@@ -168,7 +168,11 @@ class SettingsPage:
         if failure := await heartbeat.send(self._context, url):
             raise UserError(f"the test request failed: {failure}")
         await asyncio.to_thread(write_saved, self._settings, SAVED_HEARTBEAT_FILE, f"{url}\n")
-        return "the test request succeeded, and the heartbeat URL is saved"
+        # Healthchecks also confirms a request that the check's own rules make it ignore.
+        return (
+            "the test request succeeded, and the heartbeat URL is saved. Check that its monitor "
+            "is now up"
+        )
 
     async def _remove_heartbeat(self, fields: Fields) -> str:
         await asyncio.to_thread(write_saved, self._settings, SAVED_HEARTBEAT_FILE, "")

@@ -105,20 +105,31 @@ class FakeWebhookServer(FakeNotificationServer):
 
 
 class FakeHeartbeatServer(FakeNotificationServer):
-    """Records the path of each GET request. While `gate` is cleared, it does not respond."""
+    """Records the path of each GET request. While `gate` is cleared, it does not respond.
+
+    It responds with `body`, or redirects to the path that `redirects` has for the requested one.
+    """
 
     def _create_server(self):
         receiver = self
         self.gate = threading.Event()
         self.gate.set()
+        self.body = b""
+        self.redirects = {}
 
         class Handler(BaseHTTPRequestHandler):
             def do_GET(self):
                 receiver.on_message({"path": self.path})
                 receiver.gate.wait()
                 with suppress(OSError):  # The client may have given up.
-                    self.send_response(503 if receiver.is_failing else 200)
+                    if self.path in receiver.redirects:
+                        self.send_response(302)
+                        self.send_header("Location", receiver.redirects[self.path])
+                    else:
+                        self.send_response(503 if receiver.is_failing else 200)
+                    self.send_header("Content-Type", "text/html")
                     self.end_headers()
+                    self.wfile.write(receiver.body)
 
             def log_message(self, *_):
                 pass
