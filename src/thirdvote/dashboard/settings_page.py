@@ -31,7 +31,6 @@ from thirdvote.dashboard.notify import saved_targets
 from thirdvote.dashboard.notify.email_form import ENCRYPTIONS, build_email_url, find_recipients
 from thirdvote.dashboard.notify.outbox import Outbox, send_test_to_new_url
 from thirdvote.dashboard.notify.targets import Target, collect_targets
-from thirdvote.dashboard.notify.url_hints import adapt_hint_to_email_form
 from thirdvote.dashboard.pages.rendering import render_page, render_public
 from thirdvote.dashboard.pages.routes import REFRESH_HEADER
 from thirdvote.dashboard.saved_urls import write_saved
@@ -131,19 +130,18 @@ class SettingsPage:
         return RedirectResponse(SETTINGS_PATH, HTTPStatus.SEE_OTHER)
 
     async def _add_email(self, fields: Fields) -> str:
-        await self._test_and_save(build_email_url(fields), is_email_form=True)
+        await self._test_and_save(build_email_url(fields))
         return "the test email was sent, and the target is saved. Check that the email has arrived"
 
     async def _add_service(self, fields: Fields) -> str:
         await self._test_and_save(fields.get("url", "").strip())
         return "the test message was sent, and the target is saved. Check that it has arrived"
 
-    async def _test_and_save(self, url: str, is_email_form: bool = False) -> None:
+    async def _test_and_save(self, url: str) -> None:
         """Send a test message to `url` and save it, or raise `UserError`."""
         await asyncio.to_thread(saved_targets.check_new_url, self._settings, url)
         if error := await send_test_to_new_url(self._settings, url):
-            reason = adapt_hint_to_email_form(error) if is_email_form else error
-            raise UserError(f"the test message could not be sent: {reason}")
+            raise UserError(f"the test message could not be sent: {error}")
         async with self._write_lock:
             await asyncio.to_thread(saved_targets.add_target, self._settings, url)
         self._context.live_state.publish_targets_change()

@@ -173,8 +173,9 @@ def check_known(data: Path, control: Path, cluster: str) -> None:
 
 def describe_name_conflict(data: Path, control: Path, cluster: str) -> str:
     """Return a warning if the cluster name is in use, or else an empty string."""
+    replace_hint = "add --replace, or select the dashboard's option to revoke previous certificates"
     try:
-        check_name_is_free(data, control, cluster, "add --replace")
+        check_name_is_free(data, control, cluster, replace_hint)
     except UserError as error:
         return error.with_hint
     return ""

@@ -34,6 +34,9 @@ _DOMAIN_PATTERN = rf"{_LABEL_PATTERN}(?:\.{_LABEL_PATTERN}){{0,20}}"
 # This omits "%", because Apprise decodes addresses twice.
 _ADDRESS_RE = re.compile(rf"[A-Za-z0-9_][A-Za-z0-9._+=-]{{0,63}}@{_DOMAIN_PATTERN}")
 
+# The options that `build_email_url` writes, in its order.
+_FORM_URL_RE = re.compile(r"mailtos?://[^?]+\?to=[^&]+&from=thirdvote%20%3C[^&]+&smtp=")
+
 
 def build_email_url(fields: Mapping[str, str]) -> str:
     """Return the URL for a submitted form.
@@ -77,6 +80,11 @@ def build_email_url(fields: Mapping[str, str]) -> str:
         options["verify"] = "no"
     host = f"[{server}]" if _is_ipv6_address(server) else server
     return f"{encryption.scheme}://{login}{host}:{port}?{urlencode(options, quote_via=quote)}"
+
+
+def is_from_email_form(url: str) -> bool:
+    """Return whether `build_email_url` has made `url`, so that its owner has never seen it."""
+    return _FORM_URL_RE.match(url) is not None
 
 
 def find_recipients(url: str) -> list[str]:

@@ -1,7 +1,8 @@
 """Verify the certificates of mail servers, which old versions of apprise fail to do.
 
 Before 2.0, as in Debian 12 and 13, apprise sends the password to a mail server with any
-certificate. This module patches `smtplib` so that it verifies the certificate by default.
+certificate. This module patches `smtplib` so that it verifies the certificate by default. The
+patched classes also record why they fail (see `smtp_failures.py`), which every version needs.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import ssl
 from contextvars import ContextVar
 from typing import Any
 
-FIRST_VERIFYING_APPRISE_MAJOR = 2
+from thirdvote.dashboard.notify.smtp_failures import RecordingSMTP
 
 # This can differ between URLs. Each is used in a thread of its own, and so has its own context.
 _should_verify: ContextVar[bool] = ContextVar("verifies", default=True)
@@ -35,13 +36,13 @@ def _create_ssl_context() -> ssl.SSLContext:
     return context
 
 
-class _VerifyingSMTP(smtplib.SMTP):
+class _VerifyingSMTP(RecordingSMTP):
     def starttls(self, *args: Any, **kwargs: Any) -> tuple[int, bytes]:
         kwargs.setdefault("context", _create_ssl_context())
         return super().starttls(*args, **kwargs)
 
 
-class _VerifyingSMTPS(smtplib.SMTP_SSL):
+class _VerifyingSMTPS(smtplib.SMTP_SSL, RecordingSMTP):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         kwargs.setdefault("context", _create_ssl_context())
         super().__init__(*args, **kwargs)
