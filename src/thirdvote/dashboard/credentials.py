@@ -337,6 +337,8 @@ class Session:
     # Form results that have not been displayed yet.
     notices: list[Any] = field(default_factory=list)
     enrolment: EnrolmentProgress | None = None
+    # The password from an email form that has failed, keyed by its server. It has at most one item.
+    mail_passwords: dict[str, str] = field(default_factory=dict, repr=False)
 
     def has_expired(self, now: float) -> bool:
         is_idle = now - self.last_active_at >= SESSION_IDLE_TIMEOUT_S

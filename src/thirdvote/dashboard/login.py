@@ -183,11 +183,7 @@ class LoginViews:
     async def _redeem_setup_code(self, request: Request, fields: dict[str, str]) -> Response:
         """Set the first password if the form has the right setup code."""
         if not await self._setup_code.is_available():
-            message = (
-                "the setup code works only on an arbitrator that has never been used, and only "
-                "while that arbitrator is responding"
-            )
-            return self._login_page(request, ENROLL_PATH, message, HTTPStatus.FORBIDDEN)
+            return self._no_setup_code_page(request)
 
         show_error = partial(self._setup_code_page, request, "/")
         # This reveals nothing about the code, so a mistyped password does not count as an attempt.
@@ -207,6 +203,9 @@ class LoginViews:
             self._auth.warn_once("the dashboard password cannot be set", error)
             return await show_error(_NOT_SAVED_TEXT, HTTPStatus.SERVICE_UNAVAILABLE)
 
+        if not await self._setup_code.is_available():
+            # Another submission, such as the first click of a double click, has used the code.
+            return self._no_setup_code_page(request)
         self._report.warning(
             "a login to the dashboard was refused: wrong setup code",
             address=get_principal(request).address,
@@ -269,10 +268,27 @@ class LoginViews:
             next=next_path,
             message=message,
             may_read=principal.may_read,
-            can_log_in=principal.can_log_in,
+            can_log_in=self._has_password(),
             had_password=had_password,
             command=DASHBOARD_COMMAND,
         )
+
+    def _no_setup_code_page(self, request: Request) -> Response:
+        """Render the login page for someone who has sent a setup code when none is offered."""
+        message = (
+            "the setup code works only on an arbitrator that has never been used, and only "
+            "while that arbitrator is responding"
+        )
+        if self._has_password():
+            message = "the password is already set. Log in with it"
+        return self._login_page(request, ENROLL_PATH, message, HTTPStatus.FORBIDDEN)
+
+    def _has_password(self) -> bool:
+        # Unlike `Principal.can_log_in`, this sees a password that was set during the request.
+        try:
+            return bool(self._auth.credentials.password_id)
+        except UserError:
+            return False
 
     async def _setup_code_page(
         self, request: Request, next_path: str, message: str, status: HTTPStatus = HTTPStatus.OK
@@ -283,6 +299,7 @@ class LoginViews:
             "password.html",
             status,
             key="",
+            is_retry=status is not HTTPStatus.OK,
             message=message,
             min_length=MIN_SECRET_LENGTH,
             log_hint=find_log_hint(),

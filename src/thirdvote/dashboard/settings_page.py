@@ -2,6 +2,9 @@
 
 A URL is saved only after a successful test. It is never displayed again and cannot be edited, so
 nobody can redirect a stored password to another server.
+
+A form that has failed is displayed again without its secrets. The session keeps the password of the
+email form for the next attempt, but only for the same server.
 """
 
 from __future__ import annotations
@@ -9,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import hmac
 import secrets
+import unicodedata
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -27,6 +31,7 @@ from thirdvote.core.settings.options import parse_heartbeat_url
 from thirdvote.dashboard import heartbeat
 from thirdvote.dashboard.actions import FormResult, audit
 from thirdvote.dashboard.context import DashboardContext, get_principal, get_session, read_form
+from thirdvote.dashboard.credentials import Session
 from thirdvote.dashboard.notify import saved_targets
 from thirdvote.dashboard.notify.email_form import ENCRYPTIONS, build_email_url, find_recipients
 from thirdvote.dashboard.notify.outbox import Outbox, send_test_to_new_url
@@ -71,6 +76,7 @@ class FailedForm:
     name: str = ""
     error: UserError | None = None
     entered: Fields = field(default_factory=dict)
+    has_kept_password: bool = False
 
 
 class Form(NamedTuple):
@@ -114,8 +120,10 @@ class SettingsPage:
                 hint="log in to the dashboard",
             )
 
-        fields = await read_form(request)
+        fields = {name: _clean_pasted(text) for name, text in (await read_form(request)).items()}
         form_name = fields.get("form", "")
+        if form_name == "email":
+            fields["password"] = _keep_mail_password(session, fields)
         try:
             if form_name not in self._forms:
                 raise UsageError("there is no such form", "reload the page")
@@ -124,8 +132,10 @@ class SettingsPage:
                 notice = await form.handler(fields)
         except UserError as error:
             values = {name: value for name, value in fields.items() if name not in SECRET_FIELDS}
-            failed = FailedForm(form_name, error, values)
+            failed = FailedForm(form_name, error, values, bool(fields.get("password")))
             return await self._render(request, failed, HTTPStatus.BAD_REQUEST)
+        if form_name == "email":
+            session.mail_passwords = {}
         session.notices.append(FormResult(notice))
         return RedirectResponse(SETTINGS_PATH, HTTPStatus.SEE_OTHER)
 
@@ -225,6 +235,29 @@ class SettingsPage:
         if result is None:
             return HeartbeatRow(host, is_saved)
         return HeartbeatRow(host, is_saved, format_iso(result.requested_at), result.error)
+
+
+def _clean_pasted(text: str) -> str:
+    """Replace no-break spaces and remove invisible characters, which come from copying a web page.
+
+    No field can use them: even a mail password must be ASCII.
+    """
+    visible = "".join(char for char in text if unicodedata.category(char) != "Cf")
+    return "".join(" " if unicodedata.category(char) == "Zs" else char for char in visible)
+
+
+def _keep_mail_password(session: Session, fields: Fields) -> str:
+    """Return the password for an email form, and keep it for the next attempt.
+
+    If the field is empty, the password of the previous attempt with this server applies.
+    """
+    server = fields.get("server", "").strip().lower()
+    password = fields.get("password", "")
+    # Without a user name, the form asks for no login at all.
+    if not password and fields.get("user", "").strip():
+        password = session.mail_passwords.get(server, "")
+    session.mail_passwords = {server: password}
+    return password
 
 
 def settings_routes(context: DashboardContext) -> list[Route]:

@@ -115,6 +115,52 @@ def test_failure_keeps_all_fields_except_the_password(admin):
     assert admin.target_urls() == []
 
 
+def test_second_attempt_reuses_the_password(admin):
+    with FakeSmtpServer(login=(USER, PASSWORD)) as smtp:
+        failed = admin.add_email(smtp, recipients="admin")
+        saved = admin.add_email(smtp, password="")
+        later = admin.add_email(smtp, password="", recipients="other@example.org")
+
+    assert "password is kept" in failed.text
+    assert_no_secrets(failed.text)
+    assert saved.status_code == 200
+    assert "login is incomplete" in form_error(later)
+
+
+def test_kept_password_is_not_sent_to_another_server(admin):
+    with FakeSmtpServer(login=(USER, PASSWORD)) as smtp:
+        admin.add_email(smtp, recipients="admin")
+        response = admin.add_email(smtp, server="localhost", password="")
+
+    assert "login is incomplete" in form_error(response)
+    assert "password is kept" not in response.text
+
+
+def test_kept_password_is_dropped_with_the_user_name(admin):
+    with FakeSmtpServer() as smtp:
+        assert "leave User name empty" in form_error(admin.add_email(smtp))
+        assert admin.add_email(smtp, user="", password="").status_code == 200
+
+
+def test_invisible_characters_from_copying_are_cleaned(admin):
+    with FakeSmtpServer(login=(USER, "aaaa bbbb cccc")) as smtp:
+        response = admin.add_email(
+            smtp, user=f"\u200e{USER}", password="aaaa\xa0bbbb\u202fcccc\u200b"
+        )
+    assert response.status_code == 200
+
+
+def test_target_saved_during_its_test_is_a_success(admin):
+    """The second request of a double click finds that the first one has saved the target."""
+    with FakeWebhookServer() as webhook:
+        settings = admin.dashboard.context.settings
+        webhook.reject = lambda title, text: add_target(settings, webhook.url())
+        response = admin.submit("service", url=webhook.url())
+
+    assert "the target is saved" in response.text
+    assert admin.target_urls() == [webhook.url()]
+
+
 @pytest.mark.parametrize("password", ["a1b", "abcd  efgh", r"it's\Secret99", '"it\'s"'])
 def test_password_in_the_servers_reply_is_hidden(admin, password):
     with FakeSmtpServer(login=(USER, "another")) as smtp:

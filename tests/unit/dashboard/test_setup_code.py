@@ -102,7 +102,15 @@ def test_only_one_of_two_concurrent_submissions_succeeds(harness):
         # Without a shared portal, each request would have its own event loop.
         harness.browser.portal = portal
         responses = pool.map(harness.submit, [code, code], [DASHBOARD_PASSWORD, "other words here"])
-        assert sorted(response.status_code for response in responses) == [303, 403]
+        first, second = sorted(responses, key=lambda response: response.status_code)
+
+    assert (first.status_code, second.status_code) == (303, 403)
+    assert "already set" in second.text
+    assert 'autocomplete="current-password"' in second.text
+
+
+def test_failed_form_asks_for_the_code_again(harness):
+    assert "Enter the code" in harness.submit(harness.fetch_code(), again="other words").text
 
 
 @pytest.mark.parametrize("separator", ["-", "", " "])

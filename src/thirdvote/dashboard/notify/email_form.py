@@ -124,10 +124,12 @@ def _format_login(user: str, password: str) -> str:
             "the login is incomplete",
             "enter both a user name and a password, or neither if the server needs no login",
         )
-    if not (user + password).isascii():
-        # Python's smtplib encodes the login as ASCII.
+    # Python's smtplib encodes the login as ASCII.
+    if not user.isascii():
+        raise UsageError("the user name can contain only ASCII characters", "check it for a typo")
+    if not password.isascii():
         raise UsageError(
-            "the user name and the password can contain only ASCII characters",
+            "the password can contain only ASCII characters",
             "change the password, or create an app password for thirdvote",
         )
     # Apprise decodes a password here once, but one in the option `pass` twice.

@@ -23,12 +23,15 @@ MAX_URL_LENGTH = 4_000
 
 def check_new_url(settings: Settings, url: str) -> None:
     """Check that `url` could be saved, so that no test message is sent in vain."""
+    if _is_listed(settings, url):
+        raise UsageError("this target is already in the list", "send a test message to check it")
     _build_text_with(settings, url)
 
 
 def add_target(settings: Settings, url: str) -> None:
-    """Append `url` to the saved targets."""
-    write_saved(settings, SAVED_TARGETS_FILE, _build_text_with(settings, url))
+    """Append `url` to the saved targets, unless a repeated click has saved it during its test."""
+    if not _is_listed(settings, url):
+        write_saved(settings, SAVED_TARGETS_FILE, _build_text_with(settings, url))
 
 
 def remove_target(settings: Settings, target: Target) -> None:
@@ -46,6 +49,11 @@ def remove_target(settings: Settings, target: Target) -> None:
     write_saved(settings, SAVED_TARGETS_FILE, "".join(f"{line}\n" for line in kept_lines))
 
 
+def _is_listed(settings: Settings, url: str) -> bool:
+    # The errors are ignored here: the dashboard already reports invalid lines and settings.
+    return any(target.url == url for target in collect_targets(settings, errors=[]))
+
+
 def _build_text_with(settings: Settings, url: str) -> str:
     """Return the text of the file with `url` as its last line."""
     if len(url) > MAX_URL_LENGTH:
@@ -55,10 +63,6 @@ def _build_text_with(settings: Settings, url: str) -> str:
             "this is not a single complete URL",
             "add one service at a time, for example ntfys://ntfy.sh/my-topic. Write a space as %20",
         )
-    # The errors are ignored here: the dashboard already reports invalid lines and settings.
-    existing = collect_targets(settings, errors=[])
-    if any(target.url == url for target in existing):
-        raise UsageError("this target is already in the list", "send a test message to check it")
 
     lines = [*read_saved(settings, SAVED_TARGETS_FILE).splitlines(), url]
     text = "".join(f"{line}\n" for line in lines)

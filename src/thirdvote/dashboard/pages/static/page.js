@@ -77,8 +77,9 @@ function localizeTimes(root, selector = "time[data-show]") {
 function patchElement(current, target) {
   if (current.isEqualNode(target)) return;
   for (const { name } of [...current.attributes]) {
-    // Keep a <details> element open if the user has opened it.
-    if (!target.hasAttribute(name) && name !== "open") current.removeAttribute(name);
+    // Keep a <details> element open if the user has opened it, and a submitted form busy.
+    const isSetByUser = name === "open" || name === "aria-busy";
+    if (!target.hasAttribute(name) && !isSetByUser) current.removeAttribute(name);
   }
   for (const { name, value } of target.attributes) {
     if (current.getAttribute(name) !== value) current.setAttribute(name, value);
