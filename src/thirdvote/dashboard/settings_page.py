@@ -33,8 +33,9 @@ from thirdvote.dashboard.actions import FormResult, audit
 from thirdvote.dashboard.context import DashboardContext, get_principal, get_session, read_form
 from thirdvote.dashboard.credentials import Session
 from thirdvote.dashboard.notify import saved_targets
-from thirdvote.dashboard.notify.email_form import ENCRYPTIONS, build_email_url, find_recipients
+from thirdvote.dashboard.notify.email_form import ENCRYPTIONS, build_email_url
 from thirdvote.dashboard.notify.outbox import Outbox, send_test_to_new_url
+from thirdvote.dashboard.notify.target_labels import find_service, shorten_address
 from thirdvote.dashboard.notify.targets import Target, collect_targets
 from thirdvote.dashboard.pages.rendering import render_page, render_public
 from thirdvote.dashboard.pages.routes import REFRESH_HEADER
@@ -54,7 +55,9 @@ class TargetRow:
     """A line in the list of notification targets."""
 
     state: Notified
-    recipients: list[str]
+    service: str
+    # The recipients, or a shortened address. Empty for a visitor who is not logged in.
+    address: str
     # Identifies the target in its "Remove" form. Empty if it comes from the settings.
     handle: str
 
@@ -191,21 +194,22 @@ class SettingsPage:
         return hmac.new(self._handle_key, target.url.encode(), "sha256").hexdigest()
 
     async def _render(self, request: Request, failed: FailedForm, status: HTTPStatus) -> Response:
+        is_logged_in = get_session(request) is not None
         return render_page(
             self._context.live_state,
             request,
             "settings.html",
             SETTINGS_PATH,
             status,
-            targets=await asyncio.to_thread(self._list_targets),
+            targets=await asyncio.to_thread(self._list_targets, is_logged_in),
             heartbeats=self._list_heartbeats(),
             encryptions=ENCRYPTIONS,
             failed=failed,
-            is_logged_in=get_session(request) is not None,
+            is_logged_in=is_logged_in,
             is_refresh=REFRESH_HEADER in request.headers,
         )
 
-    def _list_targets(self) -> list[TargetRow]:
+    def _list_targets(self, is_logged_in: bool) -> list[TargetRow]:
         """List the valid targets. Every page already shows a notice about invalid ones."""
         rows = []
         for target in collect_targets(self._settings, errors=[]):
@@ -214,7 +218,8 @@ class SettingsPage:
             except UserError:
                 state = Notified(name=target.name, problem="its last result cannot be read")
             handle = self._get_handle(target) if target.is_saved else ""
-            rows.append(TargetRow(state, find_recipients(target.url), handle))
+            address = shorten_address(target.url) if is_logged_in else ""
+            rows.append(TargetRow(state, find_service(target.url), address, handle))
         return rows
 
     def _list_heartbeats(self) -> list[HeartbeatRow]:

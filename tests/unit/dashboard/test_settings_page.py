@@ -366,6 +366,17 @@ def test_reader_sees_neither_forms_nor_recipients(admin):
     assert "example.org" not in page
 
 
+def test_only_an_administrator_sees_a_shortened_topic(tmp_path):
+    admin = Admin(tmp_path, notify="ntfy://nas.example.org/k7qsecret-token")
+    page = admin.browser.get("/settings").text
+    readers_page = TestClient(admin.app).get("/settings").text
+
+    assert "ntfy <bdi>nas.example.org/k7q…</bdi>" in page
+    assert_no_secrets(page)
+    assert "example.org" not in readers_page
+    assert "k7q" not in readers_page
+
+
 def test_changes_require_a_password_login(admin, tmp_path):
     token = create_write_token(tmp_path)
     with FakeWebhookServer() as webhook:
