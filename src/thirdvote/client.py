@@ -233,6 +233,11 @@ class Client:
         """Set the display name of a node in cluster `name`. An empty `called` removes it."""
         return self._request(acts.NAME_NODE, name, body=shapes.NameNode(node=node, name=called))
 
+    def set_may_be_off(self, name: str, node: int, allowed: bool = True) -> shapes.MayBeOff:
+        """Set whether a node of cluster `name` may be shut down without an alert."""
+        body = shapes.SetMayBeOff(node=node, allowed=allowed)
+        return self._request(acts.MAY_BE_OFF, name, body=body)
+
     def forget(self, name: str) -> None:
         """Remove a cluster that has no connected nodes from the list of clusters."""
         self._request(acts.FORGET, name)

@@ -27,6 +27,7 @@ from tests.support.ports import free_port
 from tests.support.servers.arbitrator_process import (
     WAIT_TIMEOUT_S,
     arbitrator_process,
+    ring,
     run_failing_arbitrator,
 )
 from tests.support.servers.etcd import needs_etcd, run_etcd
@@ -120,14 +121,17 @@ def test_second_arbitrator_accepts_nodes_of_the_first(start, etcd, tmp_path):
             assert copy.stat().st_mode & 0o777 == 0o600
 
 
-def test_reported_timeouts_survive_a_leader_change(start, etcd, tmp_path):
+def test_timeouts_and_switches_survive_a_leader_change(start, etcd, tmp_path):
     first = wait_until_leader(start("a", etcd.url("times")))
     copy_group_key(first, tmp_path / "b")
     second = start("b", etcd.url("times"))
-    with ControlClient(first.control_path) as client:
+    context = first.client_context("pair")
+    with first.node() as node, ControlClient(first.control_path) as client:
+        node.join(b"pair", 1, context)
+        node.send_node_lists(ring(1, 1), configured=(1, 2), members=(1,))
+        client.request({"command": "may-be-off", "cluster": "pair", "node": 2})
         times = {"token": 5000, "timeout": 2000, "sync_timeout": 30_000, "wait_for_all": False}
         client.request({"command": "tell-times", "cluster": "pair", "times": times})
-    context = first.client_context("pair")
     names_file = second.data / "names.jsonl"
     wait(lambda: names_file.exists() and '"token": 5000' in names_file.read_text())
 
@@ -137,6 +141,7 @@ def test_reported_timeouts_survive_a_leader_change(start, etcd, tmp_path):
     with second.node() as node:
         node.join(b"pair", 1, context)
         assert second.clusters()["pair"]["times"]["token_ms"] == 5000
+        assert second.clusters()["pair"]["may_be_off"] == [2]
 
 
 def test_arbitrator_with_another_ca_is_rejected(start, etcd, tmp_path):

@@ -69,6 +69,7 @@ CONTROL_REPLIES: Mapping[str, dict[str, Any]] = {
     },
     "snapshot": {"snapshot": {"clusters": []}},
     "release": {"released": [2]},
+    "may-be-off": {"may_be_off": [2]},
     "forget-arbitrator": {},
     "revoke": {
         "revoked": [{"serial_number": "1", "cluster": "office", "valid_until": NOW}],

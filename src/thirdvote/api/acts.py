@@ -77,6 +77,16 @@ NAME_NODE = Act(
     problems={**NOT_DONE, **NO_CLUSTER},
 )
 
+MAY_BE_OFF = Act(
+    name="may-be-off",
+    path="/clusters/{cluster}/may-be-off",
+    about="Sets whether a node may be shut down without an alert, as `thirdvote may-be-off` does",
+    parameters=(NAME,),
+    body=shapes.SetMayBeOff,
+    answer=shapes.MayBeOff,
+    problems={**NOT_DONE, **NO_CLUSTER},
+)
+
 FORGET: Act[dict[str, Any]] = Act(
     name="forget",
     method="DELETE",

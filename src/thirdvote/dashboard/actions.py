@@ -160,6 +160,23 @@ class ActionHandlers:
             await self._context.history.set_node_names(cluster, result.names)
         return result
 
+    async def set_may_be_off(
+        self, principal: Principal, cluster: str, body: shapes.SetMayBeOff
+    ) -> shapes.MayBeOff:
+        rule = "may be off" if body.allowed else "must be on"
+        async with self._audit(principal, f"record that node {body.node} {rule}", cluster):
+            self._require_cluster(cluster)
+            request = {
+                "command": "may-be-off",
+                "cluster": cluster,
+                "node": body.node,
+                "allowed": body.allowed,
+                "by": f"{principal.name} ({principal.address})",
+            }
+            result = from_json(shapes.MayBeOff, await self._context.arbitrator.request(request))
+        self._context.live_state.set_may_be_off(cluster, result.may_be_off)
+        return result
+
     async def revoke(self, principal: Principal, body: shapes.Revoke) -> shapes.Revoked:
         async with self._audit(principal, f"revoke the certificate {body.certificate!a:.100}"):
             request = {
@@ -278,6 +295,12 @@ def _released_notice(result: shapes.Released) -> FormResult:
     return FormResult(text, result.nodes, hint=result.to_do)
 
 
+def _may_be_off_notice(result: shapes.MayBeOff) -> FormResult:
+    if not result.may_be_off:
+        return FormResult("all nodes must be on")
+    return FormResult("may be off", result.may_be_off)
+
+
 def _revoked_notice(result: shapes.Revoked) -> FormResult:
     if len(result.revoked) == 1:
         return FormResult("the certificate is revoked")
@@ -310,6 +333,7 @@ ACTIONS = (
         ActionHandlers.name_node,
         lambda _: FormResult("the name is saved"),
     ),
+    Action(acts.MAY_BE_OFF, "/act/may-be-off", ActionHandlers.set_may_be_off, _may_be_off_notice),
     Action(acts.REVOKE, "/act/revoke", ActionHandlers.revoke, _revoked_notice),
     Action(
         acts.FORGET,

@@ -175,6 +175,18 @@ class LiveState:
             )
         self._publish(Change((name,)))
 
+    def set_may_be_off(self, name: str, node_ids: tuple[int, ...]) -> None:
+        """Apply the switches at once. An offline cluster is assessed with the next snapshot."""
+        previous = self.clusters.get(name)
+        if previous is None:
+            return
+        if previous.cluster is None:
+            self.clusters[name] = replace(previous, may_be_off=node_ids)
+        else:
+            cluster = replace(previous.cluster, may_be_off=node_ids)
+            self.clusters[name] = _build_view(cluster, previous.seen_at)
+        self._publish(Change((name,)))
+
     def publish_event(self, event: Event) -> None:
         self._publish(Change(event=event))
 
@@ -201,7 +213,10 @@ class LiveState:
         else:
             # Its last node left while the arbitrator was building the snapshot.
             offline = Absent(
-                name=name, nodes=tuple(list_nodes_by_id(previous)), names=previous.names
+                name=name,
+                nodes=tuple(list_nodes_by_id(previous)),
+                names=previous.names,
+                may_be_off=previous.may_be_off,
             )
             view = _build_offline_view(offline, taken_at)
         self.clusters[name] = view
@@ -227,6 +242,7 @@ def _build_view(cluster: Cluster, seen_at: str) -> ClusterView:
         seen_at=seen_at,
         cluster=cluster,
         names=cluster.names,
+        may_be_off=cluster.may_be_off,
     )
 
 
@@ -239,4 +255,5 @@ def _build_offline_view(offline: Absent, seen_at: str) -> ClusterView:
         seen_at=since,
         cluster=None,
         names=offline.names,
+        may_be_off=offline.may_be_off,
     )

@@ -90,6 +90,7 @@ from thirdvote.sim.schedule import (
     Setup,
     Shutdown,
     Split,
+    StopDaemon,
 )
 from thirdvote.sim.world import World
 from thirdvote.types import (
@@ -171,6 +172,7 @@ class IncidentPlayer:
         # Events that the dashboard has not polled yet.
         self._unpolled_events: list[dict[str, Any]] = []
         self._names = NodeNameRegistry(Settings())
+        self._may_be_off: dict[str, tuple[int, ...]] = {}
         self._disk_error: LedgerError | None = None
         self._warnings: list[CertificateWarning] = []
         self._polled_at = 0.0
@@ -262,7 +264,12 @@ class IncidentPlayer:
         self._rejections.known_clusters.clock = self.wall_time_s
         self._rejections.known_clusters.restore(dict(known_clusters), 0.0)
         self._offline_clusters = OfflineClusters(
-            SimpleNamespace(rejections=self._rejections, names=self._names, now=self.wall_time_s),
+            SimpleNamespace(
+                rejections=self._rejections,
+                names=self._names,
+                metadata=SimpleNamespace(may_be_off=self._may_be_off),
+                now=self.wall_time_s,
+            ),
             None,
         )
         self._started_at = self._now
@@ -443,7 +450,12 @@ class IncidentPlayer:
                 )
                 clusters.append(
                     self._names.annotate_cluster(
-                        replace(snapshot, name=site.name, unconnected=disconnected)
+                        replace(
+                            snapshot,
+                            name=site.name,
+                            unconnected=disconnected,
+                            may_be_off=self._may_be_off.get(site.name, ()),
+                        )
                     )
                 )
         return clusters
@@ -549,6 +561,11 @@ class IncidentPlayer:
             ha_guests=True,
         )
         site.world = World(Schedule(len(self._sites), setup, (), 0.0))
+
+    def allow_off(self, node: str) -> None:
+        site = next(site for site in self._sites if node in site.nodes)
+        allowed = self._may_be_off.get(site.name, ())
+        self._may_be_off[site.name] = (*allowed, site.nodes.index(node) + 1)
 
     def use_three_arbitrators(self) -> None:
         self._arbitrator_count = 3
@@ -714,6 +731,11 @@ ACTIONS: tuple[tuple[str, Callable[..., Any]], ...] = (
     (
         r"thirdvote-take-over marks the configuration of (\S+)",
         lambda player, node: player.take_over(node, needs_vote=False),
+    ),
+    (r"(\S+) may be off", IncidentPlayer.allow_off),
+    (
+        r"the daemon of (\S+) is stopped",
+        lambda player, node: player._inject_on_nodes(StopDaemon, node),
     ),
     (r"the arbitrator is restarted", IncidentPlayer.restart),
     (

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from thirdvote.api.shapes import Cluster, ClusterTimes, Condition
-from thirdvote.common.explain.cluster_health import configured_nodes, needs_attention
+from thirdvote.common.explain.cluster_health import configured_nodes
 from thirdvote.common.explain.pmxcfs_divergence import recommend_boot_guard
 from thirdvote.core.model.node_names import join_words
 from thirdvote.core.portable.bootstrap_command import TUNE_HINT
@@ -62,7 +62,7 @@ def advise_on_boot_guard(cluster: Cluster, condition: Condition) -> str:
     It replaces `advise_on_timeouts`, which recommends the same command.
     """
     # During an outage, it would distract from the next step, and `tune` needs all nodes.
-    if needs_attention(condition):
+    if condition.problems or condition.warning:
         return ""
     recommendation = recommend_boot_guard(cluster)
     if not recommendation or not advise_on_timeouts(cluster):

@@ -26,12 +26,12 @@ This module does no I/O, and takes the current time as an argument.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from math import inf
 
-from thirdvote.common.explain.cluster_state import rank_causes
+from thirdvote.common.explain.cluster_state import MAX_DAEMON_START_S, MAX_SHUTDOWN_S, rank_causes
 from thirdvote.core.model.event_details import DisconnectKind
 from thirdvote.core.model.events import EventKind, LogEvent
 
@@ -149,6 +149,8 @@ class Incident:
     timeline: tuple[TimelineEntry, ...]
     # The longest time during which no node had quorum.
     without_quorum_s: float
+    # The nodes whose daemon was stopped, and that may still be shutting down or starting.
+    in_transition: frozenset[int] = frozenset()
 
     @property
     def last_began(self) -> float:
@@ -159,11 +161,45 @@ class Incident:
     @property
     def is_planned(self) -> bool:
         """Whether nodes were only shut down, and no running node was left without quorum."""
-        kinds = {entry.kind for entry in self.timeline}
+        kinds = {
+            IncidentKind.SHUT_DOWN if self.is_part_of_power_cycle(entry) else entry.kind
+            for entry in self.timeline
+        }
         cause_kinds = kinds & CAUSES
         if not cause_kinds or not cause_kinds <= {IncidentKind.SHUT_DOWN, IncidentKind.OFF}:
             return False
         return IncidentKind.OFF in cause_kinds or IncidentKind.NO_QUORUM not in kinds
+
+    def is_routine(self, may_be_off: Collection[int]) -> bool:
+        """Return whether nothing happened except clean shutdowns of nodes that may be off."""
+        causes = [entry for entry in self.timeline if entry.kind in CAUSES]
+        return self.is_planned and all(set(entry.nodes) <= set(may_be_off) for entry in causes)
+
+    def is_part_of_power_cycle(self, entry: TimelineEntry) -> bool:
+        """Return whether an entry reports a clean shutdown, or the start after it.
+
+        A host stops the daemon before its guests, and starts it after Corosync. If either gap is
+        longer than the settle time, the timeline says that the daemon was not running.
+        """
+        if entry.kind is not IncidentKind.NO_DAEMON:
+            return entry.kind is IncidentKind.SHUT_DOWN
+        return all(self._is_gap_expected(entry, node_id) for node_id in entry.nodes)
+
+    def _is_gap_expected(self, gap: TimelineEntry, node_id: int) -> bool:
+        """Return whether a shutdown or a start explains why a node ran without its daemon."""
+        entries = [
+            entry
+            for entry in self.timeline
+            if node_id in entry.nodes and (entry.kind in CAUSES or entry.kind is IncidentKind.BACK)
+        ]
+        index = entries.index(gap)
+        if index + 1 == len(entries):
+            return node_id in self.in_transition
+        end = entries[index + 1]
+        if end.kind is IncidentKind.SHUT_DOWN:
+            return end.at - gap.at < MAX_SHUTDOWN_S
+        was_off = index > 0 and entries[index - 1].kind is IncidentKind.SHUT_DOWN
+        return was_off and end.kind is IncidentKind.BACK and end.at - gap.at < MAX_DAEMON_START_S
 
 
 def build_incidents(
@@ -263,6 +299,14 @@ class _Loss:
             self.disconnect_kind, is_reachable=not self.is_unreachable, has_returned=has_returned
         )
         return IncidentKind(ranked[0])
+
+    def is_in_transition(self, now: float) -> bool:
+        """Return whether the node may still be shutting down, or starting after a shutdown."""
+        if self.disconnect_kind is not DisconnectKind.STOPPED:
+            return False
+        if self.return_entry is not None:
+            return now < self.return_entry.at + MAX_DAEMON_START_S
+        return now < self.entry.at + MAX_SHUTDOWN_S
 
 
 @dataclass(slots=True)
@@ -416,7 +460,11 @@ class _IncidentTracker:
             self._longest_outage_s = max(self._longest_outage_s, now - self._outage.entry.at)
         if not self._timeline.published:
             return tuple(self._finished)
-        return (*self._finished, self._build_incident(ended=None))
+        in_transition = frozenset(
+            node_id for node_id, loss in self._losses.items() if loss.is_in_transition(now)
+        )
+        ongoing = replace(self._build_incident(ended=None), in_transition=in_transition)
+        return (*self._finished, ongoing)
 
     def _on_restart(self, event: LogEvent) -> None:
         self._nodes = {}
@@ -463,7 +511,7 @@ class _IncidentTracker:
         if self._configured and node_id not in self._configured:
             return
 
-        disconnect_kind = event.details.disconnect_kind
+        disconnect_kind = event.details.likely_ending
         was_alone = node.ring == {node_id}
         self._record_loss(
             node_id,
@@ -567,6 +615,10 @@ class _IncidentTracker:
     def _mark_unreachable(self, loss: _Loss, node_id: int, at: float, due: float) -> None:
         """Revise the loss of a disconnected node that the other nodes have now lost, too."""
         loss.is_unreachable = True
+        # A stop of the daemon long ago does not explain why the node is gone now.
+        is_stop_stale = (
+            loss.disconnect_kind is DisconnectKind.STOPPED and not loss.is_in_transition(at)
+        )
         # The node left the cluster one detection time before the others noticed it.
         left_at = at - self._detection_s
         if self._detection_s:
@@ -576,7 +628,7 @@ class _IncidentTracker:
             first_entry = loss.entry
             loss.entry = self._timeline.add(IncidentKind.LOST, {node_id}, left_at, due)
             loss.entry.was_inquorate = first_entry.was_inquorate
-        loss.entry.kind = loss.kind
+        loss.entry.kind = IncidentKind.UNSEEN if is_stop_stale else loss.kind
 
     def _record_reachable(self, node_id: int, at: float) -> None:
         """Add an entry if an unreachable node is back in the cluster, but still disconnected."""

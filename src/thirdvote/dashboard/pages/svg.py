@@ -5,7 +5,7 @@ A cluster diagram looks like this. `cli/clusters.py` draws the same in the termi
         ◆        The arbitrator, filled while a node has its vote.
       ╱   ╲      Thick: the vote. Thin: only a connection. Dashed: no connection.
      ●━━━━━●     Filled: quorate. Hollow: inquorate. Dashed outline: offline.
-    pve1   pve2  An unnamed node has its ID inside the circle.
+    pve1   pve2  Grey: off as planned. An unnamed node has its ID inside the circle.
 
 Elements have CSS classes, and get their colours from the stylesheet. The images are hidden from
 screen readers, because the adjacent text says the same. This module does no I/O.
@@ -112,7 +112,7 @@ class _NodeGlyph:
     title: str
     x: float
     partition: Partition | None
-    # The CSS class: "quorate", "stopped" (running, but inquorate), "lost" or "unknown".
+    # The CSS class: "quorate", "stopped" (running, but inquorate), "lost", "off" or "unknown".
     kind: str
 
 
@@ -130,7 +130,7 @@ def draw(diagram: ClusterDiagram, names: tuple[NodeName, ...] = ()) -> Markup:
         *(
             _draw_arbitrator_link(glyph, middle, diagram)
             for glyph in glyphs
-            if glyph.kind != "lost"
+            if glyph.kind not in ("lost", "off")
         ),
         *(_draw_link(left, right) for left, right in pairwise(glyphs)),
         _draw_arbitrator(middle, diagram.arbitrator, has_vote),
@@ -197,6 +197,8 @@ def _order_nodes(diagram: ClusterDiagram) -> list[_NodeGlyph]:
     def make_glyph(node: int, partition: Partition | None, kind: str) -> _NodeGlyph:
         if node in diagram.stopped:
             kind = "stopped"
+        elif node in diagram.off:
+            kind = "off"
         return _NodeGlyph(node, caption="", title="", x=0.0, partition=partition, kind=kind)
 
     groups = []
@@ -227,7 +229,7 @@ def _draw_link(left: _NodeGlyph, right: _NodeGlyph) -> Markup:
 def _link_class(left: _NodeGlyph, right: _NodeGlyph) -> str:
     if left.partition is not None and left.partition is right.partition:
         return f"link {left.kind}"
-    return "link quiet" if {"lost", "unknown"} & {left.kind, right.kind} else "link cut"
+    return "link quiet" if {"lost", "off", "unknown"} & {left.kind, right.kind} else "link cut"
 
 
 def _draw_arbitrator_link(glyph: _NodeGlyph, middle: float, diagram: ClusterDiagram) -> Markup:

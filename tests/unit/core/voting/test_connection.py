@@ -3,7 +3,8 @@
 import pytest
 
 from tests.support.fakes.world import SAFE_SETTINGS, VotingWorld, ring, with_limits
-from thirdvote.core.voting.connection import DeadlineHeap
+from tests.unit.core.voting.nodes import connected
+from thirdvote.core.voting.connection import DeadlineHeap, was_served_in_time
 from thirdvote.core.voting.interface import ConnectionEnd, HandshakeCompleted, Stopping
 from thirdvote.types import Lease
 
@@ -167,3 +168,15 @@ def test_rescheduling_does_not_grow_heap():
 
     assert len(deadlines._entries) <= 66  # The heap is rebuilt above 2 entries per key plus 64.
     assert deadlines.earliest() == 1e9 - 9_999
+
+
+@pytest.mark.parametrize(
+    ("closed_at", "delivered", "expected"),
+    [(107.99, True, True), (107.99, False, False), (100.01, True, False)],
+    ids=["just before an echo", "reply not delivered", "echo was held up"],
+)
+def test_close_is_a_probable_stop_only_if_echoes_worked(closed_at, delivered, expected):
+    node = connected(1, members=(1, 2), heartbeat_ms=8_000)
+    node.membership_list = ()
+    node.last_echo_at = 100.0
+    assert was_served_in_time(node, closed_at, delivered=delivered) is expected

@@ -1,0 +1,52 @@
+"""The texts about the switch *may be off*, which allows a node to be shut down without an alert.
+
+`cluster_state.find_planned_absences` decides when the switch applies.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from thirdvote.api.shapes import ClusterView, ProblemKind
+from thirdvote.core.model.node_names import NodeNames, format_node, names_by_id
+from thirdvote.core.portable.quoting import format_command
+
+
+def describe_consequences(node_id: int, node_ids: Iterable[int], names: NodeNames) -> list[str]:
+    """Return what an administrator must know before running a cluster with this node off."""
+    node = format_node(node_id, names)
+    other_ids = [other_id for other_id in node_ids if other_id != node_id]
+    if len(other_ids) == 1:
+        other = format_node(other_ids[0], names)
+        dependency = f"{other} needs the arbitrator for quorum. If {other} has HA guests, it fences"
+        failure = f"if {other} fails meanwhile, {node} takes over only after a confirmation"
+    else:
+        dependency = (
+            "the other nodes may need the arbitrator for quorum. A node with HA guests then fences"
+        )
+        failure = f"if the other nodes fail meanwhile, {node} cannot take over by itself"
+    return [
+        f"while {node} is off, {dependency} itself when the arbitrator's host restarts",
+        f"{failure}, because its configuration is stale",
+    ]
+
+
+def suggest_switch(view: ClusterView) -> str:
+    """Return how to avoid the alerts of a cluster, if a clean shutdown is their only cause."""
+    if view.cluster is None or view.condition.warning:
+        return ""
+    stopped = {node.node for node in view.cluster.unconnected if node.stopped_cleanly}
+    problems = [problem for problem in view.condition.problems if not problem.planned]
+    node_ids = [
+        problem.node
+        for problem in problems
+        if problem.kind is ProblemKind.LOST and problem.node in stopped
+    ]
+    if not node_ids or len(node_ids) < len(problems):
+        return ""
+    node = format_node(node_ids[0], names_by_id(view.names))
+    command = format_command("thirdvote", "may-be-off", view.name, str(node_ids[0]))
+    return (
+        f'if you shut down {node} regularly, turn on "May be off" for it in the dashboard, or run '
+        f"`{command}`. Its clean shutdowns then cause no notification"
+    )

@@ -1,0 +1,63 @@
+"""Tests that the switch *may be off* survives a restore, and does not prevent a downgrade."""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.compat.archives import unpack
+from tests.style.tree import ROOT
+from tests.support.servers.arbitrator_process import arbitrator_process, ring
+from thirdvote.control_client import ControlClient
+
+pytestmark = pytest.mark.slow
+
+# The last release without the switch.
+RELEASE = "172c103a"
+
+
+def request(arbitrator, command, **fields):
+    with ControlClient(arbitrator.control_path) as client:
+        return client.request({"command": command, "cluster": "office", **fields})
+
+
+@pytest.fixture
+def directory(tmp_path):
+    """The directory of a stopped arbitrator, in whose cluster node 2 is named and may be off."""
+    with arbitrator_process(tmp_path / "a") as arbitrator, arbitrator.node() as node:
+        node.join(b"office", 1, arbitrator.client_context("office"))
+        node.send_node_lists(ring(1, 1), configured=(1, 2), members=(1,))
+        request(arbitrator, "name-nodes", names=[{"node": 2, "name": "pve2"}])
+        request(arbitrator, "may-be-off", node=2)
+    return tmp_path / "a"
+
+
+def test_switch_survives_backup_and_restore(directory, tmp_path):
+    (tmp_path / "b").mkdir()
+    for command, data in (("backup", directory / "data"), ("restore", tmp_path / "b" / "data")):
+        arguments = [command, tmp_path / "backup.tar.gz", "--data", data]
+        subprocess.run([sys.executable, "-m", "thirdvote", *arguments], check=True)
+
+    with arbitrator_process(tmp_path / "b") as arbitrator:
+        (offline,) = request(arbitrator, "snapshot")["snapshot"]["absent"]
+    assert offline["may_be_off"] == [2]
+
+
+def test_release_opens_the_data(directory, tmp_path, monkeypatch):
+    result = subprocess.run(
+        ["git", "archive", "--format=tgz", RELEASE, "src"], cwd=ROOT, capture_output=True
+    )
+    if result.returncode:
+        pytest.skip("this checkout lacks the commit of the release")
+    (tmp_path / "release").mkdir()
+    unpack(result.stdout, tmp_path / "release")
+
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path / "release" / "src"))
+    with arbitrator_process(directory) as arbitrator:
+        (offline,) = request(arbitrator, "snapshot")["snapshot"]["absent"]
+        assert "may_be_off" not in offline
+        assert [entry["name"] for entry in offline["names"]] == ["pve2"]
+        assert any(
+            "may be off" in event["text"] for event in request(arbitrator, "history")["events"]
+        )
+        assert "damaged" not in arbitrator.log()
