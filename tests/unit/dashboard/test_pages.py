@@ -291,7 +291,7 @@ def test_events_are_filtered_and_exported(tmp_path):
 def test_static_files_exist_and_are_cached(tmp_path):
     browser = make_client(tmp_path)
     paths = re.findall(r'"(/static/[^"]+)"', browser.get("/").text)
-    assert len(paths) == 3
+    assert len(paths) == 4
     assert all(browser.get(path).headers["cache-control"].endswith("immutable") for path in paths)
     assert browser.get("/static/routes.py").status_code == 404
 
