@@ -6,6 +6,7 @@ constants `SETTINGS` and `NODES`.
 
 import os
 from functools import partial
+from pathlib import Path
 
 import pytest
 
@@ -16,12 +17,17 @@ from tests.e2e.lab.fleet import Plan, run_in_parallel
 from tests.e2e.lab.requirements import get_nodes_skip_reason
 from tests.e2e.lab.scene import Fault
 
+TIMER_SLACK_NS = 2_000_000
+
 
 @pytest.fixture(scope="session")
 def real_nodes():
     """Skip the test if this machine cannot run a cluster."""
     if reason := get_nodes_skip_reason():
         pytest.skip(reason)
+    # Corosync rounds its timeouts down to milliseconds, and spins for the rest. Every process that
+    # this one starts inherits the slack, and so sleeps a little longer instead.
+    Path("/proc/self/timerslack_ns").write_text(str(TIMER_SLACK_NS))
 
 
 @pytest.fixture(scope="session")
