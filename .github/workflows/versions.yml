@@ -17,7 +17,7 @@ jobs:
     container:
       image: buildpack-deps:bookworm-scm
       options: --privileged --init
-      volumes: [/tmp]
+      volumes: [/tmp, /var/lib/containers]
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v6
