@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 from requests import PreparedRequest, Response
 from requests.adapters import HTTPAdapter
 
-from thirdvote.dashboard.notify.attempts import FinalFailure
+from thirdvote.dashboard.notify.failures import FinalFailure
 
 REDIRECT_TO_HTTPS_TEXT = (
     "the server redirects to HTTPS, which loses the message. Add an s to the URL's scheme, as in "
@@ -35,7 +35,7 @@ WEB_PAGE_TEXT = (
 )
 NO_DEVICE_TEXT = "the Pushover account has no active device. Log in to the Pushover app"
 
-# Services that never confirm a message with a web page, by apprise's name. A webhook may.
+# Services that never confirm a message with a web page or a redirect, by apprise's name.
 API_SERVICES = frozenset({"ntfy", "Gotify", "HomeAssistant", "Mattermost", "Apprise API"})
 
 # After these redirects, the request is repeated as a GET without the message.
@@ -93,10 +93,12 @@ def _find_error(service_name: str, response: Response) -> str | None:
     address = urlsplit(response.url)
     if address.hostname == _EXEMPT_HOST:
         return None
+    # A webhook may have processed the message before it responded, so each retry could repeat it.
+    failure_type = str if service_name in API_SERVICES else FinalFailure
     if response.status_code in _LOSSY_REDIRECTS:
         location = response.headers.get("Location", "").lower()
         is_upgrade = address.scheme == "http" and location.startswith(f"https://{address.hostname}")
-        return REDIRECT_TO_HTTPS_TEXT if is_upgrade else REDIRECT_TEXT
+        return REDIRECT_TO_HTTPS_TEXT if is_upgrade else failure_type(REDIRECT_TEXT)
     if not HTTPStatus.OK <= response.status_code < HTTPStatus.MULTIPLE_CHOICES:
         return None
 
@@ -105,7 +107,7 @@ def _find_error(service_name: str, response: Response) -> str | None:
         has_no_device = service_name == "Pushover" and _PUSHOVER_NO_DEVICE in response.content
         return NO_DEVICE_TEXT if has_no_device else None
     if _WEB_PAGE_RE.search(response.content):
-        return WEB_PAGE_TEXT if service_name in API_SERVICES else FinalFailure(WEB_PAGE_TEXT)
+        return failure_type(WEB_PAGE_TEXT)
     return None
 
 

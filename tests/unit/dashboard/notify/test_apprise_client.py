@@ -17,7 +17,7 @@ from thirdvote.dashboard.notify.apprise_client import (
     redact,
     send,
 )
-from thirdvote.dashboard.notify.attempts import FinalFailure
+from thirdvote.dashboard.notify.failures import FinalFailure, TargetFailure
 from thirdvote.dashboard.notify.messages import MessageItem, render
 
 DASHBOARD_URL = "https://nas.example.org:5480"
@@ -112,7 +112,18 @@ def test_link_that_needs_encoding_leads_to_overview(internet):
 def test_redirect_that_loses_the_message_fails(internet, url, status):
     redirect = (status, {"Location": "https://login.example.org/"}, "")
     internet.respond = lambda request: redirect if request.body else (200, {}, "{}")
-    assert send(url, MESSAGE) == responses.REDIRECT_TEXT
+    error = send(url, MESSAGE)
+
+    assert error == responses.REDIRECT_TEXT
+    assert isinstance(error, FinalFailure) is (url == WEBHOOK)
+
+
+def test_redaction_does_not_change_the_kind_of_failure():
+    with FakeSmtpServer(RCPT="554 5.7.1 Relay access denied") as smtp:
+        error = send(f"{smtp.url()}&name=Relay", MESSAGE)
+
+    assert "Relay" not in error
+    assert isinstance(error, TargetFailure)
 
 
 @pytest.mark.parametrize(
