@@ -56,6 +56,11 @@ def test_form_turns_the_switch_on_and_off(admin):
     assert 'class="node off"' not in page
 
 
+def test_form_needs_the_csrf_token(admin):
+    submit(admin, allowed="on", csrf="")
+    assert not admin.dashboard.context.live_state.clusters["office"].may_be_off
+
+
 def test_api_call_reaches_badge_and_metrics(admin, tmp_path):
     headers = {"Authorization": f"Bearer {create_write_token(tmp_path)}"}
     response = admin.browser.post(f"/api/v1{PAGE}/may-be-off", json={"node": 2}, headers=headers)
