@@ -37,8 +37,7 @@ from thirdvote.dashboard.notify.email_form import ENCRYPTIONS, build_email_url
 from thirdvote.dashboard.notify.outbox import Outbox, send_test_to_new_url
 from thirdvote.dashboard.notify.target_labels import find_service, shorten_address
 from thirdvote.dashboard.notify.targets import Target, collect_targets
-from thirdvote.dashboard.pages.rendering import render_page, render_public
-from thirdvote.dashboard.pages.routes import REFRESH_HEADER
+from thirdvote.dashboard.pages.rendering import REFRESH_HEADER, render_page, render_public
 from thirdvote.dashboard.saved_urls import write_saved
 from thirdvote.errors import UsageError, UserError
 

@@ -11,7 +11,7 @@ from thirdvote.api.shapes import RevokedCertificate, Window
 from thirdvote.dashboard.actions import audit
 from thirdvote.dashboard.arbitrator_client import AsyncControlClient
 from thirdvote.dashboard.context import Principal
-from thirdvote.dashboard.pages.routes import REFRESH_HEADER
+from thirdvote.dashboard.pages.rendering import REFRESH_HEADER
 
 WINDOW = Window(
     window=1,

@@ -29,24 +29,27 @@ from thirdvote.api.shapes import (
     RoundTrip,
 )
 from thirdvote.common.explain.cluster_health import assess_cluster, assess_offline_cluster
+from thirdvote.dashboard.pages.charts import PLOT_HEIGHT, draw_lane, draw_plot
 from thirdvote.dashboard.pages.cluster import (
     ClusterDiagram,
+    build_diagram,
+    describe_next_failure,
+    forecast_failures,
+    roles,
+)
+from thirdvote.dashboard.pages.lanes import (
     CurrentState,
     EventMarker,
     Lane,
     LaneState,
     Span,
     TimeWindow,
-    build_diagram,
     build_lanes,
     current_states,
-    describe_next_failure,
-    forecast_failures,
     parse_window,
-    roles,
     trim_window,
 )
-from thirdvote.dashboard.pages.svg import PLOT_HEIGHT, draw, draw_lane, draw_plot
+from thirdvote.dashboard.pages.svg import draw
 
 NOW = datetime(2026, 1, 31, 12, tzinfo=UTC)
 LAST_HOUR = TimeWindow(NOW - timedelta(hours=1), NOW, hours=1)

@@ -15,19 +15,19 @@ from tests.support.samples.clusters import (
 )
 from thirdvote.api.shapes import Absent, Certificate, ClusterView, Ending, Event, Health, Level
 from thirdvote.common.explain.cluster_health import assess_cluster, assess_offline_cluster
+from thirdvote.dashboard.pages.certificate_list import (
+    certificate_rows,
+    certificates_headline,
+    filter_certificates,
+)
+from thirdvote.dashboard.pages.event_list import as_csv, events_url, parse_event_query
 from thirdvote.dashboard.pages.lists import (
     CLUSTERS_PER_PAGE,
     MAX_CARDS,
     ClusterFilter,
-    as_csv,
-    certificate_rows,
-    certificates_headline,
     clusters_headline,
-    events_url,
-    filter_certificates,
     overview,
     parse_cluster_filter,
-    parse_event_query,
 )
 from thirdvote.dashboard.store_file import EventQuery
 

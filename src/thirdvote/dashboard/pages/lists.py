@@ -5,21 +5,16 @@ This module does no I/O.
 
 from __future__ import annotations
 
-import csv
-import io
 import math
-from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, fields, replace
-from datetime import datetime
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
 from urllib.parse import urlencode
 
-from thirdvote.api.shapes import Certificate, ClusterView, Ending, Event, Health, Level, Refused
+from thirdvote.api.shapes import ClusterView, Health, Refused
 from thirdvote.common.explain.cluster_health import needs_attention
-from thirdvote.core.model.node_names import format_count, format_node
-from thirdvote.core.settings import EXPIRY_WARNING_DAYS
+from thirdvote.core.model.node_names import format_count
 from thirdvote.dashboard.pages.text import MAX_HEADLINE_NAME_LENGTH, truncate
-from thirdvote.dashboard.store_file import DEFAULT_PAGE_SIZE, EventQuery
 
 # Longer search texts are truncated.
 MAX_QUERY_LENGTH = 200
@@ -182,160 +177,8 @@ def _health_headline(views: Collection[ClusterView]) -> str | None:
 
 
 # The levels that the history stores.
-LEVELS = (Level.INFO, Level.WARNING, Level.ERROR)
-
-# Spreadsheets would evaluate a cell that starts with one of these as a formula.
-CSV_FORMULA_PREFIXES = ("=", "+", "-", "@", "\t", "\r")
-
-
-def parse_event_query(query: Mapping[str, str], limit: int = DEFAULT_PAGE_SIZE) -> EventQuery:
-    """Parse the event filter, ignoring invalid values: the URL may have been typed by hand."""
-    level = query.get("level", "")
-    return EventQuery(
-        cluster=query.get("cluster") or None,
-        node=_parse_int(query.get("node", "")),
-        level=Level(level) if level in LEVELS else Level.INFO,
-        text=query.get("q", "").strip()[:MAX_QUERY_LENGTH],
-        before=_parse_int(query.get("before", "")),
-        limit=limit,
-    )
-
-
-def events_url(path: str, event_query: EventQuery, before: int | None = None) -> str:
-    """Return the URL that lists the same events, starting below the event ID `before`."""
-    values = {
-        "q": event_query.text,
-        "cluster": event_query.cluster,
-        "node": event_query.node,
-        "level": None if event_query.level is Level.INFO else event_query.level,
-        "before": before,
-    }
-    query = urlencode({name: value for name, value in values.items() if value not in (None, "")})
-    return f"{path}?{query}" if query else path
-
-
-def as_csv(events: Iterable[Event]) -> str:
-    """Return the events as CSV with a header row, safe to open in a spreadsheet."""
-    names = [field.name for field in fields(Event)]
-    file = io.StringIO()
-    writer = csv.writer(file)
-    writer.writerow(names)
-    writer.writerows([_csv_cell(getattr(event, name)) for name in names] for event in events)
-    return file.getvalue()
-
-
-def _csv_cell(value: object) -> str:
-    text = "" if value is None else str(value)
-    return f"'{text}" if text.startswith(CSV_FORMULA_PREFIXES) else text
-
-
-def _parse_int(text: str) -> int | None:
+def parse_int(text: str) -> int | None:
     return int(text) if text.isascii() and text.isdigit() and len(text) < 19 else None
 
 
 # Only those that expire first are listed. The others can be found by searching.
-CERTIFICATES_PER_PAGE = 200
-
-
-@dataclass(frozen=True, slots=True)
-class CertificateRow:
-    """A row of the certificate list."""
-
-    # None for the arbitrator's own certificates.
-    cluster: str | None
-    subject: str
-    # The display names of the nodes that use the certificate.
-    nodes: tuple[str, ...]
-    valid_until: str
-    days_left: int
-    fingerprint: str
-    to_do: str
-
-    @property
-    def health(self) -> Health:
-        if self.days_left < 0:
-            return Health.BAD
-        if self.days_left < EXPIRY_WARNING_DAYS:
-            return Health.ODD
-        return Health.GOOD
-
-
-def certificate_rows(
-    certificates: Iterable[Certificate], warnings: Iterable[Ending], now: datetime
-) -> tuple[CertificateRow, ...]:
-    """Return one row per distinct certificate, the first to expire first.
-
-    The nodes of a cluster usually share a certificate.
-    """
-    hints_by_cluster = defaultdict[str | None, list[str]](list)
-    for warning in warnings:
-        if warning.until is not None:
-            hints_by_cluster[warning.cluster].append(warning.text)
-    groups = defaultdict[tuple[str | None, str], list[Certificate]](list)
-    for certificate in certificates:
-        groups[certificate.cluster, certificate.fingerprint_sha256].append(certificate)
-    rows = [
-        _build_row(copies, hints_by_cluster[cluster], now)
-        for (cluster, _), copies in groups.items()
-    ]
-    return tuple(sorted(rows, key=lambda row: (row.valid_until, row.cluster or "")))
-
-
-def _build_row(
-    copies: Sequence[Certificate], hints: Sequence[str], now: datetime
-) -> CertificateRow:
-    first = copies[0]
-    days_left = (datetime.fromisoformat(first.valid_until) - now).days
-    names = {
-        certificate.node: certificate.node_name or ""
-        for certificate in copies
-        if certificate.node is not None
-    }
-    nodes = tuple(format_node(node, names) for node in sorted(names))
-    text = " ".join(hints) if days_left < EXPIRY_WARNING_DAYS else ""
-    return CertificateRow(
-        first.cluster,
-        first.subject,
-        nodes,
-        first.valid_until,
-        days_left,
-        first.fingerprint_sha256,
-        text,
-    )
-
-
-def filter_certificates(rows: Sequence[CertificateRow], text: str) -> tuple[CertificateRow, ...]:
-    """Return the rows whose cluster name or fingerprint contains `text`, ignoring case."""
-    return tuple(
-        row for row in rows if text.casefold() in f"{row.cluster} {row.fingerprint}".casefold()
-    )
-
-
-def certificates_headline(rows: Iterable[CertificateRow]) -> str:
-    """Summarize which certificates have expired or expire soon."""
-    due = [row for row in rows if row.health is not Health.GOOD]
-    if not due:
-        return "No certificate expires soon"
-
-    if len(due) == 1:
-        row = due[0]
-        owner = (
-            row.subject if row.cluster is None else truncate(row.cluster, MAX_HEADLINE_NAME_LENGTH)
-        )
-        expiry = (
-            "has expired"
-            if row.days_left < 0
-            else f"expires in {format_count(row.days_left, 'day')}"
-        )
-        return f"The certificate of {owner} {expiry}"
-
-    expired = sum(row.days_left < 0 for row in due)
-    expiring = len(due) - expired
-    clauses = []
-    if expired:
-        verb = " has expired" if expired == 1 else " have expired"
-        clauses.append(format_count(expired, "certificate") + verb)
-    if expiring:
-        verb = " expires soon" if expiring == 1 else " expire soon"
-        clauses.append(format_count(expiring, "certificate") + verb)
-    return ", ".join(clauses)
