@@ -78,7 +78,7 @@ def test_installed_command_runs(program, arguments, expected_text):
 
 
 def test_dashboard_runs_outside_the_checkout(program, tmp_path, monkeypatch):
-    """The dashboard is a child process, and needs the packaged templates and static files."""
+    """The dashboard is a child process, and needs the packaged templates, styles and manual."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("PYTHONPATH", raising=False)
     address = f"127.0.0.1:{free_port()}"
@@ -89,7 +89,7 @@ def test_dashboard_runs_outside_the_checkout(program, tmp_path, monkeypatch):
     arbitrator.start()
     try:
         arbitrator.wait_for_log(address)
-        for path in ("/", "/static/page.css"):
+        for path in ("/", "/static/page.css", "/help/"):
             with urlopen(f"http://{address}{path}", timeout=WAIT_TIMEOUT_S) as response:
                 assert response.read()
     finally:

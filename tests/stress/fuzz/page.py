@@ -221,6 +221,7 @@ GET_PATHS = (
         "/login?next=/events",
         "/logout",
         "/static/page.css",
+        "/help/dashboard",
         "/healthz",
         "/readyz",
         "/metrics",

@@ -53,6 +53,7 @@ HEAVY_MODULES = {
     "email",
     "http",
     "jinja2",
+    "markdown_it",
     "markupsafe",
     "paho",
     "prometheus_client",
