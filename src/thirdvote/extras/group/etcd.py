@@ -87,14 +87,15 @@ REQUIRE_LEADER_HEADER = (("hasleader", "true"),)
 class EtcdError(UserError):
     """etcd did not respond, or rejected a request. A retry may succeed."""
 
-    @property
-    def is_unanswered(self) -> bool:
-        """Whether the member timed out or could not be reached.
 
-        `EtcdClient` marks these errors by giving them `HEALTH_HINT`. Errors that suggest a wrong
-        URL, such as a failed DNS lookup or a TLS error, have other hints and do not count.
-        """
-        return self.hint == HEALTH_HINT
+class UnansweredError(EtcdError):
+    """A member timed out or could not be reached.
+
+    Errors that suggest a wrong URL, such as a failed DNS lookup or a TLS error, do not count.
+    """
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, HEALTH_HINT)
 
 
 def random_lease_id() -> int:
@@ -252,7 +253,7 @@ class EtcdClient:
     def _execute_with_retries(
         self, request: Request, deadline: float, attempt_s: float
     ) -> Response:
-        failure = EtcdError(f"{self._member_label} did not answer in time", HEALTH_HINT)
+        failure: EtcdError = UnansweredError(f"{self._member_label} did not answer in time")
         # Retry even with a single endpoint, which may have closed the connection while it was idle.
         for _ in range(max(MAX_ATTEMPTS, len(self._url.endpoints))):
             now = time.monotonic()
@@ -268,7 +269,8 @@ class EtcdClient:
                 new_failure = self._explain_error(error)
                 # A lack of response says less than another member's rejection, and must not
                 # replace it.
-                if failure.is_unanswered or not new_failure.is_unanswered:
+                is_rejection = not isinstance(new_failure, UnansweredError)
+                if is_rejection or isinstance(failure, UnansweredError):
                     failure = new_failure
                 self._unanswered_count = (
                     self._unanswered_count + 1 if isinstance(error, OSError) else 0
@@ -391,15 +393,15 @@ class EtcdClient:
                     hint,
                 )
             case TimeoutError():
-                return EtcdError(f"{self._member_label} did not answer in time", HEALTH_HINT)
+                return UnansweredError(f"{self._member_label} did not answer in time")
             case ConnectionResetError() if not self._url.tls:
                 return EtcdError(
                     f"{self._member_label} closes the connection",
                     "if it has TLS, use etcds:// in the setting ledger",
                 )
             case OSError():
-                return EtcdError(
-                    f"{self._member_label} cannot be reached: {describe_error(error)}", HEALTH_HINT
+                return UnansweredError(
+                    f"{self._member_label} cannot be reached: {describe_error(error)}"
                 )
             case _:
                 hint = "check host and port. If it has TLS, use etcds://"
@@ -443,7 +445,7 @@ class EtcdClient:
             )
             return EtcdError(f"{self._member_label} does not accept a request of this size", hint)
         if error.code == DEADLINE_EXCEEDED or "timed out" in text or "deadline exceeded" in text:
-            return EtcdError(f"{self._member_label} did not answer in time", HEALTH_HINT)
+            return UnansweredError(f"{self._member_label} did not answer in time")
         return EtcdError(
             f"{self._member_label} answers: {text}",
             f"`{self.etcdctl} endpoint status` shows its members",

@@ -16,7 +16,13 @@ from thirdvote.core.settings import GROUP_KEY_FILE, SYSTEM_DATA_DIRECTORY
 from thirdvote.core.settings.etcd_url import EtcdUrl
 from thirdvote.errors import UserError
 from thirdvote.extras.group import file_operations
-from thirdvote.extras.group.etcd import EtcdClient, EtcdError, MemberState, random_lease_id
+from thirdvote.extras.group.etcd import (
+    EtcdClient,
+    EtcdError,
+    MemberState,
+    UnansweredError,
+    random_lease_id,
+)
 from thirdvote.extras.group.etcd_operations import (
     GrantLease,
     Group,
@@ -66,7 +72,7 @@ def run(url: EtcdUrl, data: Path) -> EtcdCheckResult:
             try:
                 members.append(client.read_member_state(REQUEST_TIMEOUT_S))
             except EtcdError as error:
-                if error.is_unanswered:
+                if isinstance(error, UnansweredError):
                     unreachable.append(str(error))
                 else:
                     errors.append(error)

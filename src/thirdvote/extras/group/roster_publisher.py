@@ -22,7 +22,7 @@ from thirdvote.core.portable.quoting import escape_unprintable
 from thirdvote.core.settings import GROUP_STATE_FILE, OFF, Settings
 from thirdvote.core.settings.etcd_url import EtcdUrl
 from thirdvote.core.settings.options import parse_listen, specific_address
-from thirdvote.extras.group.etcd import EtcdClient, EtcdError
+from thirdvote.extras.group.etcd import EtcdClient, EtcdError, UnansweredError
 from thirdvote.extras.group.etcd_compaction import CompactionTracker
 from thirdvote.extras.group.etcd_members import EtcdMemberMonitor
 from thirdvote.extras.group.etcd_operations import KeyValue
@@ -142,7 +142,8 @@ class RosterPublisher:
                 self.compaction.compact(self._client, revision, time.monotonic(), REQUEST_TIMEOUT_S)
         except EtcdError as error:
             # Count only rejections. The election notices an unresponsive etcd sooner than we do.
-            self._rejected_count = 0 if error.is_unanswered else self._rejected_count + 1
+            is_unanswered = isinstance(error, UnansweredError)
+            self._rejected_count = 0 if is_unanswered else self._rejected_count + 1
             self.heartbeat_error = error if self._rejected_count >= MAX_MISSED_HEARTBEATS else None
         except Exception as error:
             # Keep the thread alive: a leader needs the roster to decide whether to step down.

@@ -18,10 +18,9 @@ from tests.support.servers.etcd import needs_etcd, run_etcd
 from tests.unit.extras.group.fake_etcd import URL
 from thirdvote.api.codec import to_json
 from thirdvote.cli.main import main
-from thirdvote.core.settings.etcd_url import HEALTH_HINT
 from thirdvote.errors import UsageError, UserError
 from thirdvote.extras.group import etcd_check, membership
-from thirdvote.extras.group.etcd import EtcdClient, EtcdError, MemberState
+from thirdvote.extras.group.etcd import EtcdClient, EtcdError, MemberState, UnansweredError
 from thirdvote.extras.group.etcd_operations import EtcdLease, Group
 from thirdvote.extras.group.membership import GroupMembership
 
@@ -203,7 +202,7 @@ def test_check_fails_if_etcd_rejects_writes(memory_etcd, tmp_path, capsys):
 def test_check_reports_missing_majority(memory_etcd, tmp_path, capsys, monkeypatch):
     states = [
         MemberState("3.5.0", has_leader=False),
-        EtcdError("the second member is down", HEALTH_HINT),
+        UnansweredError("the second member is down"),
         EtcdError("the third member has no TLS", "check the port"),
     ]
     monkeypatch.setattr(EtcdClient, "read_member_state", Mock(side_effect=states))

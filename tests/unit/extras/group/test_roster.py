@@ -21,11 +21,11 @@ from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.unit.extras.group.test_etcd_operations import run_operation
 from thirdvote.api.group import ArbitratorState
 from thirdvote.core.settings import Settings
-from thirdvote.core.settings.etcd_url import HEALTH_HINT, parse_etcd_url
+from thirdvote.core.settings.etcd_url import parse_etcd_url
 from thirdvote.core.settings.sources import resolve
 from thirdvote.extras.group import etcd_operations, roster, roster_entry, roster_publisher
 from thirdvote.extras.group.election import Leader
-from thirdvote.extras.group.etcd import EtcdError
+from thirdvote.extras.group.etcd import EtcdError, UnansweredError
 from thirdvote.extras.group.etcd_compaction import REVISION_RETENTION_S, CompactionTracker
 from thirdvote.extras.group.etcd_members import EtcdMemberMonitor
 from thirdvote.extras.group.etcd_operations import (
@@ -682,13 +682,13 @@ def fail_heartbeats(monkeypatch, error):
 
 
 @pytest.mark.parametrize(
-    ("hint", "expected_problem"),
-    [("make room", "it does not write"), (HEALTH_HINT, None)],
+    ("error_class", "expected_problem"),
+    [(EtcdError, "it does not write"), (UnansweredError, None)],
     ids=["is full", "is silent"],
 )
-def test_etcd_rejecting_writes_is_reported(tmp_path, monkeypatch, hint, expected_problem):
+def test_etcd_rejecting_writes_is_reported(tmp_path, monkeypatch, error_class, expected_problem):
     """etcd still reports the leader, so the problem would go unnoticed until the next vote."""
-    attempts = fail_heartbeats(monkeypatch, EtcdError("it does not write", hint))
+    attempts = fail_heartbeats(monkeypatch, error_class("it does not write"))
     member = GroupMember(Settings(data=str(tmp_path), ledger=UNREACHABLE_ETCD))
     member.leader = Leader(term=3, name="b", since=STARTED_AT, id="1")
     member._has_response = True

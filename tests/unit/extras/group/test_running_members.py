@@ -12,7 +12,6 @@ from tests.support.loop_clock import wait_until
 from tests.unit.extras.group.fake_etcd import GROUP, URL
 from thirdvote.common.certificates import paths
 from thirdvote.core.settings import GROUP_STATE_FILE, Settings
-from thirdvote.core.settings.etcd_url import HEALTH_HINT
 from thirdvote.errors import NotFound, UserError
 from thirdvote.extras.group import (
     election,
@@ -23,7 +22,7 @@ from thirdvote.extras.group import (
     membership,
     step_down,
 )
-from thirdvote.extras.group.etcd import EtcdError
+from thirdvote.extras.group.etcd import UnansweredError
 from thirdvote.extras.group.leaving import leave_group
 from thirdvote.extras.group.member import GroupMember
 from thirdvote.extras.group.membership import GroupMembership
@@ -135,7 +134,7 @@ async def test_standby_without_etcd_names_previous_leader(run_member, memory_etc
     async with run_member("a"), run_member("b") as standby:
         await wait_for_states(standby, a="leads", b="stands_by")
 
-        memory_etcd.error = EtcdError("etcd did not answer in time", HEALTH_HINT)
+        memory_etcd.error = UnansweredError("etcd did not answer in time")
 
         await wait_until(lambda: standby.etcd_error)
         assert list_states(standby) == {"a": "stands_by", "b": "stands_by"}
