@@ -89,6 +89,8 @@ class ProbeResult:
     server_has_trusted_issuer: bool = False
     # The arbitrator supports none of the TLS versions that were offered.
     is_version_refused: bool = False
+    # The TCP connection was refused, as opposed to getting no response.
+    is_port_closed: bool = False
 
 
 @dataclass(frozen=True, slots=True)

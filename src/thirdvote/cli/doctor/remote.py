@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from typing import Protocol
 
 from thirdvote.node_setup.host import OUTPUT_MARKER, CommandResult, Host
-from thirdvote.node_setup.network_path import parse_connect_error
+from thirdvote.node_setup.network_path import is_connection_refused, parse_connect_error
 
 # Enough for a program that only queries a daemon.
 COMMAND_TIMEOUT_S = 10
@@ -67,6 +67,10 @@ class Disconnected(Exception):
     """A relayed connection failed, closed or timed out. The message gives the reason."""
 
 
+class RefusedError(Disconnected):
+    """The host responded that its port is closed."""
+
+
 class Relay:
     """A TCP connection that a shell on a node opens on our behalf.
 
@@ -87,7 +91,7 @@ class Relay:
             while (match := _CONNECTED_RE.search(received)) is None:
                 received += self.receive()
         except Disconnected as error:
-            raise Disconnected(self._read_connect_error() or str(error)) from None
+            raise self._read_connect_error() or error from None
         self._buffered = received[match.end() :]
         before, after = match.groups()
         return float(after) - float(before) if before and after else None
@@ -122,19 +126,20 @@ class Relay:
             raise Disconnected("the connection was closed")
         return data
 
-    def _read_connect_error(self) -> str:
-        """Return why the shell could not connect, or "" if it is still trying."""
+    def _read_connect_error(self) -> Disconnected | None:
+        """Return why the shell could not connect, or None if it has not reported that."""
         assert self._shell.stderr is not None
         try:
             self._shell.wait(1.0)
         except subprocess.TimeoutExpired:
-            return ""
+            return None
         stderr = self._shell.stderr.read().decode("utf-8", "replace").strip()
         if reason := parse_connect_error(stderr):
-            return reason
+            return RefusedError(reason) if is_connection_refused(stderr) else Disconnected(reason)
         # bash ends its message with the system's description of the error.
         last_line = stderr.rpartition("\n")[2]
-        return last_line.rpartition(": ")[2].strip().lower()
+        reason = last_line.rpartition(": ")[2].strip().lower()
+        return Disconnected(reason) if reason else None
 
 
 @contextmanager
