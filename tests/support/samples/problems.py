@@ -14,6 +14,7 @@ from tests.support.samples.groups import (
     with_unreachable_etcd,
 )
 from thirdvote.api.codec import to_json
+from thirdvote.common.explain.arbitrator_health import DROPPED_TEXT
 from thirdvote.common.explain.findings import FindingKind
 
 HEALTHY_STATUS: dict[str, Any] = STATUS | {"connections": 4, "clusters": 1}
@@ -61,6 +62,9 @@ STATUS_BY_FINDING: dict[FindingKind, dict[str, Any]] = {
                     "hint": "write mqtt://HOST",
                 }
             ]
+        },
+        FindingKind.NOTIFICATIONS_DROPPED: {
+            "wrong_settings": [{"effect": DROPPED_TEXT, "text": "1 message", "hint": "send a test"}]
         },
         FindingKind.HISTORY_FAILING: {
             "history": {"kept": True, "problem": "/h cannot be used: the disk is full"}

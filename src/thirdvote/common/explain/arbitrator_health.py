@@ -41,6 +41,9 @@ AUTO_RESTART_HINT = (
     "why the process stopped"
 )
 
+# A `WrongSetting` is identified by its effect. This one is a kind of finding of its own.
+DROPPED_TEXT = "notifications were dropped"
+
 # This speaks only for this arbitrator: etcd may be healthy, and another one may be able to lead.
 CANNOT_LEAD_TEXT = "this arbitrator cannot become the leader"
 
@@ -173,9 +176,9 @@ def _check_settings(status: Mapping[str, Any]) -> Iterator[ArbitratorProblem]:
     """Yield a problem for each feature that an invalid setting has disabled."""
     # Earlier versions lack this key: they refused to start with an invalid setting.
     for setting in status.get("wrong_settings", ()):
-        yield ArbitratorProblem(
-            FindingKind.SETTING_WRONG, setting["effect"], setting["hint"], reason=setting["text"]
-        )
+        was_dropped = setting["effect"] == DROPPED_TEXT
+        kind = FindingKind.NOTIFICATIONS_DROPPED if was_dropped else FindingKind.SETTING_WRONG
+        yield ArbitratorProblem(kind, setting["effect"], setting["hint"], reason=setting["text"])
 
 
 def memory_problem(storage: str, hint: str, *, is_alone: bool) -> ArbitratorProblem:
