@@ -60,18 +60,20 @@ def _check_validity(
     pki: PkiLayout, certificate: CertificateInfo, ca: CertificateInfo, now: datetime
 ) -> list[CertificateWarning]:
     """Warn if one of the arbitrator's own certificates is not yet valid, or expires soon."""
+    role = certificate.role.replace(" ", "-")
     if now < certificate.valid_from:
         message = (
             f"{certificate.file} is valid from {certificate.valid_from:%Y-%m-%d} on, "
             f"and the clock of this host says {now:%Y-%m-%d %H:%M} UTC"
         )
-        return [CertificateWarning(message, "set the clock: `timedatectl set-ntp true`")]
+        hint = "set the clock: `timedatectl set-ntp true`"
+        return [CertificateWarning(message, hint, key=f"{role}-not-yet-valid")]
     if now <= certificate.valid_until - EXPIRY_WARNING_PERIOD:
         return []
     expiry_date = f"{certificate.valid_until:%Y-%m-%d}"
     message = f"{certificate.file} expires on {expiry_date}"
     hint = _renewal_hint(pki, certificate, ca, now)
-    return [CertificateWarning(message, hint, until=expiry_date)]
+    return [CertificateWarning(message, hint, until=expiry_date, key=f"{role}-expiry")]
 
 
 def _renewal_hint(
@@ -109,7 +111,8 @@ def _check_ca_key(pki: PkiLayout) -> list[CertificateWarning]:
         if files.exists(pki.ca_key):
             rollover.read_authority(pki)
     except UserError as error:
-        return [CertificateWarning(f"no cluster can be connected: {error}", error.hint or "")]
+        message = f"no cluster can be connected: {error}"
+        return [CertificateWarning(message, error.hint or "", key="ca-key")]
     return []
 
 
@@ -127,7 +130,7 @@ def _check_revocation_list(pki: PkiLayout) -> list[CertificateWarning]:
         "revoke the certificates again that are missing there, "
         f"then remove the damaged list: {command}"
     )
-    return [CertificateWarning(message, hint)]
+    return [CertificateWarning(message, hint, key="revocation-list")]
 
 
 def _check_unknown_certificates(pki: PkiLayout, now: datetime) -> list[CertificateWarning]:
@@ -154,7 +157,7 @@ def _check_unknown_certificates(pki: PkiLayout, now: datetime) -> list[Certifica
         "`thirdvote ca renew --ours NUMBER` keeps one, and refuses the others. "
         "`--ours none` refuses all"
     )
-    return [CertificateWarning(message, hint)]
+    return [CertificateWarning(message, hint, key="unknown-certificates")]
 
 
 def _check_cluster_certificates(
@@ -167,7 +170,7 @@ def _check_cluster_certificates(
     try:
         issued = inventory.load(pki.path)
     except UserError as error:
-        return [CertificateWarning(str(error), error.hint or "")]
+        return [CertificateWarning(str(error), error.hint or "", key="inventory")]
 
     trusted_ca_names = frozenset(server_certificates.read_trusted_ca_names(pki))
     expiry_by_cluster: dict[str, datetime] = {}

@@ -25,6 +25,8 @@ class CertificateWarning:
     cluster: str | None = None
     # The expiry date in ISO 8601, if the warning is about expiry.
     until: str | None = None
+    # Identifies a warning that has no cluster. Alerts are stored under it, and it has no spaces.
+    key: str = ""
 
     @property
     def text(self) -> str:
@@ -37,6 +39,7 @@ class CertificateWarning:
             "what": self.what,
             "advice": self.advice,
             "until": self.until,
+            "key": self.key,
         }
 
 
@@ -47,5 +50,6 @@ def summarize_cluster_warnings(warnings: Iterable[CertificateWarning]) -> list[C
     omitted = by_date[MAX_CLUSTER_WARNINGS:]
     if omitted:
         text = f"the certificates of {len(omitted)} more clusters expire soon"
-        listed.append(CertificateWarning(text, "see `thirdvote ca list`", until=omitted[0].until))
+        hint = "see `thirdvote ca list`"
+        listed.append(CertificateWarning(text, hint, until=omitted[0].until, key="more-clusters"))
     return listed

@@ -269,17 +269,19 @@ def collect_warnings(
     certificate, _ = _get_certificate_and_key(database, nickname)
     expiry_by_role = {
         "server": valid_until(certificate),
-        "authority's": max(valid_until(entry.certificate) for entry in _get_trusted_cas(database)),
+        "authority": max(valid_until(entry.certificate) for entry in _get_trusted_cas(database)),
     }
+    labels = {"server": "server", "authority": "authority's"}
     hint = (
         "take it over with `thirdvote ca import-nss`, which renews server certificates; "
         "or make a new database and connect all nodes again"
     )
     return [
         CertificateWarning(
-            f"the {role} certificate in {nss_dir} expires on {expires_at:%Y-%m-%d}",
+            f"the {labels[role]} certificate in {nss_dir} expires on {expires_at:%Y-%m-%d}",
             hint,
             until=f"{expires_at:%Y-%m-%d}",
+            key=f"{role}-expiry",
         )
         for role, expires_at in expiry_by_role.items()
         if now > expires_at - expiry.EXPIRY_WARNING_PERIOD

@@ -62,6 +62,8 @@ class ArbitratorProblem:
     reason: str = ""
     # The day on which the certificate expires.
     until: str | None = None
+    # Identifies a certificate problem that is not about a cluster.
+    key: str = ""
 
     @property
     def sentence(self) -> str:
@@ -207,6 +209,7 @@ def parse_certificate_warnings(
             hint=warning.get("advice") or "",
             about=warning["cluster"] or "",
             until=expiry,
+            key=warning.get("key", ""),
         )
 
 
