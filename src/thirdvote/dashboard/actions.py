@@ -282,6 +282,21 @@ class Action:
     handler: Callable[..., Awaitable[Any]]
     # Converts the handler's result to the notice for the page, or to None if it needs no notice.
     notice: Callable[[Any], FormResult | None]
+    # For an irreversible action, takes the handlers and the operation's arguments, and returns what
+    # has to be typed into the form's `confirmation` fields.
+    confirmations: Callable[..., list[str]] | None = None
+
+
+def get_node_confirmation(node_id: int, names: NodeNames) -> str:
+    """Return what to type to release a node. `names` has the authoritative names."""
+    return names.get(node_id, str(node_id))
+
+
+def _release_confirmations(
+    handlers: ActionHandlers, cluster: str, body: shapes.Release
+) -> list[str]:
+    names = handlers.node_names(cluster)
+    return [get_node_confirmation(node_id, names) for node_id in body.nodes]
 
 
 def _closed_notice(result: shapes.ClosedWindows) -> FormResult:
@@ -326,7 +341,13 @@ ACTIONS = (
         ActionHandlers.make_token,
         lambda token: FormResult("the token is ready", token=token),
     ),
-    Action(acts.RELEASE, "/act/release", ActionHandlers.release, _released_notice),
+    Action(
+        acts.RELEASE,
+        "/act/release",
+        ActionHandlers.release,
+        _released_notice,
+        confirmations=_release_confirmations,
+    ),
     Action(
         acts.NAME_NODE,
         "/act/name-node",
@@ -334,7 +355,13 @@ ACTIONS = (
         lambda _: FormResult("the name is saved"),
     ),
     Action(acts.MAY_BE_OFF, "/act/may-be-off", ActionHandlers.set_may_be_off, _may_be_off_notice),
-    Action(acts.REVOKE, "/act/revoke", ActionHandlers.revoke, _revoked_notice),
+    Action(
+        acts.REVOKE,
+        "/act/revoke",
+        ActionHandlers.revoke,
+        _revoked_notice,
+        confirmations=lambda _, body: [body.certificate],
+    ),
     Action(
         acts.FORGET,
         "/act/forget",
@@ -376,6 +403,8 @@ def _form_route(handlers: ActionHandlers, action: Action) -> Route:
         session = get_session(request)
         try:
             arguments = parse_form(action.operation, form)
+            if action.confirmations is not None:
+                _require_confirmations(form, action.confirmations(handlers, **arguments))
             result = await action.handler(handlers, get_principal(request), **arguments)
             notice = action.notice(result)
             if session is not None and isinstance(result, shapes.OpenedWindow):
@@ -394,6 +423,15 @@ def _form_route(handlers: ActionHandlers, action: Action) -> Route:
         )
 
     return Route(action.form, submit, methods=["POST"])
+
+
+def _require_confirmations(form: Mapping[str, list[str]], expected: list[str]) -> None:
+    typed = {text.strip() for text in form.get("confirmation", [])}
+    if not typed.issuperset(expected):
+        raise UsageError(
+            "nothing was changed, because the confirmation is missing or does not match",
+            "type the name or number exactly as the form shows it",
+        )
 
 
 def parse_form(operation: AnyOperation, form: Mapping[str, list[str]]) -> dict[str, Any]:
