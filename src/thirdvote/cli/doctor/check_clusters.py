@@ -17,7 +17,7 @@ from thirdvote.cli.doctor.observations import (
     ControlSocketState,
     StockCluster,
 )
-from thirdvote.cli.doctor.remedies import hint_to_remedy
+from thirdvote.cli.doctor.remedies import advice_to_remedy, hint_to_remedy
 from thirdvote.common.explain.cluster_health import assess_cluster, needs_attention
 from thirdvote.common.explain.failover_estimates import (
     describe_contradicting_settings,
@@ -147,7 +147,7 @@ def _check_condition(cluster_name: str, condition: Condition) -> Iterator[Findin
         kind,
         _cluster_location(cluster_name),
         condition.sentence,
-        remedy=hint_to_remedy(condition.to_do),
+        remedy=advice_to_remedy(condition.steps),
     )
 
 
@@ -158,7 +158,7 @@ def _check_connected_cluster(cluster: Cluster) -> Iterator[Finding]:
     yield from _check_condition(cluster.name, assess_cluster(replace(cluster, refused=())))
     if reminder := remind_of_replication(cluster):
         kind = FindingKind.REPLICATION_DISABLED
-        yield Finding(kind, where, REJOINED_TEXT, remedy=hint_to_remedy(reminder))
+        yield Finding(kind, where, REJOINED_TEXT, remedy=advice_to_remedy(reminder))
     yield from check_dependencies(where, cluster.dependencies or (), names)
 
     for node in cluster.nodes:

@@ -7,6 +7,7 @@ as `#` comments. Its `fix`, if any, is the argument list of a command that `doct
 from __future__ import annotations
 
 from thirdvote.common.explain import split_trailing_command
+from thirdvote.common.explain.steps import Steps, format_instructions
 
 ON_ARBITRATOR_COMMENT = "   # on the arbitrator"
 
@@ -15,6 +16,17 @@ RESTART_COROSYNC_STEP = (
     "systemctl restart corosync   "
     "# one node at a time. With Pacemaker, stop the whole cluster first"
 )
+
+
+def advice_to_remedy(steps: Steps) -> tuple[str, ...]:
+    """Return the advice about a cluster as comments, each followed by its command."""
+    lines = []
+    for step, instruction in zip(steps, format_instructions(steps), strict=True):
+        lines.append(f"# {instruction}")
+        if step.command:
+            # Pasting the whole remedy must not do anything irreversible.
+            lines.append(f"# `{step.command}`" if step.last_resort else step.command)
+    return tuple(lines)
 
 
 def hint_to_remedy(hint: str | None) -> tuple[str, ...]:

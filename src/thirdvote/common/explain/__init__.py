@@ -10,6 +10,10 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from thirdvote.api.shapes import Step
 
 _TRAILING_COMMAND_RE = re.compile(r"(.*:) `([^`]+)`", re.DOTALL)
 
@@ -33,6 +37,8 @@ class ProblemText:
     hint: str = ""
     # Empty if `sentence` already gives the reason.
     reason: str = ""
+    # For a cluster's problem, the steps from which `hint` is derived.
+    steps: tuple[Step, ...] = ()
 
     @property
     def single_line(self) -> str:

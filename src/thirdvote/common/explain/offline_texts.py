@@ -2,23 +2,16 @@
 
 There is one text for each `OfflineState`. In the public API, an offline cluster is called `Absent`,
 and `Absent.last` are the nodes that had the vote last. This module does no I/O.
-
-A hint is assembled from several parts. For example, if pve1 ran alone with the vote and then went
-silent, and the cluster has no HA guests, the hint for NO_QUORUM is:
-
-    check whether pve1 has power, then check its network. If pve1 is running, run `systemctl status
-    corosync` there. Otherwise, start pve1. If this is not possible, start pve2. `thirdvote clusters
-    NAME` on the arbitrator then shows the next step
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sized
 from dataclasses import replace
+from typing import NamedTuple
 
-from thirdvote.api.shapes import Absent
-from thirdvote.common.explain import ProblemText, pmxcfs_divergence
-from thirdvote.common.explain.causes import CHECK_NETWORK_HINT, NO_VOTE_HINT, advise_on_causes
+from thirdvote.api.shapes import Absent, LastResort, Step
+from thirdvote.common.explain import manual, node_advice, pmxcfs_divergence
 from thirdvote.common.explain.cluster_state import (
     OfflineState,
     may_be_running,
@@ -26,8 +19,9 @@ from thirdvote.common.explain.cluster_state import (
     was_running,
 )
 from thirdvote.common.explain.plan import plans
+from thirdvote.common.explain.steps import Steps
 from thirdvote.core.model.event_details import DisconnectKind
-from thirdvote.core.model.node_names import format_node, join_words, names_by_id
+from thirdvote.core.model.node_names import join_words, names_by_id
 from thirdvote.core.portable.grammar import is_or_are
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.types import NodeId
@@ -39,68 +33,49 @@ NO_NODES_TEXT = (
 STOPPED_TEXT = "no node is connected, because the last one was shut down, or its daemon was stopped"
 RECONNECTING_TEXT = "no node has connected again yet, because the arbitrator has just started"
 
-NEXT_STEP_HINT = "`thirdvote clusters {cluster}` on the arbitrator then shows the next step"
-IF_RUNNING_HINT = (
-    "If the nodes are already running, check their network connection to the arbitrator, and run "
-    "`systemctl restart corosync-qdevice` on each node"
-)
-FORGET_CLUSTER_HINT = (
-    "If the cluster has moved to another arbitrator, or no longer needs an arbitrator, run "
-    "`thirdvote ca revoke {cluster}` on this arbitrator"
-)
-
-# For a cluster that may be off, unreachable or gone. `{check}` is what to check if it is running.
-UNKNOWN_CAUSE_HINT = (
-    "if the nodes are down, start them. Otherwise, {check}. If the arbitrator has a new "
-    "address and the old one is configured, correct `enroll-address` in the settings. To move the "
-    "nodes to a new address, run `thirdvote enroll open --cluster {cluster} --replace` on the "
-    "arbitrator. For other causes, see the manual's Troubleshooting page. Only if the "
-    "cluster was renamed or no longer exists, run `thirdvote ca revoke {cluster}` on the "
-    "arbitrator, to revoke its certificates"
-)
-
-# For nodes that still use the old address of the arbitrator's host.
-ADDRESS_CHANGED_HINT = (
-    "give the arbitrator's host the address {address} again, for example in the settings of the "
-    "router. If the address belongs to a VPN, reconnect the VPN. If this is not possible, run "
-    "`thirdvote enroll open --cluster {cluster} --replace` on the arbitrator, and paste the "
-    "command on a node"
-)
-
-# A host drops an address from DHCP when it loses its link, or when the router stays off.
-NO_ADDRESS_HINT = (
-    "check the network cable of the arbitrator's host, the switch and the router. "
-    "The nodes reconnect as soon as the host has the address {address} again"
+# For a cluster that seems to be shut down, in case only its daemons were stopped.
+RESTART_DAEMONS_STEP = Step(
+    title="if the nodes are already running, restart their daemons",
+    text="also check their network connection to the arbitrator",
+    host="each node",
+    command=node_advice.RESTART_DAEMON_COMMAND,
 )
 
 
-def describe_offline_cluster(cluster: Absent, state: OfflineState) -> ProblemText:
+class Description(NamedTuple):
+    """The sentence about an offline cluster, and the advice."""
+
+    sentence: str
+    steps: Steps = ()
+
+
+def describe_offline_cluster(cluster: Absent, state: OfflineState) -> Description:
     """Return the sentence and the advice for an offline cluster.
 
     A danger to the guests of a Proxmox VE cluster takes precedence over the usual advice.
     """
-    text = _describe_state(cluster, state)
+    sentence, steps = _describe_state(cluster, state)
+    takeover_steps = pmxcfs_divergence.advise_on_unfinished_takeover(cluster)
     if cluster.may_run_twice:
-        return replace(text, hint=pmxcfs_divergence.GUEST_RUNS_TWICE_HINT)
+        return Description(sentence, (*takeover_steps, pmxcfs_divergence.GUEST_RUNS_TWICE_STEP))
 
     if start_order := pmxcfs_divergence.advise_start_order(cluster):
         if state is OfflineState.NO_QUORUM:
-            return replace(text, hint=_prepend_node_check(cluster, start_order))
+            return Description(sentence, _advise_on_node_check(cluster) + start_order)
         if state is OfflineState.OFF:
-            advice = f"start the cluster's nodes when you need them, but {start_order}"
-            return replace(text, hint=_append_other_causes(cluster, advice))
+            first, *others = start_order
+            first = replace(first, title=f"when you need the cluster, {first.title}")
+            steps = (first, *others, RESTART_DAEMONS_STEP, _revoke_step(cluster))
+            return Description(sentence, steps)
+    return Description(sentence, takeover_steps + steps)
 
-    if warning := pmxcfs_divergence.advise_while_unreachable(cluster):
-        return replace(text, hint=f"{warning}. Also, {text.hint}" if text.hint else warning)
-    return text
 
-
-def _describe_state(cluster: Absent, state: OfflineState) -> ProblemText:
+def _describe_state(cluster: Absent, state: OfflineState) -> Description:
     match state:
         case OfflineState.REFUSED:
             return _describe_rejection(cluster)
         case OfflineState.AWAITED:
-            return ProblemText(RECONNECTING_TEXT)
+            return Description(RECONNECTING_TEXT)
         case OfflineState.MOVED:
             return _describe_lost_address(cluster)
         case OfflineState.RUNS:
@@ -110,100 +85,138 @@ def _describe_state(cluster: Absent, state: OfflineState) -> ProblemText:
         case OfflineState.NO_QUORUM:
             return _describe_inquorate_cluster(cluster)
         case OfflineState.AWAY:
-            hint = UNKNOWN_CAUSE_HINT.format(
-                check=_advise_on_connection(cluster), cluster=format_command(cluster.name)
-            )
-            return ProblemText(NO_NODES_TEXT, hint)
+            return Description(NO_NODES_TEXT, _advise_on_unknown_cause(cluster))
 
 
-def _describe_rejection(cluster: Absent) -> ProblemText:
+def _advise_on_unknown_cause(cluster: Absent) -> Steps:
+    """Return the steps for a cluster that may be off, unreachable or gone."""
+    return (
+        Step(title="if the nodes are down, start them"),
+        *_advise_on_connection(cluster),
+        replace(
+            _new_address_step(cluster, "if the arbitrator's address has changed"),
+            caution="if the old address is configured, first correct `enroll-address` in the "
+            "settings",
+        ),
+        _revoke_step(cluster),
+    )
+
+
+def _new_address_step(cluster: Absent, case: str) -> Step:
+    return Step(
+        title=f"{case}, move the nodes to the new address",
+        text="open enrolment, and paste the printed command on a node",
+        command=f"thirdvote enroll open --cluster {format_command(cluster.name)} --replace",
+        manual=manual.ADDRESS_CHANGE,
+    )
+
+
+def _revoke_step(cluster: Absent) -> Step:
+    return Step(
+        title="revoke its certificates",
+        command=format_command("thirdvote", "ca", "revoke", cluster.name),
+        last_resort=LastResort(
+            case="only if the cluster was renamed, or no longer uses this arbitrator",
+            warning="a revocation cannot be undone",
+            loss="nodes with these certificates get no vote until you connect the cluster again",
+        ),
+    )
+
+
+def _describe_rejection(cluster: Absent) -> Description:
     rejection = cluster.refused
     assert rejection is not None
-    return ProblemText(
+    return Description(
         f"no node has the arbitrator's vote. {rejection.address} is refused: {rejection.text}",
-        rejection.remedy or NO_VOTE_HINT.format(cluster=format_command(cluster.name)),
+        node_advice.advise_on_rejection(rejection)
+        or node_advice.advise_on_missing_vote(cluster.name),
     )
 
 
-def _describe_lost_address(cluster: Absent) -> ProblemText:
+def _describe_lost_address(cluster: Absent) -> Description:
     if cluster.own_addresses:
         current_address = f"Its address is {join_words(cluster.own_addresses, 'or')}"
-        hint = ADDRESS_CHANGED_HINT
+        restore_address = Step(
+            title=f"give the arbitrator's host the address {cluster.lost_address} again",
+            text="you can usually do this in the router. If the address belongs to a VPN, "
+            "reconnect the VPN",
+        )
+        steps: Steps = (restore_address, _new_address_step(cluster, "if this is not possible"))
     else:
         current_address = "It has no address in any network"
-        hint = NO_ADDRESS_HINT
-    return ProblemText(
+        # A host drops an address from DHCP when it loses its link, or when the router stays off.
+        check_link = Step(
+            title="check the network cable of the arbitrator's host, the switch and the router",
+            text=f"the nodes reconnect as soon as the host has the address {cluster.lost_address} "
+            "again",
+        )
+        steps = (check_link,)
+    return Description(
         f"the nodes were connected to {cluster.lost_address}, which this host no longer has. "
         f"{current_address}",
-        hint.format(address=cluster.lost_address, cluster=format_command(cluster.name)),
+        steps,
     )
 
 
-def _describe_running_cluster(cluster: Absent) -> ProblemText:
+def _describe_running_cluster(cluster: Absent) -> Description:
     running = [node.node for node in cluster.unconnected if was_running(node)]
-    forget_hint = FORGET_CLUSTER_HINT.format(cluster=format_command(cluster.name))
-    return ProblemText(
+    return Description(
         f"no node is connected, but {_format_nodes(cluster, running)} {was_or_were(running)} "
         "running when the last connection ended. So the cluster may be running without the "
         "arbitrator's vote",
-        f"{_advise_on_connection(cluster)}. {forget_hint}",
+        (*_advise_on_connection(cluster), _revoke_step(cluster)),
     )
 
 
-def _describe_stopped_cluster(cluster: Absent) -> ProblemText:
-    advice = "start the cluster's nodes when you need them"
+def _describe_stopped_cluster(cluster: Absent) -> Description:
+    order = ""
     if cluster.needed_vote:
         last = _format_nodes(cluster, cluster.last)
-        advice += f". First start {last}, which {was_or_were(cluster.last)} shut down last"
-    return ProblemText(STOPPED_TEXT, _append_other_causes(cluster, advice))
+        order = f"first start {last}, which {was_or_were(cluster.last)} shut down last"
+    start = Step(title="start the cluster's nodes when you need them", caution=order)
+    return Description(STOPPED_TEXT, (start, RESTART_DAEMONS_STEP, _revoke_step(cluster)))
 
 
-def _describe_inquorate_cluster(cluster: Absent) -> ProblemText:
+def _describe_inquorate_cluster(cluster: Absent) -> Description:
     last = _format_nodes(cluster, cluster.last)
     other_nodes = set(cluster.nodes) - set(cluster.last)
     others = _format_nodes(cluster, other_nodes, "or") if other_nodes else "another node"
-    next_step = NEXT_STEP_HINT.format(cluster=format_command(cluster.name))
-    advice = f"start {last}. If this is not possible, start {others}. {next_step}"
-    return ProblemText(
+    start_order = Step(title=f"start {last}"), node_advice.fallback_step(cluster.name, last, others)
+    return Description(
         f"the cluster has no quorum, because {last} {is_or_are(cluster.last)} offline, and no "
         "other node was running",
-        _prepend_node_check(cluster, advice),
+        _advise_on_node_check(cluster) + start_order,
     )
 
 
-def _prepend_node_check(cluster: Absent, advice: str) -> str:
-    """Put what to check on a node, if anything, before the advice to start nodes."""
-    check = _advise_on_running_node(cluster) or _advise_on_last_node(cluster)
-    return f"{check}. Otherwise, {advice}" if check else advice
+def _advise_on_node_check(cluster: Absent) -> Steps:
+    """Return what to check on a node, if anything, before any node is started."""
+    return _advise_on_running_node(cluster) or _advise_on_last_node(cluster)
 
 
-def _append_other_causes(cluster: Absent, advice: str) -> str:
-    """Extend the advice for a stopped cluster, in case only its daemons were stopped."""
-    forget_hint = FORGET_CLUSTER_HINT.format(cluster=format_command(cluster.name))
-    return f"{advice}. {IF_RUNNING_HINT}. {forget_hint}"
-
-
-def _advise_on_connection(cluster: Absent) -> str:
+def _advise_on_connection(cluster: Absent) -> Steps:
     """Return what to check if nodes are running but do not connect."""
-    return _advise_on_running_node(cluster) or CHECK_NETWORK_HINT.format(node="the nodes")
+    check_network = replace(node_advice.network_step("the nodes"), manual=manual.MISSING_VOTE)
+    return _advise_on_running_node(cluster) or (check_network,)
 
 
-def _advise_on_running_node(cluster: Absent) -> str:
-    """Return what to check on the first node that may still be running, or ""."""
+def _advise_on_running_node(cluster: Absent) -> Steps:
+    """Return what to check on the first node that may still be running, if there is one."""
     for node in cluster.unconnected:
         if may_be_running(node):
-            node_name = format_node(node.node, names_by_id(cluster.names))
-            return advise_on_causes(rank_node_causes(node, is_reachable=True), node_name)
-    return ""
+            causes = rank_node_causes(node, is_reachable=True)
+            return node_advice.advise_on_running_node(causes, _format_nodes(cluster, [node.node]))
+    return ()
 
 
-def _advise_on_last_node(cluster: Absent) -> str:
-    """Return what to check on a node that had the vote last and was not stopped cleanly, or ""."""
+def _advise_on_last_node(cluster: Absent) -> Steps:
+    """Return what to check on a node that had the vote last and was not stopped cleanly, if any."""
     for node in cluster.unconnected:
         if node.node in cluster.last and node.ending != DisconnectKind.STOPPED:
-            node_name = format_node(node.node, names_by_id(cluster.names))
-            return advise_on_causes(rank_node_causes(node, is_reachable=False), node_name)
-    return ""
+            cause = rank_node_causes(node, is_reachable=False)[0]
+            node_name = _format_nodes(cluster, [node.node])
+            return node_advice.advise_on_unreachable_node(cause, node_name)
+    return ()
 
 
 def _format_nodes(cluster: Absent, node_ids: Iterable[int], conjunction: str = "and") -> str:

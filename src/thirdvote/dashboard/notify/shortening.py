@@ -6,7 +6,7 @@ import re
 import unicodedata
 from collections.abc import Sequence
 from enum import IntEnum
-from itertools import dropwhile, groupby
+from itertools import accumulate, dropwhile, groupby
 
 from thirdvote.dashboard.notify.messages import (
     MAX_DETAILED_ITEMS,
@@ -51,10 +51,6 @@ NOTICE = RenderedMessage(
     NotifyType.WARNING,
 )
 
-# The end of a line or a sentence. A line that ends with a colon does not count, because it
-# introduces a command and makes no sense without it.
-_BOUNDARY_RE = re.compile(r"(?<!:)\n|(?<=\.) (?=[A-Z])")
-
 
 def shorten(items: Sequence[MessageItem], dashboard_url: str, form: Form) -> RenderedMessage:
     """Return the headline and as much advice as fits. Only SHORT keeps non-ASCII characters."""
@@ -76,18 +72,18 @@ def shorten(items: Sequence[MessageItem], dashboard_url: str, form: Form) -> Ren
         lines = [_truncate(headline, space)]
     elif len(items) > MAX_DETAILED_ITEMS:
         # As in the full message, there is only room for one line about each item.
-        titles = "\n".join(format_heading(item) for item in worst_first(items))
-        lines = [_truncate_at_sentence(encode(titles), space)]
+        titles = [encode(format_heading(item)) for item in worst_first(items)]
+        lines = [_join_fitting(titles, space)]
     else:
         lines = []
         space_per_item = space // len(items) - 1
         needs_headings = len(items) > 1 or title != headline
         for item in worst_first(items):
-            advice = encode(_extract_advice(item))
+            advice = [encode(entry) for entry in _extract_advice(item)]
             if needs_headings:
                 heading = _truncate(encode(format_heading(item)), space_per_item // 2)
-                advice = f"{heading}\n{advice}".rstrip()
-            lines.append(_truncate_at_sentence(advice, space_per_item))
+                advice.insert(0, heading)
+            lines.append(_join_fitting(advice, space_per_item))
 
     lines.append(footer)
     body = "\n".join(line for line in lines if line)
@@ -105,32 +101,26 @@ def _build_footer(link: str, form: Form) -> str:
     return SHORTENED_TEXT
 
 
-def _extract_advice(item: MessageItem) -> str:
+def _extract_advice(item: MessageItem) -> list[str]:
     """Return the lines that say what to do, each with the rest of its paragraph."""
     # Earlier versions have queued the prefix in lower case.
     prefixes = (TO_DO_PREFIX, TO_DO_PREFIX.lower())
     advice: list[str] = []
     for _, paragraph in groupby(item.lines, key=bool):
         advice += dropwhile(lambda line: not line.startswith(prefixes), paragraph)
-    return "\n".join(advice)
+    return advice
 
 
-def _truncate_at_sentence(text: str, max_length: int) -> str:
-    """Return the leading sentences and lines that fit. Half a command could do harm."""
-    if len(text) <= max_length:
-        return text
-    for boundary in reversed(list(_BOUNDARY_RE.finditer(text))):
-        prefix = text[: boundary.start()]
-        is_line_end = boundary[0] == "\n"
-        if len(prefix) <= max_length and (is_line_end or not _ends_inside_command(prefix)):
-            return prefix
-    return ""
-
-
-def _ends_inside_command(text: str) -> bool:
-    """Return whether the last line has an unclosed backtick, or follows a line with a colon."""
-    last_line = text.rpartition("\n")[2]
-    return last_line.count("`") % 2 == 1 or text.removesuffix(last_line).endswith(":\n")
+def _join_fitting(entries: Sequence[str], max_length: int) -> str:
+    """Join the leading entries that fit. Part of one could have an action without its warning."""
+    fitting = ""
+    for text in accumulate(entries, "{}\n{}".format):
+        if len(text) > max_length:
+            break
+        # An entry that ends with a colon makes no sense without the command that follows.
+        if not text.endswith(":"):
+            fitting = text
+    return fitting
 
 
 def _truncate(text: str, max_length: int) -> str:

@@ -1,0 +1,23 @@
+"""The sections of the manual to which advice links."""
+
+from thirdvote.api.shapes import ManualSection
+
+
+def _section(page: str, heading: str) -> ManualSection:
+    anchor = heading.lower().replace("'", "").replace(" ", "-")
+    return ManualSection(heading=heading, path=f"{page}#{anchor}")
+
+
+FAILED_NODE = _section("high-availability", "A node has died")
+FROZEN_GUESTS = _section("high-availability", "If an HA guest stays down")
+NON_HA_GUESTS = _section("high-availability", "Non-HA guests")
+BEFORE_REJOIN = _section("high-availability", "Before you start a failed node")
+WAITING_NODE = _section("high-availability", "The surviving node waits")
+TAKEOVER = _section("high-availability", "Take over from a failed node")
+ADDRESS_CHANGE = _section("installation", "Change the arbitrator's address")
+START_ORDER = _section("maintenance", "Switch everything on")
+GUEST_RUNS_TWICE = _section("recovery", "A guest runs on both nodes")
+RELEASE = _section("recovery", "Confirm that a node is off")
+SAVE_DATA = _section("recovery", "Save data from a replicated disk")
+SPLIT = _section("troubleshooting", "Both nodes are up")
+MISSING_VOTE = _section("troubleshooting", "The vote is missing")
