@@ -121,7 +121,4 @@ def read_history(cluster):
     """
     _, *lines = cluster.arbitrator.thirdvote("history", cluster.settings.cluster_name).splitlines()
     messages = [re.sub(r"^[\d-]* *[\d:]+ +", "", line) for line in lines]
-    return [
-        re.sub("kept quorum|took over after .*|had quorum again after .*", "had quorum", line)
-        for line in messages
-    ]
+    return [re.sub("kept quorum|regained quorum after .*", "had quorum", line) for line in messages]

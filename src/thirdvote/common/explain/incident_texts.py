@@ -48,18 +48,18 @@ _SINGULAR_PLURAL_TEXTS: dict[IncidentKind, tuple[str, str]] = {
 # Nodes that were without quorum for less than this are said to have kept it.
 IMMEDIATE_THRESHOLD_S = 2.0
 
-# A longer time without quorum is described as downtime, not as a takeover.
+# A longer time without quorum is described as downtime, not as a failover.
 MAX_FAILOVER_S = 60.0
 
 
 def format_entry(entry: TimelineEntry, names: NodeNames) -> str:
-    """Format one timeline entry, such as "pve1 took over after 9 s"."""
+    """Format one timeline entry, such as "pve1 regained quorum after 9 s"."""
     singular, plural = _SINGULAR_PLURAL_TEXTS[entry.kind]
     nodes = join_words(format_node(node, names) for node in entry.nodes)
     if entry.kind is IncidentKind.QUORATE and entry.seconds >= IMMEDIATE_THRESHOLD_S:
         if entry.seconds < MAX_FAILOVER_S:
-            return f"{nodes} took over after {entry.seconds:.0f} s"
-        return f"{nodes} had quorum again after {entry.seconds / 60:.0f} min"
+            return f"{nodes} regained quorum after {entry.seconds:.0f} s"
+        return f"{nodes} regained quorum after {entry.seconds / 60:.0f} min"
 
     template = singular if len(entry.nodes) == 1 else plural
     text = template.format(nodes)

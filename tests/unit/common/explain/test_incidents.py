@@ -43,11 +43,11 @@ def format_timeline(incident):
     ("seconds", "line"),
     [
         (1.0, "pve1 kept quorum"),
-        (9.0, "pve1 took over after 9 s"),
-        (600.0, "pve1 had quorum again after 10 min"),
+        (9.0, "pve1 regained quorum after 9 s"),
+        (600.0, "pve1 regained quorum after 10 min"),
     ],
 )
-def test_takeover_wording_depends_on_outage_length(seconds, line):
+def test_failover_wording_depends_on_outage_length(seconds, line):
     assert format_entry(TimelineEntry(0.0, IncidentKind.QUORATE, (1,), seconds), NAMES) == line
 
 
@@ -191,7 +191,8 @@ NEW_LEADER = build_log_event(
 
 
 @pytest.mark.parametrize(
-    ("reconnect_s", "expected"), [(4.0, "took over after 12 s"), (35.0, "took over after 43 s")]
+    ("reconnect_s", "expected"),
+    [(4.0, "regained quorum after 12 s"), (35.0, "regained quorum after 43 s")],
 )
 def test_outage_starting_with_leader_loss_is_reported(reconnect_s, expected):
     """The old leader's last events show a healthy cluster.
@@ -219,8 +220,8 @@ def test_outage_starting_with_leader_loss_is_reported(reconnect_s, expected):
 @pytest.mark.parametrize(
     ("quorum_reports", "lines"),
     [
-        ((False, True), ["the cluster lost quorum", "pve1 took over after 11 s"]),
-        ((None, True), ["the cluster lost quorum", "pve1 took over after 11 s"]),
+        ((False, True), ["the cluster lost quorum", "pve1 regained quorum after 11 s"]),
+        ((None, True), ["the cluster lost quorum", "pve1 regained quorum after 11 s"]),
         ((True,), []),
     ],
     ids=["quorum lost", "quorum lost, as stored by version 0.4", "quorum kept"],
@@ -282,7 +283,7 @@ def test_outage_during_arbitrator_downtime_is_reported():
 
     lines = format_timeline(incident)
     assert lines[0] == "pve2 was shut down"
-    assert lines[-2:] == ["the cluster lost quorum", "pve1 took over after 31 s"]
+    assert lines[-2:] == ["the cluster lost quorum", "pve1 regained quorum after 31 s"]
 
 
 def test_node_restarted_without_daemon_is_not_shut_down():
@@ -309,5 +310,5 @@ def test_node_lost_during_downtime_has_unknown_cause(was_killed, seconds):
     (incident,) = build_incidents(events, BUILT_AT_S)
     assert format_timeline(incident) == [
         "pve2 went offline for an unknown reason",
-        f"pve1 took over after {seconds} s",
+        f"pve1 regained quorum after {seconds} s",
     ]

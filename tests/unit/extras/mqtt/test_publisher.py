@@ -145,7 +145,8 @@ def test_last_incident_is_published():
     state = json.loads(build_cluster_state(view, incident))
 
     assert (
-        state["incident"] == "pve2 lost power or its network connection; pve1 took over after 9 s"
+        state["incident"]
+        == "pve2 lost power or its network connection; pve1 regained quorum after 9 s"
     )
 
 
