@@ -39,6 +39,9 @@ DAY_S = 86_400.0
 # The newest gaps are retained. A start after a long downtime adds at most one.
 MAX_GAPS = 1_000
 
+# The events in a `ClusterRecord`.
+RECORD_EVENTS = INCIDENT_EVENTS | {EventKind.OPERATOR}
+
 DEFAULT_PAGE_SIZE = 100
 MAX_PAGE_SIZE = 1_000
 
@@ -437,7 +440,7 @@ class StoreFile(HistoryFile):
 
     def incident_events(self, cluster: str) -> tuple[LogEvent, ...]:
         """Return the cluster's and the arbitrator's incident-related events, oldest first."""
-        values = (" ".join(f" {name} " for name in INCIDENT_EVENTS), cluster)
+        values = (" ".join(f" {name} " for name in RECORD_EVENTS), cluster)
         return tuple(
             row_to_event(row) for row in self._database.execute(_INCIDENT_EVENTS_SQL, values)
         )

@@ -43,6 +43,11 @@ _SINGULAR_PLURAL_TEXTS: dict[IncidentKind, tuple[str, str]] = {
     IncidentKind.BACK: ("{} is back", "{} are back"),
     IncidentKind.REUNITED: ("{} can reach the others again", "{} can reach each other again"),
     IncidentKind.RECURRED: ("the same thing happened again", "the same thing happened again"),
+    IncidentKind.RELEASED: ("an administrator released {}", "an administrator released {}"),
+    IncidentKind.TOOK_OVER: (
+        "an administrator completed a takeover on {}",
+        "an administrator completed a takeover on {}",
+    ),
 }
 
 # Nodes that were without quorum for less than this are said to have kept it.
@@ -66,6 +71,15 @@ def format_entry(entry: TimelineEntry, names: NodeNames) -> str:
     if entry.kind is IncidentKind.RECURRED:
         return f"{text}, for the {_format_ordinal(entry.count)} time"
     return text
+
+
+def format_title(entry: TimelineEntry, names: NodeNames) -> str:
+    """Format an entry as the title of its incident, which is shorter where possible."""
+    if entry.kind is IncidentKind.SPLIT and len(entry.nodes) > 1:
+        return "the nodes lost contact"
+    if entry.kind is IncidentKind.LOST and len(entry.nodes) == 1:
+        return f"{format_node(entry.nodes[0], names)} lost power or its network"
+    return format_entry(entry, names)
 
 
 def _format_ordinal(number: int) -> str:

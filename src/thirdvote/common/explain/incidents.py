@@ -32,7 +32,7 @@ from enum import StrEnum
 from math import inf
 
 from thirdvote.common.explain.cluster_state import MAX_DAEMON_START_S, MAX_SHUTDOWN_S, rank_causes
-from thirdvote.core.model.event_details import DisconnectKind
+from thirdvote.core.model.event_details import DisconnectKind, OperatorAction
 from thirdvote.core.model.events import EventKind, LogEvent
 
 # By this time, the other nodes have reported whether they can still reach a lost node, and all
@@ -62,7 +62,7 @@ RECURRENCE_WINDOW_S = 3_600.0
 
 RESTART_EVENTS = frozenset({EventKind.STARTED, EventKind.STOPPED})
 
-# The events from which incidents are built.
+# The events from which incidents are built. `operator` events are optional, and add interventions.
 INCIDENT_EVENTS = RESTART_EVENTS | {
     EventKind.REMOVED,
     EventKind.JOINED,
@@ -105,6 +105,10 @@ class IncidentKind(StrEnum):
     REUNITED = "together"
     # An identical incident has begun. `count` counts them, including the first.
     RECURRED = "again"
+    # An administrator has released the node.
+    RELEASED = "released"
+    # An administrator has run `thirdvote-take-over` on the node.
+    TOOK_OVER = "took-over"
 
 
 # The ways in which a single node can be lost.
@@ -123,6 +127,13 @@ LOSSES = frozenset(
 
 # The entries that explain an incident, as opposed to its consequences and its end.
 CAUSES = LOSSES | {IncidentKind.SPLIT, IncidentKind.OFF, IncidentKind.AWAY}
+
+_KINDS_BY_ACTION = {
+    OperatorAction.RELEASE: IncidentKind.RELEASED,
+    OperatorAction.TAKE_OVER: IncidentKind.TOOK_OVER,
+}
+
+INTERVENTIONS = frozenset(_KINDS_BY_ACTION.values())
 
 # Causes that change no ring, and so cost no node its quorum.
 NON_RING_CAUSES = frozenset({IncidentKind.NO_DAEMON, IncidentKind.HANGS, IncidentKind.CUT_OFF})
@@ -165,6 +176,8 @@ class Incident:
             IncidentKind.SHUT_DOWN if self.is_part_of_power_cycle(entry) else entry.kind
             for entry in self.timeline
         }
+        if kinds & INTERVENTIONS:
+            return False
         cause_kinds = kinds & CAUSES
         if not cause_kinds or not cause_kinds <= {IncidentKind.SHUT_DOWN, IncidentKind.OFF}:
             return False
@@ -442,6 +455,8 @@ class _IncidentTracker:
             self._on_restart(event)
         elif event.event == EventKind.REMOVED:
             self._on_device_removed(event.at)
+        elif event.event == EventKind.OPERATOR:
+            self._on_operator_event(event)
         elif event.node is not None:
             if event.event in (EventKind.JOINED, EventKind.CHANGED):
                 self._is_device_removed = False
@@ -486,6 +501,11 @@ class _IncidentTracker:
         self._configured = frozenset()
         self._is_device_removed = True
 
+    def _on_operator_event(self, event: LogEvent) -> None:
+        if event.details.action is not None and event.node is not None:
+            kind = _KINDS_BY_ACTION[event.details.action]
+            self._timeline.add(kind, {event.node}, event.at, due=event.at)
+
     def _on_node_event(self, event: LogEvent, node_id: int) -> None:
         node = self._nodes.setdefault(node_id, _Node())
         self._restart.first_contact_at = min(self._restart.first_contact_at, event.at)
@@ -510,6 +530,14 @@ class _IncidentTracker:
         self._nodes[node_id] = _Node()
         if self._configured and node_id not in self._configured:
             return
+
+        loss = self._losses.get(node_id)
+        has_left_before = loss is not None and loss.disconnect_kind is not None
+        if has_left_before and not node.is_connected:
+            # The history lacks the node's return. The earlier loss would hide this one.
+            self._end_incident(
+                max(self._timeline.published_until, event.at - event.details.silent_s)
+            )
 
         disconnect_kind = event.details.likely_ending
         was_alone = node.ring == {node_id}
@@ -671,7 +699,11 @@ class _IncidentTracker:
             loss.entry = merged
             loss.is_unreachable = True
             loss.is_guess = True
-        self._timeline.drop_pending(lambda entry: entry is not merged and entry.at >= merged.at)
+        self._timeline.drop_pending(
+            lambda entry: (
+                entry is not merged and entry.at >= merged.at and entry.kind not in INTERVENTIONS
+            )
+        )
         self._outage = None
 
     def _record_return(self, node_id: int, at: float) -> None:
