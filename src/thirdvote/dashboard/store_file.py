@@ -86,16 +86,27 @@ PRIMARY KEY (cluster, node)
 ) WITHOUT ROWID;
 """
 
+# Selects the events of a node that was lost without a clean stop, or was refused the vote.
+_IS_FAILURE_SQL = """
+  event IN ('left', 'vote-sent') AND CASE
+    WHEN fact IS NULL OR NOT json_valid(fact) THEN event = 'left'
+    WHEN event = 'vote-sent' THEN json_extract(fact, '$.why.code') = 'no-vote'
+    ELSE json_extract(fact, '$.ending') != 'stopped'
+      AND json_extract(fact, '$.probably_stopped') IS NULL
+  END
+"""
+
 # `:kinds` lists event names with spaces around each, such as " joined left ", or is empty for all.
-_FILTER_SQL = """
-  id < :before AND level >= :level AND time BETWEEN :since AND :until \
+_FILTER_SQL = f"""
+  id < :before AND (level >= :level OR :with_failures AND {_IS_FAILURE_SQL})
+  AND time BETWEEN :since AND :until \
 AND (:node IS NULL OR node = :node)
   AND (:kinds = '' OR instr(:kinds, ' ' || event || ' ')) \
 AND (instr(lower(text), lower(:text)) OR EXISTS (
     SELECT 1 FROM names WHERE names.cluster = events.cluster AND names.node = events.node \
 AND instr(lower(name), lower(:text))
   )) ORDER BY id DESC LIMIT :limit + 1
-"""
+"""  # noqa: S608
 _ALL_EVENTS_SQL = f"SELECT {COLUMNS} FROM events WHERE {_FILTER_SQL}"  # noqa: S608  # constants
 
 # Each half of the union uses its own index, so that a quiet cluster's events are found quickly
@@ -166,6 +177,8 @@ class EventQuery:
     # Selects events with a lower ID, for paging.
     before: int | None = None
     limit: int = DEFAULT_PAGE_SIZE
+    # Also selects failures of nodes below `level`. The arbitrator logs them as mere information.
+    with_failures: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -398,6 +411,7 @@ class StoreFile(HistoryFile):
         values = {
             "before": query.before or ABOVE_ALL_EVENT_IDS,
             "level": LogLevel[query.level.name],
+            "with_failures": query.with_failures,
             "since": since,
             "until": until,
             "cluster": query.cluster,
