@@ -10,6 +10,7 @@ import ipaddress
 import re
 import shlex
 from collections.abc import Collection
+from typing import NamedTuple
 
 from thirdvote.core.portable.bootstrap_command import TOKEN_ENV_VAR
 from thirdvote.core.portable.parsing import is_loopback, parse_address
@@ -103,6 +104,13 @@ _SET_TIMEOUTS_AWK = " ".join(
 Step = tuple[str, list[str]]
 
 
+class AddressNote(NamedTuple):
+    """A note about the arbitrator's address. Its text is empty if there is nothing to say."""
+
+    text: str
+    is_warning: bool = False
+
+
 def describe_join_command(
     line: str, guessed: bool, others: Collection[str] = ()
 ) -> tuple[str, str]:
@@ -134,8 +142,8 @@ def fill_in_address(line: str, host: str) -> str:
     return line.replace(ADDRESS_PLACEHOLDER, host)
 
 
-def advise_on_dashboard_address(line: str, browser_host: str, guessed: bool) -> str:
-    """Return a note about the arbitrator's address in a command on the dashboard, or "".
+def advise_on_dashboard_address(line: str, browser_host: str, guessed: bool) -> AddressNote:
+    """Return a note about the arbitrator's address in a command on the dashboard.
 
     `line` is a command with a URL, or only the address. If it has `ADDRESS_PLACEHOLDER`, the
     dashboard fills in `browser_host`, which is the placeholder too if nodes cannot use it.
@@ -144,25 +152,27 @@ def advise_on_dashboard_address(line: str, browser_host: str, guessed: bool) -> 
         host = _parse_command_host(line) if "https://" in line else line
         # The advice for a guessed address is too long for a command that is usually right.
         if warning := advise_on_address(host, guessed=False):
-            return warning
-        return _reachability_hint(host) if guessed else ""
+            return AddressNote(warning, is_warning=True)
+        return AddressNote(_reachability_hint(host) if guessed else "")
 
     reopen = "open the dashboard at the IP address of the arbitrator's host"
     if browser_host == ADDRESS_PLACEHOLDER:
-        return (
+        warning = (
             "warning: the command is incomplete, because nodes cannot use the address in your "
             f"browser, such as localhost. Either {reopen}, or replace {ADDRESS_PLACEHOLDER} with "
             r"that address. In a URL, put an IPv6 address between \[ and \]"
         )
+        return AddressNote(warning, is_warning=True)
     if _is_vpn_host(browser_host):
-        return _vpn_warning(browser_host)
+        return AddressNote(_vpn_warning(browser_host), is_warning=True)
     if _is_ip_address(browser_host):
-        return _reachability_hint(browser_host)
+        return AddressNote(_reachability_hint(browser_host))
     if _is_hard_to_resolve(browser_host):
         risk = f"nodes often cannot resolve a name like {browser_host}"
     else:
         risk = f"if {browser_host} is a reverse proxy, nodes cannot get their vote through it"
-    return f"warning: {risk}. Either {reopen}, or replace the name in the command with that address"
+    fix = f"Either {reopen}, or replace the name in the command with that address"
+    return AddressNote(f"warning: {risk}. {fix}", is_warning=True)
 
 
 def _reachability_hint(host: str) -> str:

@@ -91,13 +91,13 @@ def test_name_that_nodes_may_not_resolve_has_a_warning(host, guessed):
 )
 def test_vpn_address_has_a_warning(host):
     placeholder = node_commands.ADDRESS_PLACEHOLDER
+    warning = node_commands.advise_on_address(host, guessed=False)
     notes = [
-        node_commands.advise_on_address(host, guessed=False),
         node_commands.advise_on_dashboard_address(host, "192.0.2.20", guessed=True),
         node_commands.advise_on_dashboard_address(placeholder, host, guessed=True),
     ]
-    for note in notes:
-        assert note.startswith(f"warning: {host} seems to belong to a VPN")
+    assert warning.startswith(f"warning: {host} seems to belong to a VPN")
+    assert notes == [node_commands.AddressNote(warning, is_warning=True)] * 2
 
 
 @pytest.mark.parametrize(
