@@ -168,3 +168,9 @@ def test_name_in_command_or_token_has_a_warning(tmp_path, enrolment, host, warni
     form = {"csrf": log_in(browser, dashboard), "next": "/enrol", "cluster": "office"}
     browser.post("/act/make-token", data=form)
     assert warning in visit(browser)
+
+
+def test_unknown_certificates_are_not_shown_as_fine(tmp_path):
+    page = TestClient(make_app(create_dashboard(tmp_path).context)).get("/certificates").text
+    assert "cannot be checked" in page
+    assert "No certificate expires" not in page

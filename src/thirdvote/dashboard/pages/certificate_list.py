@@ -37,6 +37,14 @@ class CertificateRow:
             return Health.ODD
         return Health.GOOD
 
+    @property
+    def time_left(self) -> str:
+        if self.days_left < 0:
+            return "expired"
+        if self.days_left < 1_000:
+            return f"{format_count(self.days_left, 'day')} left"
+        return f"{self.days_left // 365} years left"
+
 
 def certificate_rows(
     certificates: Iterable[Certificate], warnings: Iterable[Ending], now: datetime

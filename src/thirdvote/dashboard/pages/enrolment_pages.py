@@ -11,15 +11,8 @@ from starlette.routing import Route
 
 from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Enrolment
-from thirdvote.dashboard.context import (
-    DashboardContext,
-    get_session,
-)
-from thirdvote.dashboard.pages import (
-    certificate_list,
-    lists,
-    rendering,
-)
+from thirdvote.dashboard.context import DashboardContext, get_session
+from thirdvote.dashboard.pages import certificate_list, lists, rendering
 from thirdvote.dashboard.pages.targets import load_notification_targets
 from thirdvote.errors import UserError
 
@@ -50,11 +43,12 @@ class EnrolmentPages:
         cluster_rows = [row for row in rows if row.cluster is not None]
         search = request.query_params.get("q", "").strip()[: lists.MAX_QUERY_LENGTH]
         matches = certificate_list.filter_certificates(cluster_rows, search)
+        headline = certificate_list.certificates_headline(rows)
         return self._render(
             request,
             "certificates.html",
-            "/certificates",
-            headline=certificate_list.certificates_headline(rows),
+            "/settings",
+            headline="The certificates cannot be checked" if problem else headline,
             arbitrator_rows=[row for row in rows if row.cluster is None],
             rows=matches[: certificate_list.CERTIFICATES_PER_PAGE],
             match_count=len(matches),
@@ -90,16 +84,23 @@ class EnrolmentPages:
             if not progress.is_open and rendering.is_navigation(request):
                 session.enrolment = None
                 progress = None
+
         views = self._context.live_state.clusters
+        connected = None if progress is None else progress.find_connected(views)
+        opened = None
+        if progress is not None and progress.is_open and connected is None:
+            opened = progress.opened
+            windows = tuple(window for window in windows if window.window != opened.window.window)
         return self._render(
             request,
             "enrol.html",
-            "/enrol",
+            "/settings",
             ssh=enrolment.ssh,
             https=enrolment.https,
-            windows=windows,
+            opened=opened,
+            other_windows=windows,
             problem=problem,
             progress=progress,
-            connected=None if progress is None else progress.find_connected(views),
+            connected=connected,
             notification_targets=await load_notification_targets(self._context),
         )
