@@ -17,7 +17,7 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
 
-from thirdvote.common.system.deployment import find_log_hint, format_host_command
+from thirdvote.common.system.deployment import find_log_hint, run_command_hint
 from thirdvote.common.system.rate_limit import RateLimiter, get_source_key
 from thirdvote.core.settings.options import MIN_SECRET_LENGTH, parse_secret
 from thirdvote.dashboard.actions import FormResult
@@ -55,10 +55,6 @@ GLOBAL_AUTH_RATE_PER_S = 1 / 10
 
 MAX_PASSWORD_LENGTH = 1_000
 
-# The command as it is typed on the host, even if thirdvote runs in a container.
-DASHBOARD_COMMAND = format_host_command("thirdvote dashboard", "thirdvote")
-
-
 # Explanations for a redirect to the login page, keyed by query parameter.
 LOGIN_REASONS = {
     "old": (
@@ -79,6 +75,7 @@ class LoginViews:
     def __init__(self, context: DashboardContext, authenticator: Authenticator) -> None:
         self._data = context.data
         self._report = context.report
+        self._has_password_file = bool(context.settings.dashboard_password_file)
         self._auth = authenticator
         self._setup_code = SetupCode(context, authenticator.credentials, authenticator.now)
         self._address_limiter = RateLimiter(AUTH_BURST, AUTH_RATE_PER_S)
@@ -270,7 +267,9 @@ class LoginViews:
             may_read=principal.may_read,
             can_log_in=self._has_password(),
             had_password=had_password,
-            command=DASHBOARD_COMMAND,
+            has_password_file=self._has_password_file,
+            link_hint=run_command_hint("thirdvote dashboard"),
+            password_hint=run_command_hint("thirdvote dashboard password"),
         )
 
     def _no_setup_code_page(self, request: Request) -> Response:
