@@ -1,4 +1,4 @@
-"""Handle login, logout and setting the first password.
+"""Handle login, logout, and setting or changing the password.
 
 The first password needs either the setup link that `thirdvote dashboard` prints, or the setup code
 from the log. While the arbitrator is unused, the login page asks for that code.
@@ -20,11 +20,12 @@ from starlette.routing import Route
 from thirdvote.common.system.deployment import find_log_hint, run_command_hint
 from thirdvote.common.system.rate_limit import RateLimiter, get_source_key
 from thirdvote.core.settings.options import MIN_SECRET_LENGTH, parse_secret
-from thirdvote.dashboard.actions import FormResult
+from thirdvote.dashboard.actions import FormResult, audit
 from thirdvote.dashboard.auth import OPERATOR_PRINCIPAL_NAME, Authenticator, get_client
 from thirdvote.dashboard.context import (
     DashboardContext,
     get_principal,
+    get_session,
     read_form,
     safe_redirect_path,
 )
@@ -37,6 +38,7 @@ from thirdvote.errors import UserError
 
 LOGIN_PATH = "/login"
 LOGOUT_PATH = "/logout"
+CHANGE_PASSWORD_PATH = "/change-password"
 
 # Pages that do not require read access.
 PUBLIC_PATHS = frozenset({LOGIN_PATH, SETUP_PATH})
@@ -70,7 +72,7 @@ _NOT_SAVED_TEXT = "the password cannot be saved. The arbitrator's log says why"
 
 
 class LoginViews:
-    """The request handlers for login, logout and setting the first password."""
+    """The request handlers for login, logout, and setting or changing the password."""
 
     def __init__(self, context: DashboardContext, authenticator: Authenticator) -> None:
         self._data = context.data
@@ -153,6 +155,50 @@ class LoginViews:
             # The link is not valid, so this redirects to the login page.
             return self._setup_link_page(secret)
         return self._start_first_session(request, password_id)
+
+    async def change_password(self, request: Request) -> Response:
+        """Handle the form on the Settings page, which then displays the result."""
+        session = get_session(request)
+        # The middleware also admits the API's write token.
+        if session is None:
+            return render_public(
+                "refused.html",
+                HTTPStatus.FORBIDDEN,
+                message="changing the password requires a login",
+                hint="log in to the dashboard",
+            )
+
+        try:
+            async with audit(self._report, get_principal(request), "change the password"):
+                password_id = await self._replace_password(request)
+        except UserError as error:
+            text = f"the password was not changed: {error}"
+            session.notices.append(FormResult(text, hint=error.hint or "", failed=True))
+            return RedirectResponse("/settings", HTTPStatus.SEE_OTHER)
+        # The new password ID has ended all sessions, including any stolen copy of this one.
+        notice = FormResult("the password is changed, and all other logins have ended")
+        return self._start_session(request, "/settings", password_id, notice)
+
+    async def _replace_password(self, request: Request) -> str:
+        """Store the form's new password and return its ID, or raise `UserError`."""
+        if self._has_password_file:
+            raise UserError("it comes from `dashboard-password-file`", "change it in that file")
+        fields = await read_form(request)
+        if message := _find_password_error(fields):
+            raise UserError(message)
+        if not self._acquire_attempt(request):
+            raise UserError(_RATE_LIMITED_TEXT)
+
+        credentials = self._auth.credentials
+        current = fields.get("current", "")[:MAX_PASSWORD_LENGTH]
+        async with self._hash_lock:
+            if not await asyncio.to_thread(credentials.check_password, current):
+                raise UserError(
+                    "the current password is wrong",
+                    "if you have forgotten it, log out. The login page says how to reset it",
+                )
+            await asyncio.to_thread(set_password, self._data, fields["password"])
+            return credentials.password_id
 
     async def show_logout(self, request: Request) -> Response:
         """Show the logout form, so that the other pages need only a link."""
@@ -244,10 +290,11 @@ class LoginViews:
         response = RedirectResponse(next_path, HTTPStatus.SEE_OTHER)
         secret = self._auth.sessions.start(name, password_id, self._auth.now(), *notices)
         cookies.set(response, SESSION_COOKIE, client.host, secret, None, secure=client.secure)
-        if not principal.may_read:
-            # Let the user keep reading after the session expires, until they log out.
-            # The login succeeds without this cookie, because the disk may be full.
-            with suppress(UserError):
+        # Let the user keep reading after the session expires, until they log out.
+        # The login succeeds without this cookie, because the disk may be full.
+        with suppress(UserError):
+            # `principal` may owe its access to the previous session or password.
+            if not self._auth.authenticate(request.scope, client).may_read:
                 cookie = self._auth.credentials.issue_read_cookie(password_id)
                 cookies.set(response, READ_COOKIE, client.host, cookie, None, secure=client.secure)
         return response
@@ -334,13 +381,14 @@ def _with_retry_after(response: Response) -> Response:
 
 
 def login_routes(context: DashboardContext, authenticator: Authenticator) -> list[Route]:
-    """Return the routes for login, logout and setting the first password."""
+    """Return the routes for login, logout, and setting or changing the password."""
     views = LoginViews(context, authenticator)
     return [
         Route(LOGIN_PATH, views.show_login, methods=["GET"]),
         Route(LOGIN_PATH, views.log_in, methods=["POST"]),
         Route(SETUP_PATH, views.show_setup_link, methods=["GET"]),
         Route(SETUP_PATH, views.redeem_setup_link, methods=["POST"]),
+        Route(CHANGE_PASSWORD_PATH, views.change_password, methods=["POST"]),
         Route(LOGOUT_PATH, views.show_logout, methods=["GET"]),
         Route(LOGOUT_PATH, views.log_out, methods=["POST"]),
     ]

@@ -5,6 +5,8 @@ nobody can redirect a stored password to another server.
 
 A form that has failed is displayed again without its secrets. The session keeps the password of the
 email form for the next attempt, but only for the same server.
+
+The page also has the forms for the password and for a cluster. `login` and `actions` handle those.
 """
 
 from __future__ import annotations
@@ -27,16 +29,19 @@ from starlette.routing import Route
 from thirdvote.api.shapes import Notified
 from thirdvote.common.system.formatting import format_iso
 from thirdvote.core.settings import SAVED_HEARTBEAT_FILE
-from thirdvote.core.settings.options import parse_heartbeat_url
+from thirdvote.core.settings.options import MIN_SECRET_LENGTH, parse_heartbeat_url
 from thirdvote.dashboard import heartbeat
 from thirdvote.dashboard.actions import FormResult, audit
+from thirdvote.dashboard.auth import get_client
+from thirdvote.dashboard.badge import build_markdown
 from thirdvote.dashboard.context import DashboardContext, get_principal, get_session, read_form
-from thirdvote.dashboard.credentials import Session
+from thirdvote.dashboard.credentials import Credentials, Session
 from thirdvote.dashboard.notify import saved_targets
 from thirdvote.dashboard.notify.email_form import ENCRYPTIONS, build_email_url
 from thirdvote.dashboard.notify.outbox import Outbox, send_test_to_new_url
 from thirdvote.dashboard.notify.target_labels import find_service, shorten_address
 from thirdvote.dashboard.notify.targets import Target, collect_targets
+from thirdvote.dashboard.pages.cluster_choice import choose_cluster
 from thirdvote.dashboard.pages.rendering import REFRESH_HEADER, render_page, render_public
 from thirdvote.dashboard.saved_urls import write_saved
 from thirdvote.errors import UsageError, UserError
@@ -46,29 +51,25 @@ SETTINGS_PATH = "/settings"
 # These fields are not sent back to the browser when a form fails.
 SECRET_FIELDS = frozenset({"password", "url"})
 
+HEARTBEAT_LABEL_TEXT = "Heartbeat URL"
+
 Fields = Mapping[str, str]
 
 
 @dataclass(frozen=True, slots=True)
 class TargetRow:
-    """A line in the list of notification targets."""
+    """A notification target or a heartbeat URL, with its last result."""
 
-    state: Notified
-    service: str
-    # The recipients, or a shortened address. Empty for a visitor who is not logged in.
-    address: str
-    # Identifies the target in its "Remove" form. Empty if it comes from the settings.
-    handle: str
-
-
-@dataclass(frozen=True, slots=True)
-class HeartbeatRow:
-    """A line in the list of heartbeat URLs."""
-
-    host: str
+    label: str
+    # False if it comes from the settings, so that this page cannot remove it.
     is_saved: bool
-    requested_at: str | None = None
-    error: str = ""
+    # The recipients or a shortened address. If those are hidden, the target's name in the log.
+    detail: str = ""
+    errors: tuple[str, ...] = ()
+    sent_at: str | None = None
+    retry_at: str | None = None
+    # Identifies a notification target in its "Remove" form.
+    handle: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +98,7 @@ class SettingsPage:
         self._context = context
         self._settings = context.settings
         self._outbox = Outbox(context.data)
+        self._credentials = Credentials(context.data)
         self._write_lock = asyncio.Lock()
         self._handle_key = secrets.token_bytes(32)
         self._forms = {
@@ -194,6 +196,8 @@ class SettingsPage:
 
     async def _render(self, request: Request, failed: FailedForm, status: HTTPStatus) -> Response:
         is_logged_in = get_session(request) is not None
+        views = self._context.live_state.all_clusters
+        choice = choose_cluster(views, request.query_params)
         return render_page(
             self._context.live_state,
             request,
@@ -201,44 +205,69 @@ class SettingsPage:
             SETTINGS_PATH,
             status,
             targets=await asyncio.to_thread(self._list_targets, is_logged_in),
-            heartbeats=self._list_heartbeats(),
+            heartbeats=self._list_heartbeats(is_logged_in),
+            has_password_file=bool(self._settings.dashboard_password_file),
+            min_length=MIN_SECRET_LENGTH,
+            cluster_choice=choice if views else None,
+            badge_markdown=self._build_badge(request, choice.view.name) if choice.view else None,
             encryptions=ENCRYPTIONS,
             failed=failed,
             is_logged_in=is_logged_in,
             is_refresh=REFRESH_HEADER in request.headers,
         )
 
+    def _build_badge(self, request: Request, cluster: str) -> str | None:
+        """Return the Markdown that embeds the cluster's badge, or None if it would not work."""
+        client = get_client(request)
+        scheme = "https" if client.secure else "http"
+        dashboard_url = self._settings.dashboard_url or f"{scheme}://{client.host}"
+        with suppress(UserError):
+            return build_markdown(dashboard_url, self._credentials.token, cluster)
+        return None
+
     def _list_targets(self, is_logged_in: bool) -> list[TargetRow]:
         """List the valid targets. Every page already shows a notice about invalid ones."""
-        rows = []
-        for target in collect_targets(self._settings, errors=[]):
-            try:
-                state = self._outbox.get_state(target)
-            except UserError:
-                state = Notified(name=target.name, problem="its last result cannot be read")
-            handle = self._get_handle(target) if target.is_saved else ""
-            address = shorten_address(target.url) if is_logged_in else ""
-            rows.append(TargetRow(state, find_service(target.url), address, handle))
-        return rows
+        targets = collect_targets(self._settings, errors=[])
+        return [self._describe_target(target, is_logged_in) for target in targets]
 
-    def _list_heartbeats(self) -> list[HeartbeatRow]:
-        rows = []
-        if self._settings.heartbeat_url:
-            rows.append(self._describe_heartbeat(self._settings.heartbeat_url, is_saved=False))
+    def _describe_target(self, target: Target, is_logged_in: bool) -> TargetRow:
         try:
-            if saved_url := heartbeat.load_saved_url(self._settings):
-                rows.append(self._describe_heartbeat(saved_url, is_saved=True))
+            state = self._outbox.get_state(target)
         except UserError:
-            rows.append(HeartbeatRow("", is_saved=True, error="the saved URL cannot be read"))
+            state = Notified(name=target.name, problem="its last result cannot be read")
+        address = shorten_address(target.url) if is_logged_in else ""
+        return TargetRow(
+            find_service(target.url),
+            target.is_saved,
+            address or target.name,
+            errors=tuple(filter(None, (state.problem, state.dropped))),
+            sent_at=state.sent_at,
+            retry_at=state.next_try,
+            handle=self._get_handle(target),
+        )
+
+    def _list_heartbeats(self, is_logged_in: bool) -> list[TargetRow]:
+        rows = []
+        if url := self._settings.heartbeat_url:
+            rows.append(self._describe_heartbeat(url, is_logged_in, is_saved=False))
+        try:
+            if url := heartbeat.load_saved_url(self._settings):
+                rows.append(self._describe_heartbeat(url, is_logged_in, is_saved=True))
+        except UserError:
+            error = "the saved URL cannot be read"
+            rows.append(TargetRow(HEARTBEAT_LABEL_TEXT, is_saved=True, errors=(error,)))
         return rows
 
-    def _describe_heartbeat(self, url: str, is_saved: bool) -> HeartbeatRow:
+    def _describe_heartbeat(self, url: str, is_logged_in: bool, is_saved: bool) -> TargetRow:
         # The secret part of a heartbeat URL is its path.
-        host = urlsplit(url).hostname or ""
+        host = urlsplit(url).hostname if is_logged_in else None
+        label = host or HEARTBEAT_LABEL_TEXT
         result = self._context.heartbeat_results.get(url)
         if result is None:
-            return HeartbeatRow(host, is_saved)
-        return HeartbeatRow(host, is_saved, format_iso(result.requested_at), result.error)
+            return TargetRow(label, is_saved)
+        if result.error:
+            return TargetRow(label, is_saved, errors=(result.error,))
+        return TargetRow(label, is_saved, sent_at=format_iso(result.requested_at))
 
 
 def _clean_pasted(text: str) -> str:

@@ -249,6 +249,7 @@ GET_PATHS = (
 )
 FORMS = {
     "/login": "password=wrong&next=//example.com/",
+    "/change-password": "csrf=CSRF&current=wrong&password=a+new+password&again=a+new+password",
     "/act/open-window": "csrf=CSRF&cluster=office&for_s=900&replace=on&next=/enrol",
     "/act/close-window": "csrf=CSRF&window=1",
     "/act/make-token": "csrf=CSRF&cluster=office&for_s=900",

@@ -110,9 +110,9 @@ def test_no_note_for_url_unusable_by_other_browsers(page):
     assert build_markdown(page, "token", "office") is None
 
 
-def test_cluster_page_contains_note(tmp_path):
+def test_settings_page_contains_note(tmp_path):
     dashboard, browser = open_dashboard(tmp_path)
-    page = browser.get("/clusters/office").text.replace("&amp;", "&")
+    page = browser.get("/settings?cluster=office").text.replace("&amp;", "&")
     assert extract_badge_url(page) == badge_url(dashboard, "office")
 
 

@@ -96,8 +96,8 @@ def test_email_is_saved_after_successful_test(admin, tmp_path):
     assert mail["to"] == "admin+pve@example.org"
     assert "http://testserver" in mail["text"]
     assert "The test email was sent" in response.text
-    assert "Email to <bdi>admin+pve@example.org" in response.text
-    assert "Last message sent at" in response.text
+    assert "Email admin+pve@example.org" in extract_text_lines(response.text)
+    assert "Sent <time" in response.text
     assert len(admin.target_urls()) == 1
     assert stat.S_IMODE((tmp_path / "dashboard/notify").stat().st_mode) == 0o600
 
@@ -111,6 +111,7 @@ def test_failure_keeps_all_fields_except_the_password(admin):
         assert f'value="{value}"' in response.text
     assert '<option value="none" selected>' in response.text
     assert '"accept_any_certificate" checked' in response.text
+    assert re.findall(r'<details[^>]* id="([\w-]+)"[^>]* open>', response.text) == ["add-email"]
     assert_no_secrets(response.text, str(admin.dashboard.events))
     assert admin.target_urls() == []
 
@@ -297,7 +298,7 @@ def test_heartbeat_is_saved_after_successful_test(admin, tmp_path):
         assert not file.exists()
 
         monitor.is_failing = False
-        assert "Last heartbeat sent at" in admin.submit("heartbeat", url=monitor.url()).text
+        assert "Sent <time" in admin.submit("heartbeat", url=monitor.url()).text
     assert monitor.messages[-1] == {"path": "/secret-token?status=up"}
     assert file.read_text() == f"{monitor.url()}\n"
 
@@ -351,7 +352,7 @@ def test_password_after_semicolon_is_not_a_recipient(tmp_path):
     admin = Admin(tmp_path, notify="mailto://h?to=a@example.org;user=bob;pass=secret-token")
     page = admin.browser.get("/settings").text
 
-    assert "Email to <bdi>a@example.org</bdi>" in page
+    assert "Email a@example.org" in extract_text_lines(page)
     assert_no_secrets(page)
 
 
@@ -371,10 +372,26 @@ def test_only_an_administrator_sees_a_shortened_topic(tmp_path):
     page = admin.browser.get("/settings").text
     readers_page = TestClient(admin.app).get("/settings").text
 
-    assert "ntfy <bdi>nas.example.org/k7q…</bdi>" in page
+    assert "ntfy nas.example.org/k7q…" in extract_text_lines(page)
     assert_no_secrets(page)
     assert "example.org" not in readers_page
     assert "k7q" not in readers_page
+
+
+def test_only_an_administrator_sees_why_a_target_fails(tmp_path):
+    admin = Admin(tmp_path, notify="json://h", heartbeat_url="https://kuma.example.org/x")
+    (target,) = load_targets(admin.dashboard.context.settings)
+    outbox = Outbox(tmp_path)
+    item = MessageItem(cluster="office", is_urgent=True, is_well=False, title="office: no quorum")
+    outbox.save({}, 0.0, [item], [target])
+    outbox.record_failure(target, "550 mx7.example.org refuses", now=0.0)
+
+    page = admin.browser.get("/settings").text
+    readers_page = TestClient(admin.app).get("/settings").text
+
+    assert "mx7.example.org refuses. Next try at" in " ".join(extract_text_lines(page))
+    assert "Sending has failed" in readers_page
+    assert "example.org" not in readers_page
 
 
 def test_changes_require_a_password_login(admin, tmp_path):
@@ -427,7 +444,7 @@ def test_heartbeat_from_the_settings_cannot_be_removed(tmp_path):
     admin = Admin(tmp_path, heartbeat_url="http://127.0.0.1:1/secret-token")
     page = admin.browser.get("/settings").text
 
-    assert "No heartbeat has been sent yet" in page
+    assert "Nothing has been sent yet" in page
     assert "remove-heartbeat" not in page
     assert_no_secrets(page)
 
