@@ -253,10 +253,10 @@ FORMS = {
     "/act/open-window": "csrf=CSRF&cluster=office&for_s=900&replace=on&next=/enrol",
     "/act/close-window": "csrf=CSRF&window=1",
     "/act/make-token": "csrf=CSRF&cluster=office&for_s=900",
-    "/act/release": f"csrf=CSRF&cluster={SECRET}&node=1&node=2",
+    "/act/release": f"csrf=CSRF&cluster={SECRET}&node=1&node=2&confirmation=1&confirmation=2",
     "/act/name-node": f"csrf=CSRF&cluster={SECRET}&node=1&name=pve1",
     "/act/may-be-off": f"csrf=CSRF&cluster={SECRET}&node=1&allowed=on",
-    "/act/revoke": "csrf=CSRF&certificate=ab&because=lost",
+    "/act/revoke": "csrf=CSRF&certificate=ab&because=lost&confirmation=ab",
     "/act/forget": "csrf=CSRF&cluster=branch",
     "/act/test-notifications": "csrf=CSRF",
 }

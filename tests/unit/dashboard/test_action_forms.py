@@ -62,7 +62,12 @@ def test_closed_windows_are_counted(admin, responses, count, notice):
 )
 def test_revoked_certificates_are_counted(admin, responses, count, notice):
     responses["revoke"] = {"revoked": (CERTIFICATE,) * count, "ended": 0}
-    assert notice in submit(admin, "/act/revoke", certificate="office")
+    assert notice in submit(admin, "/act/revoke", certificate="office", confirmation="office")
+
+
+@pytest.mark.parametrize("fields", [{}, {"confirmation": ""}, {"confirmation": "branch"}])
+def test_unconfirmed_revocation_sends_no_request(admin, responses, fields):
+    assert "Nothing was changed" in submit(admin, "/act/revoke", certificate="office", **fields)
 
 
 def test_forgetting_an_arbitrator_refreshes_the_status(admin, responses):

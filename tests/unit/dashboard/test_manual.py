@@ -10,6 +10,8 @@ from starlette.testclient import TestClient
 from tests.style.tree import PACKAGE, ROOT
 from tests.support.html_text import extract_text_lines
 from tests.support.servers.dashboard import create_dashboard
+from thirdvote.api.shapes import ManualSection
+from thirdvote.common.explain import manual
 from thirdvote.dashboard.app import make_app
 
 ORIGIN = "https://example.com"
@@ -45,6 +47,13 @@ def test_every_link_anchor_and_image_resolves(tmp_path, base):
     assert {f"{base}/help/backup", f"{base}/help/images/enrol.png"} <= local_links
     assert all(link.startswith(f"{base}/help/") for link in local_links)
     assert find_dead_links(browser, local_links) == []
+
+
+def test_steps_link_to_existing_sections(tmp_path):
+    sections = [value for value in vars(manual).values() if isinstance(value, ManualSection)]
+    links = [f"/help/{section.path}" for section in sections]
+    assert links
+    assert find_dead_links(make_browser(tmp_path), links) == []
 
 
 def test_dashboard_links_to_existing_sections(tmp_path):

@@ -18,7 +18,6 @@ from tests.support.samples.clusters import (
     build_stale_waiting_cluster,
 )
 from thirdvote.api.shapes import Absent, Hazard, Health
-from thirdvote.common.explain import split_trailing_command
 from thirdvote.common.explain.cluster_health import (
     assess_cluster,
     assess_offline_cluster,
@@ -38,6 +37,10 @@ OFFLINE = Absent(
 )
 
 
+def is_takeover_on(step, host):
+    return step.command == "thirdvote-take-over" and step.host == host
+
+
 @pytest.mark.parametrize(
     ("cluster", "verb"),
     [(build_degraded_cluster(), "start"), (build_split_cluster(), "reconnect")],
@@ -51,10 +54,9 @@ def test_unmarked_takeover_warning_comes_first(cluster, verb):
 
     assert unmarked.hazard is Hazard.STALE_NODE
     assert unmarked.sentence.startswith(f"do not {verb} node 2 yet: ")
-    text, command = split_trailing_command(unmarked.to_do)
-    assert text.startswith("do not start node 2 yet, and do not repair its network. ")
-    assert text.endswith("First run this in a root shell on node 1:")
-    assert command == "thirdvote-take-over"
+    keep_away, mark = unmarked.steps
+    assert keep_away.title == "do not start node 2 yet, and do not repair its network"
+    assert is_takeover_on(mark, "node 1")
 
 
 def test_takeover_command_is_shown_before_quorum():
@@ -64,8 +66,7 @@ def test_takeover_command_is_shown_before_quorum():
         released=(1,),
         ha_guests="possible",
     )
-    _, command = split_trailing_command(assess_cluster(cluster).to_do)
-    assert command == "thirdvote-take-over"
+    assert is_takeover_on(assess_cluster(cluster).steps[-1], "node 2")
 
 
 def test_mark_ends_the_warning():
@@ -91,8 +92,7 @@ def test_unmarked_rejoin_is_critical(cluster):
     assert needs_attention(rejoined) is True
     assert rejoined.sentence.startswith("a guest may be running on two nodes: ")
 
-    _, command = split_trailing_command(rejoined.to_do)
-    assert command == LIST_GUESTS_COMMAND
+    assert rejoined.steps[0].command == LIST_GUESTS_COMMAND
 
 
 def test_marked_rejoin_is_healthy_with_replication_hint():
@@ -109,10 +109,8 @@ def test_marked_rejoin_is_healthy_with_replication_hint():
 def test_offline_cluster_shows_safe_start_order(stopped, fields):
     offline = assess_offline_cluster(replace(OFFLINE, stopped=stopped, **fields))
     assert offline.hazard is None
-    assert (
-        "first start only node 1, which had quorum last. Then start node 2 when node 1 has quorum. "
-        in offline.to_do
-    )
+    assert offline.steps[0].title.endswith("first start only node 1, which had quorum last")
+    assert offline.steps[1].title == "start node 2 when node 1 has quorum"
 
 
 @pytest.mark.parametrize(
@@ -122,7 +120,8 @@ def test_unmarked_takeover_warning_persists_offline(fields):
     offline = assess_offline_cluster(replace(OFFLINE, released=(2,), **fields))
     assert offline.hazard is Hazard.STALE_NODE
     assert offline.sentence.startswith("do not start node 2 yet: ")
-    assert "run `thirdvote-take-over` on node 1 before you start node 2" in offline.to_do
+    assert is_takeover_on(offline.steps[1], "node 1")
+    assert offline.steps[1].title.endswith("before you start node 2")
 
 
 def test_other_offline_clusters_keep_their_advice():
@@ -131,21 +130,21 @@ def test_other_offline_clusters_keep_their_advice():
     after_failure = assess_offline_cluster(without_ha)
     after_shutdown = assess_offline_cluster(replace(without_ha, stopped=True))
 
-    assert after_failure.to_do.startswith("start node 1. If this is not possible, start node 2. ")
+    assert after_failure.to_do.startswith("start node 1. Only if node 1 cannot start, start node 2")
     assert "First start node 1, which was shut down last. " in after_shutdown.to_do
 
 
 @pytest.mark.parametrize(
     ("fields", "first_step"),
     [
-        ({}, "start node 1, or repair its network. If node 1 is restarting, wait. "),
+        ({}, "start node 1, or repair its network"),
         (
             {"stopped": (1,)},
-            "start node 1, which was shut down last. If node 1 is restarting, wait. ",
+            "start node 1, which was shut down last",
         ),
         (
             {"released": (2,), "marked": True},
-            "start node 1, or repair its network. If node 1 is restarting, wait. ",
+            "start node 1, or repair its network",
         ),
     ],
 )
@@ -154,10 +153,12 @@ def test_guarded_cluster_starts_the_lost_node_first(fields, first_step):
 
     assert waiting.sentence.startswith("node 1 ")
     assert waiting.sentence.endswith("and the cluster has no quorum until node 1 is back")
-    assert waiting.to_do == (
-        f"{first_step}Only if node 1 cannot start, unplug its power cable, and run "
-        "`thirdvote-take-over` on node 2"
-    )
+    start, unplug, take_over = waiting.steps
+    assert start.title == first_step
+    assert "reboot node 2 first" in start.caution
+    assert unplug.title == "unplug the power cable of node 1"
+    assert is_takeover_on(take_over, "node 2")
+    assert take_over.last_resort.case == "only if node 1 cannot start"
 
 
 @pytest.mark.parametrize(
@@ -174,7 +175,7 @@ def test_waiting_node_is_shut_down_first_if_unprotected(fields):
     waiting = assess_cluster(replace(WAITING, **fields))
     assert waiting.warning == "shut down node 2 before you start node 1"
     assert waiting.sentence.startswith("shut down node 2 before you start node 1: ")
-    assert waiting.to_do.startswith("shut down node 2 now, even if node 1 is only restarting: ")
+    assert waiting.to_do.startswith("shut down node 2 now. Do this even if node 1 is only restart")
 
     # An abandoned copy could replace the current one, even after node 1 has quorum.
     is_abandoned = "released" in fields
@@ -183,16 +184,14 @@ def test_waiting_node_is_shut_down_first_if_unprotected(fields):
     assert (restarts_node_2 in waiting.to_do) is not is_abandoned
     assert (keeps_node_2_off in waiting.to_do) is is_abandoned
     assert (waiting.hazard is Hazard.STALE_NODE) is is_abandoned
-    assert (
-        "unplug its power cable, start node 2 again, and run `thirdvote-take-over` on node 2"
-        in waiting.to_do
-    )
+    assert waiting.steps[2].title == "unplug the power cable of node 1, then start node 2 again"
 
 
 def test_without_a_record_no_node_is_called_stale():
     waiting_holder = replace(LAST_QUORATE_HOLDER, node=2, connected=True)
     waiting = assess_cluster(replace(WAITING, holders=(LAST_QUORATE_HOLDER, waiting_holder)))
-    assert waiting.to_do.startswith("find out which node had quorum last. If node 1 did, shut ")
+    assert waiting.steps[0].title == "find out which node had quorum last"
+    assert waiting.steps[1].title == "if node 1 did, shut down node 2"
     assert "shut down" not in waiting.sentence
 
 
@@ -227,7 +226,8 @@ def test_second_takeover_is_not_hidden_by_the_first_warning():
     assert both.sentence.startswith(
         "a guest may be running on two nodes; do not start node 2 yet: "
     )
-    assert both.to_do.startswith("run `thirdvote-take-over` on node 1 before you start node 2. ")
+    assert both.to_do.startswith("do not start node 2 yet")
+    assert is_takeover_on(both.steps[1], "node 1")
 
 
 def test_offline_cluster_keeps_the_guest_warning():
@@ -246,7 +246,7 @@ def test_several_waiting_nodes_get_release_hint():
     )
     hint = assess_cluster(cluster).to_do
 
-    assert hint.endswith("run `thirdvote release office` on the arbitrator")
+    assert hint.endswith("Run `thirdvote release office` on the arbitrator")
     assert recommend_take_over(cluster) == ""
     assert "run `thirdvote-take-over` on node 3. " in advise_after_release(cluster, released=[1])
 
@@ -262,7 +262,7 @@ def test_takeover_command_is_for_a_node_with_the_vote():
     cut_off = build_node(2, members=[2], has_vote=False, configured=all_nodes)
     voting = [build_node(node, members=[3, 4], configured=all_nodes) for node in (4, 3)]
     cluster = build_cluster(cut_off, *voting, released=(1,), times=BOOT_GUARD_TIMEOUTS)
-    assert "in a root shell on node 3: " in assess_cluster(cluster).to_do
+    assert is_takeover_on(assess_cluster(cluster).steps[-1], "node 3")
 
 
 def test_marked_takeover_does_not_hide_a_failing_ledger():
@@ -300,13 +300,12 @@ def test_released_node_stays_off_until_the_vote_has_moved():
     assert result.hazard is Hazard.STALE_NODE
     assert result.sentence.startswith("do not start node 1 yet: ")
     assert result.to_do.startswith("leave node 1 off. The cluster recovers by itself. ")
-    assert result.to_do.endswith(
-        "Unless `thirdvote-take-over` is already running, run it on node 2 before you start node 1"
-    )
+    assert is_takeover_on(result.steps[1], "node 2")
+    assert "is already running" in result.steps[1].caution
 
 
 @pytest.mark.parametrize(
-    ("ha_guests", "expected"), [("possible", "cannot take over by itself"), ("none", "have quorum")]
+    ("ha_guests", "expected"), [("possible", "cannot take over"), ("none", "have quorum")]
 )
 def test_split_hint_depends_on_ha_guests(ha_guests, expected):
     hint = assess_cluster(replace(build_split_cluster(), ha_guests=ha_guests)).to_do
@@ -315,11 +314,11 @@ def test_split_hint_depends_on_ha_guests(ha_guests, expected):
 
 
 def test_split_hint_warns_before_it_says_to_repair():
-    """A shortened hint keeps only the first sentences."""
+    """A shortened hint keeps only the first steps."""
     hint = assess_cluster(replace(build_split_cluster(), ha_guests="possible")).to_do
-    before_repair, _ = hint.split("repair the network")
+    before_repair, _ = hint.lower().split("repair the network")
     assert "do not restart" in before_repair
-    assert "`pvesr disable JOB`" in before_repair
+    assert "`pvesr disable job`" in before_repair
 
 
 @pytest.mark.parametrize("has_command", [True, False])
@@ -327,5 +326,5 @@ def test_old_guard_comes_with_the_takeover_command(has_command):
     times = replace(BOOT_GUARD_TIMEOUTS, boot_guard=False, take_over=has_command)
     cluster = replace(WAITING, times=times)
 
-    assert ("if the command is missing" in assess_cluster(cluster).to_do) is not has_command
+    assert ("download that command" in assess_cluster(cluster).to_do) is not has_command
     assert ("outdated" in recommend_boot_guard(cluster)) is has_command

@@ -150,21 +150,12 @@ def test_last_incident_is_published():
     )
 
 
-def test_long_hint_is_truncated_at_word_boundary():
-    advised = replace(
-        OFFLINE_VIEW, condition=replace(OFFLINE_VIEW.condition, to_do="start them " * 40)
-    )
-    to_do = json.loads(build_cluster_state(advised))["to-do"]
-    assert MAX_STATE_LENGTH - 10 < len(to_do) <= MAX_STATE_LENGTH
-    assert to_do.endswith((" start …", " them …"))
-
-
 def test_truncation_never_splits_a_command():
     short_text = "run this on pve2: `systemctl stop pve-cluster && ls`. " + "Then wait. " * 10
     long_text = short_text + "Afterwards, run `systemctl start pve-cluster " + "x " * 100
 
     assert truncate_state(short_text) == short_text
-    assert truncate_state(long_text) == f"{short_text}…"
+    assert truncate_state(long_text) == f"{short_text}Afterwards, run …"
     assert truncate_state(long_text.removeprefix(short_text) + "x " * 50) == "Afterwards, run …"
 
 

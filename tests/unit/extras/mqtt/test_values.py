@@ -21,7 +21,9 @@ from thirdvote.common.explain.cluster_health import (
     assess_offline_cluster,
     needs_attention,
 )
+from thirdvote.common.explain.steps import format_short_paragraph
 from thirdvote.extras.mqtt.messages import (
+    MAX_STATE_LENGTH,
     build_arbitrator_state,
     build_cluster_state,
     truncate_state,
@@ -42,7 +44,7 @@ def test_cluster_values_match_its_condition(cluster):
 
     values = json.loads(build_cluster_state(view))
     assert values["condition"] == truncate_state(health.sentence)
-    assert values["to-do"] == (truncate_state(health.to_do) or "nothing")
+    assert values["to-do"] == (format_short_paragraph(health.steps, MAX_STATE_LENGTH) or "nothing")
     assert values["problem"] == ("ON" if has_problem else "OFF")
 
 
@@ -56,7 +58,7 @@ def test_arbitrator_values_match_its_problem(kind):
     expected = {
         "problem": "ON",
         "condition": truncate_state(problem.sentence),
-        "to-do": truncate_state(problem.hint) or "nothing",
+        "to-do": problem.hint or "nothing",
     }
     is_published = expected.items() <= values.items()
     assert is_published == (kind not in CLI_ONLY_FINDINGS)
