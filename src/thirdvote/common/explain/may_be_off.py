@@ -12,9 +12,13 @@ from thirdvote.core.model.node_names import NodeNames, format_node, names_by_id
 from thirdvote.core.portable.quoting import format_command
 
 
-def describe_consequences(node_id: int, node_ids: Iterable[int], names: NodeNames) -> list[str]:
+def describe_consequences(
+    node_id: int, node_ids: Iterable[int], names: NodeNames, *, may_have_guests: bool = True
+) -> list[str]:
     """Return what an administrator must know before running a cluster with this node off."""
     node = format_node(node_id, names)
+    if not may_have_guests:
+        return [f"while {node} is off, the cluster may need the arbitrator for quorum"]
     other_ids = [other_id for other_id in node_ids if other_id != node_id]
     if len(other_ids) == 1:
         other = format_node(other_ids[0], names)

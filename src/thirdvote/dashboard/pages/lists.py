@@ -1,4 +1,4 @@
-"""Filter, sort and paginate the lists of clusters, events and certificates.
+"""Filter, sort and paginate the list of clusters, and summarize it.
 
 This module does no I/O.
 """
@@ -11,10 +11,10 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from urllib.parse import urlencode
 
-from thirdvote.api.shapes import ClusterView, Health, Refused
-from thirdvote.common.explain.cluster_health import needs_attention
-from thirdvote.core.model.node_names import format_count
-from thirdvote.dashboard.pages.text import MAX_HEADLINE_NAME_LENGTH, truncate
+from thirdvote.api.shapes import ClusterView, Health, ProblemKind, Refused
+from thirdvote.core.model.node_names import format_count, names_by_id
+from thirdvote.dashboard.pages.banner import State, describe_situation, rate_cluster
+from thirdvote.dashboard.pages.text import MAX_HEADLINE_NAME_LENGTH, capitalize, truncate
 
 # Longer search texts are truncated.
 MAX_QUERY_LENGTH = 200
@@ -23,10 +23,10 @@ MAX_QUERY_LENGTH = 200
 # Kept small, because the page is rendered again after every change, and is read on phones.
 CLUSTERS_PER_PAGE = 100
 
-# If a page has more clusters than this, the healthy ones are displayed as compact rows.
-MAX_CARDS = 24
+# A shorter list fits on one screen.
+MAX_CLUSTERS_WITHOUT_SEARCH = 10
 
-HEALTH_SORT_ORDER = {Health.BAD: 0, Health.ODD: 1, Health.GOOD: 2}
+STATE_RANKS = {state: rank for rank, state in enumerate(State)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,12 +57,25 @@ class Overview:
     # The numbers of all clusters, regardless of the filter.
     counts: Mapping[Health, int]
     total: int
-    # The number of clusters that match the filter.
-    match_count: int
-    # The clusters of this page: first as large cards, then as compact rows.
-    cards: tuple[ClusterView, ...]
     rows: tuple[ClusterView, ...]
     pages: int
+
+    @property
+    def has_search(self) -> bool:
+        """Whether to show the search. A filter in the URL must never hide clusters unnoticed."""
+        return self.total > MAX_CLUSTERS_WITHOUT_SEARCH or self.filter != ClusterFilter()
+
+
+@dataclass(frozen=True, slots=True)
+class Summary:
+    """The banner above the list."""
+
+    state: State
+    subject: str
+    headline: str
+    # The most urgent cluster and its situation, unless all are healthy.
+    worst: ClusterView | None = None
+    detail: str = ""
 
 
 def parse_cluster_filter(query: Mapping[str, str]) -> ClusterFilter:
@@ -85,18 +98,11 @@ def overview(views: Collection[ClusterView], cluster_filter: ClusterFilter) -> O
     page_count = max(1, math.ceil(len(matches) / CLUSTERS_PER_PAGE))
     page = min(max(cluster_filter.page, 1), page_count)
     visible = matches[(page - 1) * CLUSTERS_PER_PAGE : page * CLUSTERS_PER_PAGE]
-
-    card_count = len(visible)
-    if card_count > MAX_CARDS:
-        unhealthy_count = sum(view.condition.health is not Health.GOOD for view in visible)
-        card_count = min(MAX_CARDS, unhealthy_count)
     return Overview(
         filter=replace(cluster_filter, page=page),
         counts=Counter(view.condition.health for view in views),
         total=len(views),
-        match_count=len(matches),
-        cards=tuple(visible[:card_count]),
-        rows=tuple(visible[card_count:]),
+        rows=tuple(visible),
         pages=page_count,
     )
 
@@ -104,7 +110,7 @@ def overview(views: Collection[ClusterView], cluster_filter: ClusterFilter) -> O
 def _urgency_key(view: ClusterView) -> tuple[bool, bool, int, str]:
     """Return the sort key that puts the worst news first."""
     condition = view.condition
-    health_rank = HEALTH_SORT_ORDER[condition.health]
+    health_rank = STATE_RANKS[rate_cluster(view)]
     return condition.hazard is None, not condition.warning, health_rank, view.name
 
 
@@ -118,6 +124,24 @@ def _matches_filter(view: ClusterView, cluster_filter: ClusterFilter) -> bool:
         searchable += [node.address for node in view.cluster.nodes]
     text = " ".join(searchable).casefold()
     return all(word in text for word in cluster_filter.text.casefold().split())
+
+
+def summarize(views: Collection[ClusterView], refused: Sequence[Refused], awaited: int) -> Summary:
+    """Summarize all clusters, including those that a filter hides."""
+    headline = clusters_headline(views, refused, awaited)
+    total = format_count(len(views) + awaited, "cluster")
+    troubled = [view for view in views if rate_cluster(view) in (State.BAD, State.ODD)]
+    if not troubled:
+        return Summary(State.ODD if refused or awaited else State.GOOD, total, headline)
+
+    counts = Counter(rate_cluster(view) for view in troubled)
+    state = State.BAD if counts[State.BAD] else State.ODD
+    worst = min(troubled, key=_urgency_key)
+    detail = describe_situation(worst)
+    if len(troubled) > 1:
+        detail = f"in {truncate(worst.name, MAX_HEADLINE_NAME_LENGTH)}, {detail}"
+    detail = capitalize(detail, names_by_id(worst.names))
+    return Summary(state, f"{counts[state]:,} of {total}", headline, worst, detail)
 
 
 def clusters_headline(
@@ -138,8 +162,6 @@ def clusters_headline(
         return f"Waiting for {format_count(awaited, 'cluster')}"
     if not views:
         return "No cluster has connected yet"
-    if len(views) == 1:
-        return "The cluster is healthy"
     return f"All {len(views):,} clusters are healthy"
 
 
@@ -170,15 +192,12 @@ def _health_headline(views: Collection[ClusterView]) -> str | None:
             return f"{len(affected):,} clusters {plural}"
         if affected:
             view = affected[0]
-            is_planned = view.cluster is None and not needs_attention(view.condition)
-            predicate = "is not connected" if is_planned else singular
+            predicate = "is not connected" if view.cluster is None else singular
+            if any(problem.kind is ProblemKind.QUORUM for problem in view.condition.problems):
+                predicate = "has no quorum"
             return f"{truncate(view.name, MAX_HEADLINE_NAME_LENGTH)} {predicate}"
     return None
 
 
-# The levels that the history stores.
 def parse_int(text: str) -> int | None:
     return int(text) if text.isascii() and text.isdigit() and len(text) < 19 else None
-
-
-# Only those that expire first are listed. The others can be found by searching.

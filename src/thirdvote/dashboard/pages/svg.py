@@ -1,11 +1,11 @@
-"""Draw cluster diagrams, timelines and round-trip plots as inline SVG.
+"""Draw cluster diagrams as inline SVG.
 
 A cluster diagram looks like this. `cli/clusters.py` draws the same in the terminal.
 
         ◆        The arbitrator, filled while a node has its vote.
       ╱   ╲      Thick: the vote. Thin: only a connection. Dashed: no connection.
-     ●━━━━━●     Filled: quorate. Hollow: inquorate. Dashed outline: offline.
-    pve1   pve2  Grey: off as planned. An unnamed node has its ID inside the circle.
+     ●━━━━━●     Filled: quorate. Pause sign: inquorate. Cross: offline.
+    pve1   pve2  Moon: off as planned.
 
 Elements have CSS classes, and get their colours from the stylesheet. The images are hidden from
 screen readers, because the adjacent text says the same. This module does no I/O.
@@ -22,7 +22,7 @@ from markupsafe import Markup, escape
 
 from thirdvote.api.shapes import NodeName, Partition
 from thirdvote.common.system.formatting import truncate_middle
-from thirdvote.core.model.node_names import NodeNames, names_by_id
+from thirdvote.core.model.node_names import NodeNames, format_node, names_by_id
 from thirdvote.dashboard.pages.cluster import ClusterDiagram
 
 
@@ -65,26 +65,32 @@ def image(
     )
 
 
-MIN_WIDTH = 240.0
-HEIGHT = 128.0
-ARBITRATOR_Y = 22.0
-NODES_Y = 92.0
-NODE_RADIUS = 17.0
-ARBITRATOR_RADIUS = 13.0
-# From the centre of the outermost node to the edge of the image.
-MARGIN = 28.0
+MIN_WIDTH = 200.0
+HEIGHT = 120.0
+ARBITRATOR_Y = 16.0
+NODES_Y = 82.0
+CAPTION_Y = 115.0
+NODE_RADIUS = 15.0
+ARBITRATOR_RADIUS = 12.0
 
-# The distance between the centres of adjacent nodes, by the number of nodes.
-SPACING_BY_NODE_COUNT = {1: 0.0, 2: 120.0, 3: 84.0, 4: 60.0}
-DEFAULT_SPACING = 48.0
+# The distance between the centres of adjacent nodes. A caption may be almost as wide.
+PAIR_SPACING = 112.0
+SPACING = 72.0
+NUMBERED_SPACING = 48.0
 
-# Names and longer IDs are drawn below the node. IDs derived from an address have up to ten digits.
-MAX_INLINE_ID_DIGITS = 3
-# The minimum distance between nodes that have captions below them.
-CAPTIONED_SPACING = 72.0
-
-# The width of a character in a caption: three fifths of the font size, as in a monospace font.
+# Longer captions get a monospace font, in which their width is known.
+MAX_SHORT_CAPTION_LENGTH = 6
 CHAR_WIDTH = 7.2
+
+# The symbol in each kind of node: its CSS class, and its path from the centre.
+SIGNS = {
+    "lost": ("sign", "m-4.5-4.5 9 9m0-9-9 9"),
+    "stopped": ("sign", "m-3.5-5v10m7-10v10"),
+    "off": ("moon", "m-1-7a7.1 7.1 0 1 0 8 8 5.8 5.8 0 0 1-8-8z"),
+}
+
+# The small diagram has room for four nodes, and is scaled down if there are more.
+MIN_SMALL_WIDTH = 88.0
 
 # A diagram with more nodes is scaled down so far that names would be illegible.
 MAX_LABELLED_NODES = 8
@@ -98,7 +104,7 @@ class _NodeGlyph:
     """A node, laid out for drawing."""
 
     node: int
-    # The text below the node. If it is empty, the ID is drawn inside the circle.
+    # The text below the node.
     caption: str
     # The tooltip, with the full name and the ID.
     title: str
@@ -116,6 +122,11 @@ def draw(diagram: ClusterDiagram, names: tuple[NodeName, ...] = ()) -> Markup:
     width = max(MIN_WIDTH, glyphs[0].x + glyphs[-1].x) if glyphs else MIN_WIDTH
     middle = width / 2
     has_vote = any(partition.has_vote for partition in diagram.partitions)
+    classes = ["diagram"]
+    if len(glyphs) > 2:
+        classes.append("wide")
+    if any(len(glyph.caption) > MAX_SHORT_CAPTION_LENGTH for glyph in glyphs):
+        classes.append("long-names")
     return image(
         width,
         HEIGHT,
@@ -125,16 +136,10 @@ def draw(diagram: ClusterDiagram, names: tuple[NodeName, ...] = ()) -> Markup:
             if glyph.kind not in ("lost", "off")
         ),
         *(_draw_link(left, right) for left, right in pairwise(glyphs)),
-        _draw_arbitrator(middle, diagram.arbitrator, has_vote),
-        element(
-            "text",
-            "arbitrator",
-            x=middle + ARBITRATOR_RADIUS + 6,
-            y=ARBITRATOR_Y + 4,
-            class_="below",
-        ),
-        *(element("g", *_draw_node(glyph), class_=f"node {glyph.kind}") for glyph in glyphs),
-        class_="cluster-picture",
+        _draw_arbitrator(middle, has_vote),
+        element("text", "arbitrator", x=middle + ARBITRATOR_RADIUS + 7, y=ARBITRATOR_Y + 4),
+        *(element("g", *_draw_node(glyph)) for glyph in glyphs),
+        class_=" ".join(classes),
     )
 
 
@@ -142,8 +147,7 @@ def draw(diagram: ClusterDiagram, names: tuple[NodeName, ...] = ()) -> Markup:
 def draw_small(diagram: ClusterDiagram) -> Markup:
     """Draw only the nodes and their links, for a row in a list."""
     glyphs = [
-        replace(glyph, x=8.0 + 22.0 * index)
-        for index, glyph in enumerate(_lay_out_nodes(diagram, {}))
+        replace(glyph, x=8.0 + 22.0 * index) for index, glyph in enumerate(_order_nodes(diagram))
     ]
     links = (
         element(
@@ -151,31 +155,25 @@ def draw_small(diagram: ClusterDiagram) -> Markup:
         )
         for left, right in pairwise(glyphs)
     )
-    dots = (
-        element("circle", cx=glyph.x, cy=8.0, r=5.0, class_=f"node {glyph.kind}")
-        for glyph in glyphs
-    )
-    return image(glyphs[-1].x + 8 if glyphs else 16.0, 16.0, *links, *dots, class_="small-picture")
+    dots = (element("circle", cx=glyph.x, cy=8.0, r=5.0, class_=glyph.kind) for glyph in glyphs)
+    width = max(MIN_SMALL_WIDTH, 22.0 * len(glyphs))
+    return image(width, 16.0, *links, *dots, class_="mini")
 
 
 def _lay_out_nodes(diagram: ClusterDiagram, names: NodeNames) -> list[_NodeGlyph]:
     """Position the nodes from left to right, with the members of a partition next to each other."""
     glyphs = _order_nodes(diagram)
+    spacing = PAIR_SPACING if len(glyphs) <= 2 else SPACING
+    captions = {glyph.node: format_node(glyph.node, names) for glyph in glyphs}
     if len(glyphs) > MAX_LABELLED_NODES:
-        names = {}
-
-    spacing = SPACING_BY_NODE_COUNT.get(len(glyphs), DEFAULT_SPACING)
-    margin = MARGIN
-    if any(_caption(glyph.node, names) for glyph in glyphs):
-        spacing = max(spacing, CAPTIONED_SPACING)
-        margin = spacing / 2
-    first_x = max((MIN_WIDTH - spacing * (len(glyphs) - 1)) / 2, margin)
-    caption_width = spacing if len(glyphs) > 1 else MIN_WIDTH
-    max_caption_length = int(caption_width / CHAR_WIDTH) - 1
+        spacing = NUMBERED_SPACING
+        captions = {glyph.node: str(glyph.node) for glyph in glyphs}
+    first_x = max(MIN_WIDTH - spacing * (len(glyphs) - 1), spacing) / 2
+    max_caption_length = int(spacing / CHAR_WIDTH) - 1
     return [
         replace(
             glyph,
-            caption=truncate_middle(_caption(glyph.node, names), max_caption_length),
+            caption=truncate_middle(captions[glyph.node], max_caption_length),
             title=f"{names[glyph.node]} (node {glyph.node})" if glyph.node in names else "",
             x=first_x + spacing * index,
         )
@@ -203,10 +201,6 @@ def _order_nodes(diagram: ClusterDiagram) -> list[_NodeGlyph]:
     return [glyph for group in groups for glyph in group]
 
 
-def _caption(node: int, names: NodeNames) -> str:
-    return names.get(node) or (str(node) if len(str(node)) > MAX_INLINE_ID_DIGITS else "")
-
-
 def _draw_link(left: _NodeGlyph, right: _NodeGlyph) -> Markup:
     return element(
         "line",
@@ -220,12 +214,12 @@ def _draw_link(left: _NodeGlyph, right: _NodeGlyph) -> Markup:
 
 def _link_class(left: _NodeGlyph, right: _NodeGlyph) -> str:
     if left.partition is not None and left.partition is right.partition:
-        return f"link {left.kind}"
-    return "link quiet" if {"lost", "off", "unknown"} & {left.kind, right.kind} else "link cut"
+        return "link"
+    return "cut"
 
 
 def _draw_arbitrator_link(glyph: _NodeGlyph, middle: float, diagram: ClusterDiagram) -> Markup:
-    is_connected = diagram.arbitrator and glyph.node not in diagram.away
+    is_connected = glyph.node not in diagram.away
     has_vote = (
         is_connected
         and glyph.partition is not None
@@ -237,7 +231,7 @@ def _draw_arbitrator_link(glyph: _NodeGlyph, middle: float, diagram: ClusterDiag
     elif is_connected:
         kind = "connection"
     else:
-        kind = "connection none"
+        kind = "cut"
 
     # End the line at the edge of the node's circle.
     dy = NODES_Y - ARBITRATOR_Y
@@ -253,34 +247,22 @@ def _draw_arbitrator_link(glyph: _NodeGlyph, middle: float, diagram: ClusterDiag
     )
 
 
-def _draw_arbitrator(x: float, is_up: bool, has_vote: bool) -> Markup:
+def _draw_arbitrator(x: float, has_vote: bool) -> Markup:
     corners = (
         (x, ARBITRATOR_Y - ARBITRATOR_RADIUS),
         (x + ARBITRATOR_RADIUS, ARBITRATOR_Y),
         (x, ARBITRATOR_Y + ARBITRATOR_RADIUS),
         (x - ARBITRATOR_RADIUS, ARBITRATOR_Y),
     )
-    if not is_up:
-        kind = "lost"
-    elif has_vote:
-        kind = "voting"
-    else:
-        kind = "idle"
-    return element(
-        "polygon", points=" ".join(f"{x:g},{y:g}" for x, y in corners), class_=f"arbitrator {kind}"
-    )
+    points = " ".join(f"{x:g},{y:g}" for x, y in corners)
+    return element("path", d=f"M{points}z", class_="voting" if has_vote else "idle")
 
 
 def _draw_node(glyph: _NodeGlyph) -> Iterator[Markup]:
     if glyph.title:
         yield element("title", glyph.title)
-    yield element("circle", cx=glyph.x, cy=NODES_Y, r=NODE_RADIUS)
-    y = NODES_Y + (NODE_RADIUS + 14 if glyph.caption else 5)
-    yield element(
-        "text",
-        glyph.caption or str(glyph.node),
-        x=glyph.x,
-        y=y,
-        text_anchor="middle",
-        class_="below" if glyph.caption else None,
-    )
+    yield element("circle", cx=glyph.x, cy=NODES_Y, r=NODE_RADIUS, class_=glyph.kind)
+    if glyph.kind in SIGNS:
+        class_, path = SIGNS[glyph.kind]
+        yield element("path", d=f"M{glyph.x:g} {NODES_Y:g}{path}", class_=class_)
+    yield element("text", glyph.caption, x=glyph.x, y=CAPTION_Y, class_="caption")

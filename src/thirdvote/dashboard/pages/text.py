@@ -54,21 +54,23 @@ def truncate(text: str, length: int = MAX_NAME_LENGTH) -> str:
     return escape_unprintable(text) or '""'
 
 
-def sentence(clause: str, near: str | None = None, names: NodeNames | None = None) -> Markup:
-    """Capitalize and punctuate a clause, and mark it up with `prose`.
-
-    A leading node name from `names`, or a setting such as `enroll-address`, keeps its case.
-    """
-    if not clause:
-        return Markup()
+def capitalize(clause: str, names: NodeNames | None = None) -> str:
+    """Capitalize a clause, unless it starts with one of `names` or a setting's name."""
     starts_with_node_name = clause.startswith(tuple((names or {}).values()))
     starts_with_plain_word = re.match(r"[a-z]+\b(?![._-]\w)", clause)
     if starts_with_plain_word and not starts_with_node_name:
-        clause = clause[:1].upper() + clause[1:]
+        return clause[:1].upper() + clause[1:]
+    return clause
+
+
+def sentence(clause: str, near: str | None = None, names: NodeNames | None = None) -> Markup:
+    """Capitalize and punctuate a clause, and mark it up with `prose`."""
+    if not clause:
+        return Markup()
     # A full stop next to a command would be copied with it, or end up on a line of its own.
     if not clause.endswith(("`", ":")):
         clause += "."
-    return prose(clause, near)
+    return prose(capitalize(clause, names), near)
 
 
 def prose(text: str, near: str | None = None) -> Markup:
