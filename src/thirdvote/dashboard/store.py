@@ -13,11 +13,13 @@ import asyncio
 import fcntl
 import os
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from math import inf
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -28,6 +30,8 @@ from thirdvote.common.storage.private_file import open_private
 from thirdvote.core.model.events import LogEvent, event_from_json
 from thirdvote.dashboard.store_file import (
     DAY_S,
+    RECORD_EVENTS,
+    ClusterRecord,
     EventQuery,
     HistoryGap,
     ReadCursor,
@@ -68,6 +72,8 @@ class Store:
         self._retention_days = retention_days
         self._max_events = max_events
         self._executor = ThreadPoolExecutor(1, "store")
+        # How often each cluster's record has changed. The key None counts changes to all of them.
+        self._changes: Counter[str | None] = Counter()
 
         # Only the worker thread uses the remaining attributes.
         self._database = ManagedDatabase(
@@ -135,6 +141,14 @@ class Store:
         """Return the events from which the cluster's incidents are derived, oldest first."""
         return await self._with_file(lambda file: file.incident_events(cluster))
 
+    async def read_record(self, cluster: str) -> ClusterRecord:
+        """Return the cluster's record. A gap that is not stored yet has no end."""
+        return await self._with_file(partial(self._read_record, cluster))
+
+    def get_revision(self, cluster: str) -> int:
+        """Return a number that grows whenever something is added to the cluster's record."""
+        return self._changes[cluster] + self._changes[None]
+
     async def round_trips(
         self, cluster: str, since: str, until: str, points: int
     ) -> tuple[RoundTrip, ...]:
@@ -157,6 +171,13 @@ class Store:
 
     async def _run_in_worker(self, operation: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._executor, operation)
+
+    def _read_record(self, cluster: str, file: StoreFile) -> ClusterRecord:
+        record = file.read_record(cluster)
+        gap = self._pending_gap
+        if gap is None:
+            return record
+        return replace(record, gaps=(*record.gaps, replace(gap, until=inf)))
 
     def _add(
         self, events: Sequence[Mapping[str, Any]], gaps: Sequence[HistoryGap], cursor: ReadCursor
@@ -184,6 +205,9 @@ class Store:
                 self._pending_gap = HistoryGap(since, cursor.known_until, reason)
         else:
             self._pending_gap = None
+        self._changes.update(event.cluster for event in log_events if event.event in RECORD_EVENTS)
+        if all_gaps or self._pending_gap is not None:
+            self._changes[None] += 1
         self._next_id = first_id + len(log_events)
         return to_api_events(log_events, first_id)
 
@@ -238,6 +262,7 @@ class Store:
         now = time.time()
         self._pending_gap = HistoryGap(now - self._retention_days * DAY_S, now, reason)
         self._written_names = {}
+        self._changes[None] += 1
 
     def _close_file(self) -> None:
         self._flush()

@@ -18,7 +18,7 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from itertools import groupby
+from itertools import groupby, pairwise
 from operator import itemgetter
 from pathlib import Path
 
@@ -41,6 +41,8 @@ MAX_GAPS = 1_000
 
 # The events in a `ClusterRecord`.
 RECORD_EVENTS = INCIDENT_EVENTS | {EventKind.OPERATOR}
+
+CRASH_TEXT = "the arbitrator was killed, or its host failed, at some time in this period"
 
 DEFAULT_PAGE_SIZE = 100
 MAX_PAGE_SIZE = 1_000
@@ -90,7 +92,7 @@ PRIMARY KEY (cluster, node)
 _IS_FAILURE_SQL = """
   event IN ('left', 'vote-sent') AND CASE
     WHEN fact IS NULL OR NOT json_valid(fact) THEN event = 'left'
-    WHEN event = 'vote-sent' THEN json_extract(fact, '$.why.code') = 'no-vote'
+    WHEN event = 'vote-sent' THEN json_extract(fact, '$.why.why') = 'no-vote'
     ELSE json_extract(fact, '$.ending') != 'stopped'
       AND json_extract(fact, '$.probably_stopped') IS NULL
   END
@@ -207,6 +209,15 @@ class HistoryGap:
     since: float
     until: float
     reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterRecord:
+    """Everything that is stored about a cluster's incidents, and what may be missing from it."""
+
+    # Oldest first.
+    events: Sequence[LogEvent]
+    gaps: Sequence[HistoryGap] = ()
 
 
 class StoreFile(HistoryFile):
@@ -458,6 +469,24 @@ class StoreFile(HistoryFile):
         return tuple(
             row_to_event(row) for row in self._database.execute(_INCIDENT_EVENTS_SQL, values)
         )
+
+    def read_record(self, cluster: str) -> ClusterRecord:
+        """Return the cluster's record, with a gap for each crash of the arbitrator."""
+        events = self.incident_events(cluster)
+        gaps = [HistoryGap(*row) for row in self._database.execute("SELECT * FROM gaps")]
+        for previous, event in pairwise(
+            event for event in events if event.event in INCIDENT_EVENTS
+        ):
+            if event.event == EventKind.STARTED and previous.event != EventKind.STOPPED:
+                alive_at = max(previous.at, self._find_last_sample_time(event.at))
+                gaps.append(HistoryGap(min(alive_at, event.at), event.at, CRASH_TEXT))
+        return ClusterRecord(events, gaps)
+
+    def _find_last_sample_time(self, before: float) -> float:
+        """Return the start of the last bucket of round trips that ended before a time, or 0."""
+        sql = "SELECT max(start) FROM trips WHERE span = ? AND start <= ?"
+        spans = (FINE_BUCKET_S, COARSE_BUCKET_S)
+        return max(self._fetch_one(sql, span, before - span)[0] or 0.0 for span in spans)
 
     def _read_gaps(self, since: float, until: float) -> tuple[Gap, ...]:
         """Return the gaps that overlap the period, newest first."""

@@ -30,7 +30,7 @@ from thirdvote.dashboard import listener
 from thirdvote.dashboard.context import DashboardContext
 from thirdvote.dashboard.event_counters import EventCounters
 from thirdvote.dashboard.live_state import LiveState
-from thirdvote.dashboard.store_file import ReadCursor
+from thirdvote.dashboard.store_file import ClusterRecord, ReadCursor
 
 
 def stored_clusters(file):
@@ -111,6 +111,12 @@ class FakeHistoryStore:
 
     async def incident_events(self, cluster):
         return self.happened
+
+    async def read_record(self, cluster):
+        return ClusterRecord(await self.incident_events(cluster))
+
+    def get_revision(self, cluster):
+        return len(self.happened)
 
     async def round_trips(self, cluster, since, until, points):
         return self.trips

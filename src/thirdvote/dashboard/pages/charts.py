@@ -2,126 +2,168 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Iterable, Sequence
+from datetime import UTC, datetime
 
 from markupsafe import Markup
 
 from thirdvote.api.shapes import Health, RoundTrip
-from thirdvote.dashboard.pages.lanes import (
-    STATE_LABELS,
-    EventMarker,
-    Lane,
-    LaneState,
-    Span,
-    TimeWindow,
-)
+from thirdvote.dashboard.pages.lanes import DAY, TimeWindow
 from thirdvote.dashboard.pages.svg import element, image
+from thirdvote.dashboard.pages.timeline import LaneState, Span
 
-# Lanes and plots are stretched to fit. Their names and times are HTML text next to the image.
-STRIP_WIDTH = 1000.0
-LANE_HEIGHT = 24.0
-LANE_MIDDLE = LANE_HEIGHT / 2
-
-# The height of a span's bar. States that are not listed are drawn as a thin line.
-THICKNESS = {
-    LaneState.VOTE: 12.0,
-    LaneState.NO_VOTE: 12.0,
-    LaneState.WAITING: 12.0,
-    LaneState.RUNS: 4.0,
+# The label of each state, and the height of its bar in percent. Later states are drawn on top.
+SPAN_STYLES = {
+    LaneState.ONLINE: ("Online", 50),
+    LaneState.SHUT_DOWN: ("Shut down", 8),
+    LaneState.UNKNOWN: ("Unknown", 24),
+    LaneState.NO_QUORUM: ("No quorum", 46),
+    LaneState.FAILED: ("Incident", 84),
+    LaneState.DOWN: ("Outage", 84),
 }
+ARBITRATOR_HEIGHT_PERCENT = 24
 
-# Keeps very short spans visible.
-MIN_SPAN_WIDTH = 2.0
+# These states are drawn with a minimum width, however briefly they lasted.
+MARKED_STATES = frozenset({LaneState.NO_QUORUM, LaneState.FAILED, LaneState.DOWN})
+MIN_MARK_WIDTH_PX = 4
 
+# About one pixel, as a fraction of a lane. This limits the size of a page if a node is flapping.
+RESOLUTION = 0.001
 
-def draw_lane(lane: Lane, listed: Collection[int]) -> Markup:
-    """Draw a timeline lane. Markers of the event IDs in `listed` link to the event list."""
-    markers = (_draw_marker(marker, marker.event.id in listed) for marker in lane.marks)
-    return image(
-        STRIP_WIDTH,
-        LANE_HEIGHT,
-        *map(_draw_span, lane.spans),
-        *markers,
-        class_="lane",
-        stretched=True,
-    )
+# The share of the axis that the label of a day needs.
+MIN_LABEL_WIDTH = 0.06
 
 
-def draw_key(state: LaneState) -> Markup:
-    """Draw a short sample of a lane, for the legend."""
-    return image(
-        32.0,
-        LANE_HEIGHT,
-        _draw_span(Span(state, 0.0, 32.0 / STRIP_WIDTH)),
-        class_="key",
-        stretched=True,
-    )
+def draw_lane(spans: Sequence[Span], window: TimeWindow, *, is_arbitrator: bool) -> Markup:
+    """Draw a lane. Its shapes are positioned in percent, so that it fits any width."""
+    ticks = [_percent(window.position(tick)) for tick in window.ticks]
+    grid = element("g", *(element("line", x1=x, x2=x, y2="100%") for x in ticks), class_="grid")
+    bars = []
+    for state, (_, height) in SPAN_STYLES.items():
+        bar_height = min(height, ARBITRATOR_HEIGHT_PERCENT) if is_arbitrator else height
+        if positions := _place_bars(spans, state, window):
+            bars.append(_draw_bars(state, positions, bar_height))
+    return element("svg", grid, *bars)
 
 
-def _draw_span(span: Span) -> Markup:
-    title = element("title", STATE_LABELS[span.state])
-    begin = span.begin * STRIP_WIDTH
-    end = span.end * STRIP_WIDTH
-    if span.state not in THICKNESS:
-        return element(
-            "line",
-            title,
-            x1=begin,
-            y1=LANE_MIDDLE,
-            x2=end,
-            y2=LANE_MIDDLE,
-            class_=f"span {span.state}",
-        )
-    height = THICKNESS[span.state]
-    width = max(MIN_SPAN_WIDTH, end - begin)
+def _place_bars(
+    spans: Iterable[Span], state: LaneState, window: TimeWindow
+) -> list[tuple[float, float]]:
+    """Return where the visible bars of a state begin and end, from 0.0 to 1.0."""
+    since = window.since.timestamp()
+    length_s = window.until.timestamp() - since
+    is_marked = state in MARKED_STATES
+    bars: list[tuple[float, float]] = []
+    for span in spans:
+        if span.state is not state:
+            continue
+        begin = (span.since - since) / length_s
+        end = (span.until - since) / length_s
+        if is_marked and bars and begin - bars[-1][1] < RESOLUTION:
+            begin, _ = bars.pop()
+        if is_marked or end - begin >= RESOLUTION:
+            bars.append((begin, end))
+    return bars
+
+
+def _draw_bars(state: LaneState, positions: Sequence[tuple[float, float]], height: int) -> Markup:
+    sizes = [(begin, _percent(end - begin)) for begin, end in positions]
+    if state in MARKED_STATES:
+        sizes += [(begin, str(MIN_MARK_WIDTH_PX)) for begin, _ in positions]
+    # There can be hundreds of bars, and numbers need no escaping.
+    shape = f'y="{50 - height // 2}%" height="{height}%" rx="2"'
+    bars = "".join(f'<rect x="{_percent(x)}" width="{width}" {shape}/>' for x, width in sizes)
+    label, _ = SPAN_STYLES[state]
+    return element("g", element("title", label), Markup(bars), class_=f"span {state}")  # noqa: S704
+
+
+def draw_legend(lanes: Iterable[Sequence[Span]], window: TimeWindow) -> Markup:
+    """Draw a list item for each state that is visible, unless everything is online."""
+    spans = [span for lane in lanes for span in lane]
+    states = [state for state in SPAN_STYLES if _place_bars(spans, state, window)]
+    if states == [LaneState.ONLINE]:
+        return Markup()
+    items = []
+    for state in states:
+        label, height = SPAN_STYLES[state]
+        position = (0.35, 0.35) if state is LaneState.FAILED else (0.0, 1.0)
+        items.append(element("li", element("svg", _draw_bars(state, [position], height)), label))
+    return Markup().join(items)
+
+
+def draw_axis(window: TimeWindow) -> Markup:
+    """Draw the labels of the ticks in UTC. page.js draws them again in local time."""
+    interval = window.tick_interval
+    labels = []
+    for tick in window.ticks:
+        x = window.position(tick)
+        if interval != DAY:
+            text = f"{tick:%H:%M}" if interval < DAY else f"{tick:%b} {tick.day}"
+            labels.append(element("text", text, x=_percent(x), y="75%", class_="tick-label"))
+        elif x <= 1 - MIN_LABEL_WIDTH:
+            middle = _percent((x + window.position(tick + DAY)) / 2)
+            weekday = element("tspan", f"{tick:%a} ", class_="weekday")
+            labels.append(element("text", weekday, str(tick.day), x=middle, y="75%"))
     return element(
-        "rect",
-        title,
-        x=begin,
-        y=LANE_MIDDLE - height / 2,
-        width=width,
-        height=height,
-        class_=f"span {span.state}",
+        "svg",
+        *labels,
+        class_="axis",
+        data_since=window.since.isoformat(timespec="milliseconds"),
+        data_until=window.until.isoformat(timespec="milliseconds"),
+        data_minutes=interval.total_seconds() / 60,
     )
 
 
-def _draw_marker(marker: EventMarker, is_listed: bool) -> Markup:
-    x = marker.at * STRIP_WIDTH
-    line = element(
-        "line",
-        element("title", marker.event.text),
-        x1=x,
-        y1=2.0,
-        x2=x,
-        y2=LANE_HEIGHT - 2,
-        class_=f"mark {marker.event.level}",
-    )
-    # The link is not focusable: keyboard and screen reader users have the list itself.
-    return (
-        element("a", line, href=f"#event-{marker.event.id}", tabindex="-1") if is_listed else line
+def format_moment(at: float, show: str) -> Markup:
+    """Return a `time` element that fits a narrow column, also without JavaScript."""
+    moment = datetime.fromtimestamp(at, UTC)
+    return Markup('<time datetime="{}" data-show="{}">{}</time>').format(
+        moment.isoformat(timespec="seconds"), show, f"{moment:%b %-d, %H:%M} UTC"
     )
 
 
-DAY_WIDTH = 8.0
-DAY_HEIGHT = 16.0
+def format_range(since: float, until: float) -> Markup:
+    """Return a `time` element for a range of days."""
+    moments = [datetime.fromtimestamp(at, UTC) for at in sorted((since, until))]
+    days = dict.fromkeys(f"{moment:%b %-d}" for moment in moments)
+    return Markup('<time datetime="{}" data-until="{}" data-show="range">{}</time>').format(
+        *(moment.isoformat(timespec="seconds") for moment in moments), "\N{EN DASH}".join(days)
+    )
+
+
+def _percent(fraction: float) -> str:
+    return f"{fraction:.2%}"
+
+
+DAY_PITCH = 15
+DAY_WIDTH = 12
+
+# The height repeats the colour, for those who cannot tell the colours apart.
+DAY_HEIGHTS = {None: 2, Health.GOOD: 8, Health.ODD: 14, Health.BAD: 20}
 
 
 def draw_days(days: Sequence[Health | None]) -> Markup:
-    """Draw the availability bar, with one segment per day."""
-    segments = (
-        element(
-            "rect",
-            x=index * DAY_WIDTH,
-            y=0.0,
-            width=DAY_WIDTH - 2,
-            height=DAY_HEIGHT,
-            class_=health or "unknown",
-        )
+    """Draw one bar per day."""
+    full_height = DAY_HEIGHTS[Health.BAD]
+    bars = "".join(
+        f'<rect class="{health or "off"}" x="{index * DAY_PITCH}" width="{DAY_WIDTH}" rx="2" '
+        f'y="{full_height - DAY_HEIGHTS[health]}" height="{DAY_HEIGHTS[health]}"/>'
         for index, health in enumerate(days)
     )
-    return image(len(days) * DAY_WIDTH, DAY_HEIGHT, *segments, class_="days", stretched=True)
+    label = f"Days with incidents: {days.count(Health.ODD) + days.count(Health.BAD)}"
+    if None in days:
+        label += f", unknown: {days.count(None)}"
+    return element(
+        "svg",
+        Markup(bars),  # noqa: S704
+        class_="days",
+        viewBox=f"0 0 {len(days) * DAY_PITCH} {full_height}",
+        role="img",
+        aria_label=label,
+    )
 
 
+PLOT_WIDTH = 1000.0
 PLOT_HEIGHT = 40.0
 PLOT_PADDING = 2.0
 
@@ -137,7 +179,7 @@ def draw_plot(trips: Sequence[RoundTrip], window: TimeWindow) -> Markup:
     max_s = max([MIN_PLOT_RANGE_S, *(trip.longest_s for trip in trips)])
 
     def to_points(values: Sequence[float]) -> list[str]:
-        xs = (window.position(trip.time) * STRIP_WIDTH for trip in trips)
+        xs = (window.position(trip.time) * PLOT_WIDTH for trip in trips)
         ys = (
             PLOT_HEIGHT - PLOT_PADDING - value / max_s * (PLOT_HEIGHT - 2 * PLOT_PADDING)
             for value in values
@@ -154,4 +196,4 @@ def draw_plot(trips: Sequence[RoundTrip], window: TimeWindow) -> Markup:
         element("polygon", points=" ".join(band), class_="band"),
         element("polyline", points=" ".join(mean), class_="mean"),
     )
-    return image(STRIP_WIDTH, PLOT_HEIGHT, *elements, class_="plot", stretched=True)
+    return image(PLOT_WIDTH, PLOT_HEIGHT, *elements, class_="plot", stretched=True)

@@ -27,7 +27,7 @@ from thirdvote.core.model.node_names import format_count
 from thirdvote.dashboard.context import HeartbeatResult
 from thirdvote.dashboard.pages.banner import State, format_nodes, has_quorum, rate_cluster
 from thirdvote.dashboard.pages.cluster import failover_time_suffix
-from thirdvote.dashboard.pages.history_view import History
+from thirdvote.dashboard.pages.history_view import ClusterHistory
 from thirdvote.dashboard.pages.text import duration
 
 GUESTS_TEXT = "its HA guests need 2 to 3 minutes to restart. Its other guests stay down"
@@ -233,7 +233,7 @@ def check_group(status: Status | None) -> Iterator[Check]:
     yield Check("Arbitrators", mark, f"{fit_count} of {len(members)}")
 
 
-def check_last_failover(view: ClusterView, history: History) -> Iterator[Check]:
+def check_last_failover(view: ClusterView, history: ClusterHistory) -> Iterator[Check]:
     """Check that the history has a failover, if the loss of a node would cause one."""
     check = partial(Check, "Last failover")
     if not history.is_readable:

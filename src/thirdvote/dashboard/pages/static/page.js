@@ -15,18 +15,22 @@ const RETRY_MS = 3000;
 const RESPONSE_TIMEOUT_MS = 20000;
 const SEARCH_DEBOUNCE_MS = 250;
 const MIN_CLOCK_SKEW_MS = 15000;
+const DAY_MINUTES = 1440;
+// The share of the date axis that the label of a day needs.
+const MIN_LABEL_WIDTH = 0.06;
 
-const clock = new Intl.DateTimeFormat(undefined, {
-  hour: "2-digit", minute: "2-digit", second: "2-digit",
-});
-const hourAndMinute = new Intl.DateTimeFormat(undefined, { hour: "2-digit", minute: "2-digit" });
-const day = new Intl.DateTimeFormat(undefined, { day: "numeric", month: "short", year: "numeric" });
-const dayAndMinute = new Intl.DateTimeFormat(undefined, {
-  day: "numeric", month: "short", hour: "2-digit", minute: "2-digit",
-});
-const dayAndClock = new Intl.DateTimeFormat(undefined, {
-  day: "numeric", month: "short", hour: "2-digit", minute: "2-digit", second: "2-digit",
-});
+const DAY_FIELDS = { day: "numeric", month: "short" };
+const MINUTE_FIELDS = { hour: "2-digit", minute: "2-digit", hourCycle: "h23" };
+const SECOND_FIELDS = { ...MINUTE_FIELDS, second: "2-digit" };
+
+const clock = new Intl.DateTimeFormat(undefined, SECOND_FIELDS);
+const hourAndMinute = new Intl.DateTimeFormat(undefined, MINUTE_FIELDS);
+const weekday = new Intl.DateTimeFormat(undefined, { weekday: "short" });
+const month = new Intl.DateTimeFormat(undefined, { month: "short" });
+const day = new Intl.DateTimeFormat(undefined, DAY_FIELDS);
+const dayAndYear = new Intl.DateTimeFormat(undefined, { ...DAY_FIELDS, year: "numeric" });
+const dayAndMinute = new Intl.DateTimeFormat(undefined, { ...DAY_FIELDS, ...MINUTE_FIELDS });
+const dayAndClock = new Intl.DateTimeFormat(undefined, { ...DAY_FIELDS, ...SECOND_FIELDS });
 const fullDateTime = new Intl.DateTimeFormat(undefined, { dateStyle: "full", timeStyle: "long" });
 
 // Format a duration with its two largest units, such as "3 h 12 min".
@@ -41,6 +45,11 @@ function formatDuration(seconds) {
   return minorUnit && minorCount ? `${major} ${minorCount} ${minorUnit}` : major;
 }
 
+function formatAge(seconds) {
+  const days = Math.floor(seconds / 86400);
+  return `${days > 1 ? `${days} days` : formatDuration(seconds)} ago`;
+}
+
 function isSameDay(a, b) {
   return a.toDateString() === b.toDateString();
 }
@@ -50,8 +59,17 @@ const TIME_FORMATTERS = {
   clock: (at) => hourAndMinute.format(at),
   time: (at, now) => (isSameDay(at, now) ? clock : dayAndClock).format(at),
   minute: (at, now) => (isSameDay(at, now) ? hourAndMinute : dayAndMinute).format(at),
-  date: (at) => day.format(at),
-  ago: (at, now) => `${formatDuration(Math.max(0, (now - at) / 1000))} ago`,
+  day: (at, now) => (isSameDay(at, now) ? hourAndMinute : day).format(at),
+  date: (at) => dayAndYear.format(at),
+  dated: (at, now) =>
+    isSameDay(at, now) ? `Today, ${hourAndMinute.format(at)}` : dayAndMinute.format(at),
+  // A step of an incident needs a date only if that differs from the incident's.
+  step: (at, now, element) => {
+    const began = new Date(element.closest("details").querySelector("time").dateTime);
+    return (isSameDay(at, began) ? clock : dayAndMinute).format(at);
+  },
+  range: (at, now, element) => day.formatRange(at, new Date(element.dataset.until)),
+  ago: (at, now) => formatAge((now - at) / 1000),
   left: (at, now) => (at > now ? formatDuration(Math.ceil((at - now) / 1000)) : "a moment"),
 };
 
@@ -67,49 +85,145 @@ function localizeTimes(root, selector = "time[data-show]") {
   const now = new Date(Date.now() + clockSkewMs);
   for (const element of root.querySelectorAll(selector)) {
     const at = new Date(element.dateTime);
-    const text = TIME_FORMATTERS[element.dataset.show](at, now);
+    const text = TIME_FORMATTERS[element.dataset.show](at, now, element);
     if (element.textContent !== text) element.textContent = text;
     if (!element.title) element.title = fullDateTime.format(at);
   }
 }
 
-// Make `current` equal to `target` in place. Children are matched by ID, or else by position.
-function patchElement(current, target) {
-  if (current.isEqualNode(target)) return;
+function createShape(tag, attributes, ...children) {
+  const shape = document.createElementNS("http://www.w3.org/2000/svg", tag);
+  for (const [name, value] of Object.entries(attributes)) shape.setAttribute(name, value);
+  shape.append(...children);
+  return shape;
+}
+
+// Return round local times. They are counted on the wall clock, as a day can have 23 or 25 hours.
+function listTicks(since, until, minutes) {
+  const ticks = [];
+  for (let offset = 0; ; offset += minutes) {
+    const tick = new Date(since.getFullYear(), since.getMonth(), since.getDate(), 0, offset);
+    if (tick >= until) return ticks;
+    if (tick > (ticks.at(-1) ?? since)) ticks.push(tick);
+  }
+}
+
+// Replace the history's axis and grid, which the server draws in UTC.
+function localizeAxis(root) {
+  const axis = root.querySelector(".lanes .axis");
+  if (!axis) return;
+  const since = new Date(axis.dataset.since);
+  const until = new Date(axis.dataset.until);
+  const minutes = Number(axis.dataset.minutes);
+  const ticks = listTicks(since, until, minutes);
+  const percent = (at) => `${((100 * (at - since)) / (until - since)).toFixed(2)}%`;
+
+  const drawLine = (at) => createShape("line", { x1: percent(at), x2: percent(at), y2: "100%" });
+  for (const grid of root.querySelectorAll(".lanes .grid")) {
+    grid.replaceChildren(...ticks.map(drawLine));
+  }
+
+  const labelTick = (at) => {
+    const text = (minutes < DAY_MINUTES ? hourAndMinute : day).format(at);
+    return createShape("text", { class: "tick-label", x: percent(at), y: "75%" }, text);
+  };
+  const labelDay = (at, index) => {
+    const length = (ticks[index + 1] ?? until) - at;
+    if (length < MIN_LABEL_WIDTH * (until - since)) return "";
+    const name = createShape("tspan", { class: "weekday" }, `${weekday.format(at)} `);
+    const x = percent(at.getTime() + length / 2);
+    const label = createShape("text", { x, y: "75%" }, name, at.getDate());
+    label.classList.toggle("today", isSameDay(at, new Date(Date.now() + clockSkewMs)));
+    return label;
+  };
+  const showsDays = minutes === DAY_MINUTES;
+  axis.replaceChildren(...ticks.map(showsDays ? labelDay : labelTick));
+  axis.previousElementSibling.textContent = showsDays ? month.format(ticks[0]) : "";
+}
+
+function localize(page) {
+  measureClockSkew(page);
+  localizeTimes(page);
+  localizeAxis(page);
+}
+
+// Identify an element that may hold the user's input. A form's key includes its cluster and node,
+// so that a typed confirmation never moves to another one.
+function getKey(element) {
+  if (element.matches("form")) {
+    const subjects = element.querySelectorAll("[type=hidden]:is([name=cluster], [name=node])");
+    const place = element.closest("[id]").getAttribute("id");
+    const values = [...subjects].map((field) => field.value);
+    return JSON.stringify([place, element.getAttribute("action"), ...values]);
+  }
+  if (element.form) return `${getKey(element.form)} ${element.name} ${element.id}`;
+  return element.id || element.querySelector("summary")?.textContent;
+}
+
+function indexByKey(root) {
+  const elements = new Map();
+  for (const element of root.querySelectorAll("[id], details, form, input, select, textarea")) {
+    let key = `${element.nodeName} ${getKey(element)}`;
+    while (elements.has(key)) key += "+";
+    elements.set(key, element);
+  }
+  return elements;
+}
+
+function patchAttributes(current, target) {
+  // A fold stays open or closed, and a submitted form stays busy.
+  const isSetByUser = (name) => name === "open" || name === "aria-busy";
   for (const { name } of [...current.attributes]) {
-    // Keep a <details> element open if the user has opened it, and a submitted form busy.
-    const isSetByUser = name === "open" || name === "aria-busy";
-    if (!target.hasAttribute(name) && !isSetByUser) current.removeAttribute(name);
+    if (!target.hasAttribute(name) && !isSetByUser(name)) current.removeAttribute(name);
   }
   for (const { name, value } of target.attributes) {
-    if (current.getAttribute(name) !== value) current.setAttribute(name, value);
+    const differs = current.getAttribute(name) !== value;
+    if (differs && !isSetByUser(name)) current.setAttribute(name, value);
   }
+}
+
+// Make `children` the children of `parent`, moving as few as possible.
+function placeChildren(parent, children) {
   // The server sends form results only once, so they must survive a refresh.
   const isPreserved = (node) => node?.dataset?.keep !== undefined;
-  const nextPatchable = (node) => {
-    do node = node.nextSibling; while (isPreserved(node));
-    return node;
-  };
-  let next = current.firstChild;
-  if (isPreserved(next)) next = nextPatchable(next);
-  for (const targetChild of [...target.childNodes]) {
-    const match = targetChild.id
-      ? [...current.children].find((child) => child.id === targetChild.id)
-      : next;
-    if (!match || match.nodeName !== targetChild.nodeName || (!targetChild.id && match.id)) {
-      current.insertBefore(document.adoptNode(targetChild), next);
-      continue;
+  const wanted = new Set(children);
+  for (const child of [...parent.childNodes]) {
+    if (!wanted.has(child) && !isPreserved(child)) child.remove();
+  }
+  let next = parent.firstChild;
+  for (const child of children) {
+    while (isPreserved(next)) next = next.nextSibling;
+    if (child === next) next = next.nextSibling;
+    else parent.insertBefore(child, next);
+  }
+}
+
+// Make `root` equal to `targetRoot` in place. Elements with a key are reused wherever they have
+// moved. Other nodes are matched with the next sibling of their type.
+function patchTree(root, targetRoot) {
+  const existing = indexByKey(root);
+  const keyed = new Set(existing.values());
+  const targetKeys = new Map([...indexByKey(targetRoot)].map(([key, element]) => [element, key]));
+
+  function patch(current, target) {
+    if (current.nodeType !== Node.ELEMENT_NODE) {
+      if (current.data !== target.data) current.data = target.data;
+      return;
     }
-    if (match === next) next = nextPatchable(next);
-    else current.insertBefore(match, next);
-    if (match.nodeType === Node.ELEMENT_NODE) patchElement(match, targetChild);
-    else if (match.data !== targetChild.data) match.data = targetChild.data;
+    patchAttributes(current, target);
+    const unused = [...current.childNodes].filter((child) => !keyed.has(child));
+    const takeMatch = (node) => {
+      if (targetKeys.has(node)) return existing.get(targetKeys.get(node));
+      const index = unused.findIndex((child) => child.nodeName === node.nodeName);
+      return index < 0 ? null : unused.splice(index, 1)[0];
+    };
+    const targets = [...target.childNodes];
+    const children = targets.map((node) => takeMatch(node) ?? document.importNode(node, false));
+    placeChildren(current, children);
+    children.forEach((child, index) => patch(child, targets[index]));
   }
-  while (next) {
-    const obsolete = next;
-    next = nextPatchable(next);
-    obsolete.remove();
-  }
+
+  patch(root, targetRoot);
 }
 
 let latestRequestId = 0;
@@ -127,11 +241,10 @@ async function fetchAndPatch(isAutomatic) {
   // A newer request has superseded this one.
   if (requestId !== latestRequestId) return;
   if (!page.getElementById("main")) throw new Error(`answered with ${response.status}`);
-  measureClockSkew(page);
-  localizeTimes(page);
+  localize(page);
   const focused = document.activeElement;
   for (const id of ["main", "foot"]) {
-    patchElement(document.getElementById(id), page.getElementById(id));
+    patchTree(document.getElementById(id), page.getElementById(id));
   }
   document.title = page.title;
   lastSuccessAt = Date.now();
@@ -249,6 +362,8 @@ document.addEventListener("click", (event) => {
     event.preventDefault();
     navigate(link.href);
   }
+  const pin = event.target.closest(".pins a");
+  if (pin) document.querySelector(pin.getAttribute("href")).open = true;
   const copyButton = event.target.closest("button[data-copy]");
   if (copyButton) {
     copyText(document.getElementById(copyButton.dataset.copy)).then((copied) => {
@@ -271,8 +386,7 @@ document.addEventListener("visibilitychange", () => {
 });
 
 document.documentElement.dataset.script = "yes";
-measureClockSkew(document);
-localizeTimes(document);
+localize(document);
 setInterval(() => localizeTimes(document, 'time[data-show="ago"], time[data-show="left"]'), 1000);
 setInterval(refreshIfVisible, PERIODIC_REFRESH_MS);
 // A tab that was opened in the background connects when it becomes visible.

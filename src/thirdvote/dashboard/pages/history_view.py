@@ -1,0 +1,235 @@
+"""Select the part of a cluster's timeline that a page displays, and word its rows.
+
+This module does no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from functools import cached_property
+from math import inf
+
+from thirdvote.api.shapes import ClusterView, Health
+from thirdvote.common.explain.cluster_health import list_nodes_by_id
+from thirdvote.common.explain.incident_texts import (
+    IMMEDIATE_THRESHOLD_S,
+    format_entry,
+    format_title,
+)
+from thirdvote.common.explain.incidents import IncidentKind, TimelineEntry
+from thirdvote.common.system.formatting import format_duration
+from thirdvote.core.model.node_names import (
+    NodeNames,
+    format_count,
+    format_node,
+    join_words,
+    names_by_id,
+)
+from thirdvote.dashboard.pages.episodes import Episode, Period
+from thirdvote.dashboard.pages.lanes import TimeWindow
+from thirdvote.dashboard.pages.timeline import Lane, LaneState, LastSeen, Span, Timeline
+from thirdvote.dashboard.store_file import DAY_S, HistoryGap
+
+# The number of bars in the cluster list. Each covers 24 hours, and the last one ends now.
+DAY_BARS = 7
+
+
+@dataclass(frozen=True, slots=True)
+class IncidentRow:
+    """An episode in words."""
+
+    anchor: str
+    began_at: float
+    is_ongoing: bool
+    health: Health
+    title: str
+    outcome: str
+    length: str
+    # Pairs of a Unix time and a sentence.
+    steps: Sequence[tuple[float, str]]
+
+
+@dataclass(frozen=True)
+class ClusterHistory:
+    """A cluster's history during a time window. Sequences are sorted newest first."""
+
+    view: ClusterView
+    timeline: Timeline
+    window: TimeWindow
+    now: float
+    is_readable: bool = True
+    # Nothing is known after this time, because the arbitrator has stopped responding.
+    known_until: float = inf
+
+    @cached_property
+    def names(self) -> NodeNames:
+        return names_by_id(self.view.names)
+
+    @property
+    def known_since(self) -> float | None:
+        return self.timeline.known_since
+
+    @property
+    def last_seen(self) -> Mapping[int, LastSeen]:
+        return self.timeline.last_seen
+
+    @property
+    def last_incident_at(self) -> float | None:
+        """When the latest incident ended, or began if it is ongoing. It may precede the window."""
+        if not self.timeline.episodes:
+            return None
+        last = self.timeline.episodes[-1]
+        return last.since if last.until == inf else last.until
+
+    @property
+    def last_failover(self) -> TimelineEntry | None:
+        """The latest failover. It may precede the window."""
+        failovers = (episode.find_failover() for episode in reversed(self.timeline.episodes))
+        return next(filter(None, failovers), None)
+
+    @cached_property
+    def _period(self) -> Period:
+        # Events lie in the future if the clock was set back. A live window must not hide them.
+        until = inf if self.window.is_now else self.window.until.timestamp()
+        return Period(self.window.since.timestamp(), until)
+
+    @cached_property
+    def episodes(self) -> list[Episode]:
+        episodes = reversed(self.timeline.episodes)
+        return [episode for episode in episodes if episode.overlaps(self._period)]
+
+    @cached_property
+    def shutdowns(self) -> list[Period]:
+        shutdowns = reversed(self.timeline.shutdowns)
+        return [shutdown for shutdown in shutdowns if shutdown.overlaps(self._period)]
+
+    @cached_property
+    def gaps(self) -> list[HistoryGap]:
+        gaps = reversed(self.timeline.gaps)
+        return [gap for gap in gaps if Period(gap.since, gap.until).overlaps(self._period)]
+
+    @property
+    def is_recorded(self) -> bool:
+        """Whether the records begin before the window ends."""
+        return self.known_since is not None and self.known_since < self._period.until
+
+    @property
+    def longest_without_quorum_s(self) -> float | None:
+        """The longest time without quorum, or None if no node could report it in an incident."""
+        if any(episode.offline for episode in self.episodes):
+            return None
+        periods = (period for episode in self.episodes for period in episode.without_quorum)
+        return max((period.length_s(self.now) for period in periods), default=0.0)
+
+    @property
+    def days(self) -> tuple[Health | None, ...]:
+        """The worst health of each day, oldest first. None means that it is unknown."""
+        starts = [self.now - age * DAY_S for age in range(DAY_BARS, 0, -1)]
+        return tuple(map(self._assess_day, map(Period, starts, [*starts[1:], inf])))
+
+    def _assess_day(self, day: Period) -> Health | None:
+        episodes = [episode for episode in self.episodes if episode.overlaps(day)]
+        if episodes:
+            outages = (outage for episode in episodes for outage in episode.find_outages(self.now))
+            return Health.BAD if any(outage.overlaps(day) for outage in outages) else Health.ODD
+        if self.known_since is None or not self.known_since < day.until <= self.known_until:
+            return None
+        has_gap = any(Period(gap.since, gap.until).overlaps(day) for gap in self.gaps)
+        return None if has_gap else Health.GOOD
+
+    @cached_property
+    def lanes(self) -> dict[int | None, list[Span]]:
+        """The spans of each node in the window, and then those of the arbitrator (None)."""
+        nodes = set(list_nodes_by_id(self.view))
+        # A node may have been removed from the cluster since.
+        failures = (failure for episode in self.episodes for failure in episode.failures)
+        for period in (*failures, *self.shutdowns):
+            nodes.update(period.nodes)
+        connected_since = find_connect_times(self.view)
+        lanes: dict[int | None, list[Span]] = {
+            node: self._list_spans(node, connected_since.get(node)) for node in sorted(nodes)
+        }
+        lanes[None] = self._list_spans(None, min(connected_since.values(), default=self.now))
+        return lanes
+
+    def _list_spans(self, node: int | None, connected_since: float | None) -> list[Span]:
+        """Return a lane's spans, corrected by the current state, because events may be missing."""
+        lane = self.timeline.lanes.get(node, Lane()).copy()
+        if connected_since is not None:
+            lane.recolour(connected_since, inf, {LaneState.UNKNOWN: LaneState.ONLINE})
+        elif lane.states[-1] in (LaneState.ONLINE, LaneState.NO_QUORUM):
+            lane.states[-1] = LaneState.UNKNOWN
+        lane.fill(self.known_until, inf, LaneState.UNKNOWN)
+        return list(lane.iter_spans(self.window.since.timestamp(), self.window.until.timestamp()))
+
+    def build_rows(self, limit: int) -> list[IncidentRow]:
+        """Return the rows of the newest incidents."""
+        return [self._build_row(episode) for episode in self.episodes[:limit]]
+
+    def _build_row(self, episode: Episode) -> IncidentRow:
+        length_s = episode.length_s(self.now)
+        return IncidentRow(
+            anchor=f"incident-{episode.since * 1_000:.0f}",
+            began_at=episode.since,
+            is_ongoing=episode.until == inf,
+            health=Health.BAD if episode.find_outages(self.now) else Health.ODD,
+            title=self._capitalize(format_title(episode.cause, self.names)),
+            outcome=self._capitalize(self._describe_outcome(episode)),
+            length=_format_length(length_s),
+            steps=[
+                (entry.at, self._capitalize(format_entry(entry, self.names)) + ".")
+                for entry in episode.entries
+            ],
+        )
+
+    def _describe_outcome(self, episode: Episode) -> str:
+        by_kind = {entry.kind: entry for entry in episode.entries}
+        if takeover := by_kind.get(IncidentKind.TOOK_OVER):
+            return f"takeover on {self.format_nodes(takeover.nodes)}"
+        if release := by_kind.get(IncidentKind.RELEASED):
+            return f"{self.format_nodes(release.nodes)} was released"
+        if episode.offline:
+            return ""
+        if outages := episode.find_outages(self.now):
+            longest_s = max(outage.length_s(self.now) for outage in outages)
+            return f"no quorum for {_format_length(longest_s)}"
+        failover = episode.find_failover()
+        if failover is not None and failover.seconds >= IMMEDIATE_THRESHOLD_S:
+            return f"failover in {failover.seconds:.0f} s"
+        quorate = by_kind.get(IncidentKind.QUORATE)
+        return "" if quorate is None else format_entry(quorate, self.names)
+
+    @property
+    def shutdowns_title(self) -> str:
+        nodes = sorted({node for shutdown in self.shutdowns for node in shutdown.nodes})
+        count = format_count(len(self.shutdowns), "planned shutdown")
+        return f"{count} of {self.format_nodes(nodes)}"
+
+    def describe_shutdown(self, shutdown: Period) -> str:
+        verb = "was" if len(shutdown.nodes) == 1 else "were"
+        subject = f"{self._capitalize(self.format_nodes(shutdown.nodes))} {verb}"
+        if shutdown.until == inf:
+            return f"{subject} shut down."
+        return f"{subject} off for {_format_length(shutdown.length_s(self.now))}."
+
+    def format_nodes(self, nodes: Sequence[int]) -> str:
+        return join_words(format_node(node, self.names) for node in nodes)
+
+    def _capitalize(self, clause: str) -> str:
+        """Capitalize a clause, unless it starts with the name of a node or a program."""
+        keeps_case = clause.startswith((*self.names.values(), "corosync-"))
+        return clause if keeps_case else clause[:1].upper() + clause[1:]
+
+
+def find_connect_times(view: ClusterView) -> dict[int, float]:
+    """Return the Unix time since which each connected node has been connected."""
+    seen_at = datetime.fromisoformat(view.seen_at).timestamp()
+    nodes = () if view.cluster is None else view.cluster.nodes
+    return {node.node: seen_at - node.connected_for_s for node in nodes}
+
+
+def _format_length(seconds: float) -> str:
+    """Format a duration, rounded to minutes unless it is shorter than one."""
+    return format_duration(seconds if seconds < 60 else round(seconds / 60) * 60)
