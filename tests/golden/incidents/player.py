@@ -207,7 +207,7 @@ class IncidentPlayer:
             patch("thirdvote.cli.history.control_client", lambda _: nullcontext(self)),
             patch("thirdvote.dashboard.store.time", SimpleNamespace(time=self.wall_time_s)),
             patch("thirdvote.cli.history.datetime", self._make_fake_datetime()),
-            patch("thirdvote.dashboard.pages.routes.datetime", self._make_fake_datetime()),
+            patch("thirdvote.dashboard.pages.history.time", SimpleNamespace(time=self.wall_time_s)),
         ):
             self._exit_stack.enter_context(patcher)
         self._session = self._exit_stack.enter_context(Session(self._directory))

@@ -8,6 +8,7 @@ from thirdvote.api.shapes import (
     Bounds,
     Cluster,
     ClusterTimes,
+    ClusterView,
     Holder,
     Node,
     NodeName,
@@ -15,6 +16,7 @@ from thirdvote.api.shapes import (
     Refused,
     Strangers,
 )
+from thirdvote.common.explain.cluster_health import assess_cluster
 from thirdvote.core.model.event_details import NO_DETAILS
 from thirdvote.core.model.events import LogEvent
 from thirdvote.types import LogLevel
@@ -78,6 +80,18 @@ def build_cluster(*nodes, **overrides):
         "holders": (),
     }
     return Cluster(nodes=nodes, **(defaults | overrides))
+
+
+def build_view(cluster):
+    """Return a connected cluster together with its condition."""
+    return ClusterView(
+        name=cluster.name,
+        condition=assess_cluster(cluster),
+        seen_at="2026-01-31T12:00:00+00:00",
+        cluster=cluster,
+        names=cluster.names,
+        may_be_off=cluster.may_be_off,
+    )
 
 
 def build_four_node_cluster(**overrides):
