@@ -120,6 +120,14 @@ POLL_INTERVAL_S = 10.0
 # The time from quorum to the end of `thirdvote-take-over` on a slow node.
 MARK_DELAY_S = 20.0
 
+# Stories leave out folds, the steps of incidents, and the labels of the chart.
+UNREAD_MARKUP_RE = re.compile(
+    r'<details class="fold".*?</details>'
+    r'|<ol class="timeline">.*?</ol>'
+    r'|<div class="lanes".*?</ul>',
+    re.DOTALL,
+)
+
 RESTART_S = 5.0
 UNAUTHENTICATED_ADDRESS = "198.51.100.66:41000"
 ARBITRATOR_NAMES = {
@@ -585,7 +593,7 @@ class IncidentPlayer:
         site = next(site for site in self._sites if node in site.nodes)
         node_id = NodeId(site.nodes.index(node) + 1)
         if needs_vote:
-            self._inject(site, ConfirmOff(0.0))
+            self.release_lost_nodes()
         while not any(
             member.node == node_id and member.quorate
             for member in self._list_clusters()[self._sites.index(site)].nodes
@@ -594,6 +602,24 @@ class IncidentPlayer:
         self.run_until(site.clock_reading.wall_time + timedelta(seconds=MARK_DELAY_S))
         self._current_site = site
         site.world.arbitrator._feed(Marked(SIMULATED_CLUSTER, node_id))
+        self._log_action(event_details.OperatorAction.TAKE_OVER, site.name, node_id)
+
+    def release_lost_nodes(self) -> None:
+        for cluster in self._list_clusters():
+            for holder in cluster.holders:
+                if not holder.connected:
+                    self._log_action(
+                        event_details.OperatorAction.RELEASE, cluster.name, holder.node
+                    )
+        self._inject_everywhere(ConfirmOff(0.0))
+
+    def _log_action(self, action: event_details.OperatorAction, cluster: str, node: int) -> None:
+        """Log an administrator's action, as the control socket does."""
+        details = event_details.EventDetails(action=action)
+        event = LogEvent(
+            LogLevel.WARNING, EventKind.OPERATOR, action, cluster, node, details=details
+        )
+        self._log_event(event, self.wall_time_s())
 
     def _inject(self, site: Site, fault: Fault) -> None:
         self._current_site = site
@@ -684,9 +710,8 @@ class IncidentPlayer:
 
     def render_views(self) -> Iterator[str]:
         """Yield the text of the dashboard, `thirdvote status` and `thirdvote history`."""
-        yield from format_output(
-            "page", extract_text_lines(create_test_client(make_app(self._context)).get("/").text)
-        )
+        page = create_test_client(make_app(self._context)).get("/").text
+        yield from format_output("page", extract_text_lines(UNREAD_MARKUP_RE.sub("", page)))
         for command in ("status", "history"):
             lines = self._session.play(Block(f"$ thirdvote {command}"))
             first_paragraph = lines[: lines.index("")] if "" in lines else lines
@@ -722,7 +747,7 @@ ACTIONS: tuple[tuple[str, Callable[..., Any]], ...] = (
     (r"(.+) (?:is|are) shut down", lambda player, nodes: player._inject_on_nodes(Shutdown, nodes)),
     (
         r"a person confirms that the lost nodes are off",
-        lambda player: player._inject_everywhere(ConfirmOff(0.0)),
+        IncidentPlayer.release_lost_nodes,
     ),
     (
         r"thirdvote-take-over is run on (\S+)",

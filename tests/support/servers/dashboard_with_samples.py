@@ -11,6 +11,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from tests.support.samples.clusters import build_cluster, build_log_event, build_node
+from tests.support.samples.histories import EventScript, build_week
 from tests.support.servers.dashboard import FakeHistoryStore, create_dashboard, serve_dashboard
 from thirdvote.api.shapes import Bounds, Event, Holder, Level, RoundTrip
 from thirdvote.arbitrator.node_names import NodeNameRegistry
@@ -18,6 +19,9 @@ from thirdvote.common.explain.node_commands import join_command, join_command_wi
 from thirdvote.core.model.event_details import from_legacy_text
 from thirdvote.core.model.node_names import SOURCE_CLUSTER
 from thirdvote.core.settings import Settings
+from thirdvote.dashboard.context import HeartbeatResult
+from thirdvote.dashboard.notify.outbox import Outbox
+from thirdvote.dashboard.notify.targets import load_targets
 
 FOUR_NODE_IDS = (1, 2, 3, 4)
 NODE_NAMES = {node: f"pve{node}" for node in FOUR_NODE_IDS}
@@ -273,14 +277,41 @@ async def _fake_control_socket(path, responses):
         yield
 
 
+class FakeSampleHistory(FakeHistoryStore):
+    """A history that leads to the state of each of the sample clusters."""
+
+    async def incident_events(self, cluster):
+        now = datetime.now(UTC)
+        if cluster == "branch-lyon":
+            return make_sample_log_events(now)
+        if cluster == "office":
+            return build_week(now.timestamp())
+        script = EventScript((now - timedelta(days=8)).timestamp())
+        if cluster == "attic":
+            script.cut_power(now.timestamp() - 300, 2)
+        return script.events
+
+
+# The settings that `record_deliveries` needs. Nothing is sent to these URLs.
+ALERT_SETTINGS = {"notify": "json://127.0.0.1/hook", "heartbeat_url": "http://127.0.0.1/ping"}
+
+
+def record_deliveries(dashboard):
+    """Pretend that a notification and a heartbeat have been delivered."""
+    context = dashboard.context
+    now = datetime.now(UTC).timestamp()
+    (target,) = load_targets(context.settings)
+    Outbox(context.data).record_sent(target, 0, now - 4 * 86_400)
+    context.heartbeat_results[context.settings.heartbeat_url] = HeartbeatResult(now - 20, "", 0)
+
+
 @asynccontextmanager
 async def run_sample_dashboard(directory, *custom_clusters, **settings):
     """Run the dashboard, and yield its URL and its `DashboardHarness`."""
     now = datetime.now(UTC)
-    history = FakeHistoryStore(
+    history = FakeSampleHistory(
         make_sample_api_events("branch-lyon", now),
         trips=_make_round_trips(now),
-        happened=make_sample_log_events(now),
     )
     dashboard = create_dashboard(directory, history=history, **settings)
     live_state = dashboard.context.live_state

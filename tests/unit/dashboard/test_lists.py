@@ -12,9 +12,10 @@ from tests.support.samples.clusters import (
     build_degraded_cluster,
     build_node_names,
     build_split_cluster,
+    build_view,
 )
 from thirdvote.api.shapes import Absent, Certificate, ClusterView, Ending, Event, Health, Level
-from thirdvote.common.explain.cluster_health import assess_cluster, assess_offline_cluster
+from thirdvote.common.explain.cluster_health import assess_offline_cluster
 from thirdvote.dashboard.pages.certificate_list import (
     certificate_rows,
     certificates_headline,
@@ -23,7 +24,6 @@ from thirdvote.dashboard.pages.certificate_list import (
 from thirdvote.dashboard.pages.event_list import as_csv, events_url, parse_event_query
 from thirdvote.dashboard.pages.lists import (
     CLUSTERS_PER_PAGE,
-    MAX_CARDS,
     ClusterFilter,
     clusters_headline,
     overview,
@@ -32,16 +32,6 @@ from thirdvote.dashboard.pages.lists import (
 from thirdvote.dashboard.store_file import EventQuery
 
 AT = "2026-01-31T12:00:00+00:00"
-
-
-def build_view(cluster):
-    return ClusterView(
-        name=cluster.name,
-        condition=assess_cluster(cluster),
-        seen_at=AT,
-        cluster=cluster,
-        names=cluster.names,
-    )
 
 
 OFFLINE_VIEW = ClusterView(
@@ -58,16 +48,14 @@ VIEWS = [HEALTHY_VIEW, SPLIT_VIEW, OFFLINE_VIEW, DEGRADED_VIEW]
 
 def listed_names(listing):
     """Return the names of the listed clusters in order, separated by spaces."""
-    return " ".join(cluster.name for cluster in (*listing.cards, *listing.rows))
+    return " ".join(cluster.name for cluster in listing.rows)
 
 
 def test_critical_clusters_come_first():
     listing = overview(VIEWS, ClusterFilter())
     assert listed_names(listing) == "shop b c a"
     assert listing.total == 4
-    assert listing.match_count == 4
     assert listing.pages == 1
-    assert listing.rows == ()
     assert listing.counts == {Health.BAD: 1, Health.ODD: 2, Health.GOOD: 1}
 
 
@@ -99,28 +87,24 @@ def test_many_clusters_are_paginated_as_rows():
     first_page = overview(views, ClusterFilter(page=1))
     beyond_last_page = overview(views, ClusterFilter(page=99))
 
-    assert [card.name for card in first_page.cards] == ["shop"]
-    assert len(first_page.rows) == CLUSTERS_PER_PAGE - 1
+    assert first_page.rows[0].name == "shop"
+    assert len(first_page.rows) == CLUSTERS_PER_PAGE
     assert first_page.pages == 11
     assert listed_names(beyond_last_page) == "0999"
 
 
-def test_number_of_cards_is_limited():
-    views = [build_view(build_split_cluster(name=f"{number:03}")) for number in range(90)]
-
-    listing = overview(views, ClusterFilter())
-
-    assert len(listing.cards) == MAX_CARDS
-    assert len(listing.rows) == len(views) - MAX_CARDS
+def test_search_appears_for_long_or_filtered_list():
+    assert not overview([HEALTHY_VIEW] * 10, ClusterFilter()).has_search
+    assert overview([HEALTHY_VIEW] * 11, ClusterFilter()).has_search
+    assert overview(VIEWS, ClusterFilter(health=Health.GOOD)).has_search
 
 
 @pytest.mark.parametrize(
     ("views", "headline"),
     [
-        (VIEWS, "shop is critical"),
+        (VIEWS, "shop is not connected"),
         ([HEALTHY_VIEW, SPLIT_VIEW], "b has a warning"),
         ([SPLIT_VIEW, DEGRADED_VIEW], "2 clusters have warnings"),
-        ([HEALTHY_VIEW], "The cluster is healthy"),
         ([HEALTHY_VIEW, HEALTHY_VIEW], "All 2 clusters are healthy"),
         ([], "No cluster has connected yet"),
     ],

@@ -29,7 +29,9 @@ def admin(tmp_path, monkeypatch):
     admin = Admin(tmp_path)
     live_state = admin.dashboard.context.live_state
     live_state.clusters.clear()
-    cluster = build_cluster(build_node(1, members=(1,)), unconnected=(SHUT_DOWN,))
+    cluster = build_cluster(
+        build_node(1, members=(1,)), unconnected=(SHUT_DOWN,), ha_guests="possible"
+    )
     live_state.set_clusters([cluster], NOW)
     return admin
 
@@ -46,14 +48,14 @@ def test_form_turns_the_switch_on_and_off(admin):
     assert "only after a confirmation" in before
 
     page = submit(admin, allowed="on")
-    assert "<title>office: healthy" in page
-    assert 'class="node off"' in page
+    assert 'class="banner off"' in page
+    assert 'class="moon"' in page
     assert page.count('name="allowed"') == 1
-    assert "online" not in page + admin.browser.get("/").text
+    assert "are online" not in page + admin.browser.get("/").text
 
     page = submit(admin)
-    assert "<title>office: warning" in page
-    assert 'class="node off"' not in page
+    assert 'class="banner odd"' in page
+    assert 'class="moon"' not in page
 
 
 def test_form_needs_the_csrf_token(admin):
@@ -81,4 +83,4 @@ def test_offline_cluster_keeps_its_switches(admin, may_be_off, is_planned):
     live_state.set_cluster("office", None, NOW, offline)
 
     assert is_off_as_planned(live_state.clusters["office"], 2) is is_planned
-    assert "May be off: node 2 (yes)" in admin.browser.get(PAGE).text
+    assert 'aria-label="node 2 may be off"' in admin.browser.get(PAGE).text

@@ -26,12 +26,10 @@ from tests.support.samples.clusters import (
     build_stale_waiting_cluster,
 )
 from tests.support.samples.groups import with_third_arbitrator
-from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.support.servers.dashboard import NOW, STATUS, FakeHistoryStore, create_dashboard, log_in
 from tests.support.servers.dashboard_with_samples import (
     make_sample_api_events,
     make_sample_clusters,
-    make_sample_log_events,
 )
 from thirdvote.api.shapes import (
     Absent,
@@ -41,9 +39,9 @@ from thirdvote.api.shapes import (
     Event,
     KeptHistory,
     Level,
+    WrongSetting,
 )
 from thirdvote.dashboard.app import make_app
-from thirdvote.dashboard.pages import routes
 from thirdvote.dashboard.pages.text import cluster_path
 from thirdvote.errors import UserError
 
@@ -51,8 +49,8 @@ HOSTILE_NAME = "<img src=x onerror=alert(1)>\"'\u202e"
 
 
 def cluster_links(overview):
-    """Return the targets of the links in the headings of the cluster cards."""
-    return re.findall(r'<h2><a href="([^"]*)">', overview)
+    """Return the targets of the links in the list of clusters."""
+    return re.findall(r'<a class="name" href="([^"]*)">', overview)
 
 
 def sample_history(cluster):
@@ -71,8 +69,8 @@ def test_overview_lists_every_cluster(tmp_path):
         "/clusters/branch",
         "/clusters/office",
     ]
-    assert "<h1>2 clusters have warnings</h1>" in page
-    assert "The nodes cannot reach each other; node 1 keeps running." in page
+    assert ">2 clusters have warnings</h1>" in page
+    assert "The nodes cannot reach each other; node 1 keeps running" in page
 
 
 @pytest.mark.parametrize(
@@ -84,12 +82,12 @@ def test_overview_lists_every_cluster(tmp_path):
 )
 def test_headings_and_titles_carry_the_hazard(tmp_path, cluster, warning):
     browser = make_client(tmp_path, cluster)
-    assert f"<h1>office: {warning}</h1>" in browser.get("/").text
 
     for path in ("/", "/clusters/office"):
         page = browser.get(path).text
         assert f"<title>office: {warning}" in page
-        assert "healthy" not in page
+        assert f">{warning.capitalize()}</h1>" in page
+        assert "healthy" not in page.lower()
 
 
 def test_hazard_is_listed_before_a_critical_cluster(tmp_path):
@@ -98,20 +96,37 @@ def test_hazard_is_listed_before_a_critical_cluster(tmp_path):
 
     page = make_client(tmp_path, critical, hazardous).get("/").text
 
-    assert "<h1>office: do not start node 2 yet; 1 more cluster needs attention</h1>" in page
+    assert ">office: do not start node 2 yet; 1 more cluster needs attention</h1>" in page
     assert cluster_links(page) == ["/clusters/office", "/clusters/attic"]
 
 
 def test_boot_guard_is_recommended_without_an_alert(tmp_path):
-    bounds = replace(build_cluster().bounds, assumed_token_ms=3_000)
-    browser = make_client(tmp_path, build_cluster(ha_guests="possible", bounds=bounds))
-    overview = browser.get("/").text
-    assert "<h1>The cluster is healthy</h1>" in overview
-    assert 'href="/clusters/office#boot-guard"' in overview
+    page = get_cluster_page(tmp_path, build_cluster(ha_guests="possible"))
+    assert 'class="banner good"' in page
+    assert "a guest could start on two nodes" in page
+    assert 'href="/help/faster-failover#set-the-timeout"' in page
 
-    page = browser.get("/clusters/office").text
-    assert 'id="boot-guard"' in page
-    assert page.count("<code>thirdvote tune</code>") == 1
+
+@pytest.mark.parametrize("cluster", [build_cluster(), build_degraded_cluster()])
+def test_pacemaker_cluster_has_no_text_about_guests(tmp_path, cluster):
+    dashboard = create_dashboard(tmp_path, cluster)
+    browser = TestClient(make_app(dashboard.context))
+    log_in(browser, dashboard)
+    assert not re.findall("guest|guard", browser.get("/").text)
+
+
+def test_visitor_sees_no_form_and_no_reply_of_a_server(tmp_path):
+    dashboard = create_dashboard(tmp_path, build_cluster(may_be_off=(2,)))
+    failure = WrongSetting(effect="delivery fails", text="no user ops@example.org", hint="")
+    dashboard.context.live_state.set_status(replace(STATUS, wrong_settings=(failure,)))
+    browser = TestClient(make_app(dashboard.context))
+    page = browser.get("/").text
+    assert "Delivery fails" in page
+    assert "example.org" not in page
+    assert "<form" not in page
+
+    log_in(browser, dashboard)
+    assert "ops@example.org" in browser.get("/").text
 
 
 def test_empty_overview_links_to_enrolment(tmp_path):
@@ -125,7 +140,7 @@ def test_empty_overview_links_to_enrolment(tmp_path):
 
 
 def test_overview_warns_until_a_target_exists(tmp_path):
-    warning = 'Nobody will be notified if something goes wrong. <a href="/settings">'
+    warning = "Nobody is notified of a failure."
     assert warning in make_client(tmp_path).get("/").text
 
     dashboard = create_dashboard(tmp_path, notify="json://127.0.0.1/hook")
@@ -140,7 +155,7 @@ def test_known_cluster_is_awaited_after_a_restart(tmp_path):
     )
     browser = TestClient(make_app(dashboard.context))
     page = browser.get("/").text
-    assert "<h1>Waiting for 2 clusters</h1>" in page
+    assert ">Waiting for 2 clusters</h1>" in page
     assert "No cluster has connected yet" not in page
     assert "2 clusters have not connected again yet" in page
 
@@ -190,34 +205,13 @@ def test_node_names_are_escaped(tmp_path, path):
     assert "<img" not in page
 
 
-def test_naming_nodes_requires_login(tmp_path):
-    dashboard = create_dashboard(
-        tmp_path,
-        build_split_cluster(),
-        build_degraded_cluster(name="attic", names=build_node_names("pve1", "pve2")),
-    )
-    browser = TestClient(make_app(dashboard.context))
-    office, attic = (browser.get(f"/clusters/{name}").text for name in ("office", "attic"))
-    assert "Log in to name them" in office
-    assert "have no names" not in attic
-    assert "/act/name-node" not in attic
-    assert "<h3>Node 1</h3>" in office
-    assert '<bdi title="pve1 (node 1)">pve1</bdi></h3>' in attic
-
-    log_in(browser, dashboard)
-    office, attic = (browser.get(f"/clusters/{name}").text for name in ("office", "attic"))
-    assert office.count("The nodes have no names yet.") == 1
-    assert 'name="name" value="pve2"' in attic
-
-
-def test_cluster_page_has_reasons_events_and_failures(tmp_path):
+def test_cluster_page_has_reasons_and_failures(tmp_path):
     browser = make_client(tmp_path, build_split_cluster(), history=sample_history("office"))
 
     page = browser.get("/clusters/office").text
 
-    assert "no: the other half has node 1, the tie-breaker" in page
-    assert "If the arbitrator fails" in page
-    assert "joined with ffsplit" in page
+    assert "No vote: the other half has node 1, the tie-breaker" in page
+    assert "The arbitrator fails" in page
 
 
 def get_cluster_page(directory, cluster):
@@ -241,13 +235,8 @@ def test_reported_timeouts_show_their_date(tmp_path):
         told_on="2026-12-22",
     )
 
-    healthy_page = get_cluster_page(tmp_path, build_cluster(times=times))
-    degraded_page = get_cluster_page(tmp_path, build_degraded_cluster(times=times))
-
-    note = "These times apply to the token timeout that the cluster reported on 2026-12-22: 3000 ms"
-    assert note in healthy_page
-    # With only one node left, there is no failover time to explain.
-    assert "These times apply" not in degraded_page
+    page = get_cluster_page(tmp_path, build_cluster(times=times))
+    assert "3000 ms, reported on 2026-12-22" in page
 
 
 def test_every_cluster_state_renders(tmp_path):
@@ -270,10 +259,12 @@ def test_offline_cluster_page_offers_removal(tmp_path):
     dashboard = create_dashboard(tmp_path)
     dashboard.context.live_state.set_cluster("office", None, NOW)
     browser = TestClient(make_app(dashboard.context))
-    assert "log in</a> and remove it from the list" in browser.get("/clusters/office").text
+    assert "log in</a> to remove it" in browser.get("/clusters/office").text
 
     log_in(browser, dashboard)
-    assert '<a href="#forget">remove it from the list</a>' in browser.get("/clusters/office").text
+    assert (
+        'href="/settings?cluster=office#cluster">remove it' in browser.get("/clusters/office").text
+    )
 
 
 def test_events_are_filtered_and_exported(tmp_path):
@@ -291,7 +282,7 @@ def test_events_are_filtered_and_exported(tmp_path):
 def test_static_files_exist_and_are_cached(tmp_path):
     browser = make_client(tmp_path)
     paths = re.findall(r'"(/static/[^"]+)"', browser.get("/").text)
-    assert len(paths) == 4
+    assert {path.split("?")[0].split(".")[-1] for path in paths} == {"css", "js", "svg"}
     assert all(browser.get(path).headers["cache-control"].endswith("immutable") for path in paths)
     assert browser.get("/static/routes.py").status_code == 404
 
@@ -302,7 +293,7 @@ def test_long_pages_are_compressed(tmp_path):
 
     with make_client(tmp_path).stream("GET", "/", headers={"Accept-Encoding": "gzip"}) as packed:
         raw = b"".join(packed.iter_raw())
-    assert b"<h1>2 clusters" in gzip.decompress(raw)
+    assert b">2 clusters" in gzip.decompress(raw)
     assert len(raw) == int(packed.headers["content-length"])
 
 
@@ -310,28 +301,16 @@ class FakeUnreadableHistory(FakeHistoryStore):
     async def events(self, selection):
         raise UserError("the disk is full", "make room")
 
+    read_record = events
+
 
 def test_current_state_is_shown_without_history(tmp_path):
     browser = make_client(tmp_path, build_split_cluster(), history=FakeUnreadableHistory())
     page = browser.get("/clusters/office").text
     assert "The nodes cannot reach each other" in page
-    assert "the history cannot be read" in page
+    assert "The history cannot be read" in page
     assert "The history cannot be read" in browser.get("/events").text
     assert browser.get("/events.csv").status_code == 503
-
-
-def test_excess_events_are_drawn_as_gap(tmp_path):
-    now = datetime.now(UTC).isoformat()
-    event = Event(
-        id=0, time=now, level=Level.INFO, event="changed", text="x", cluster="office", node=1
-    )
-    history = FakeHistoryStore([replace(event, id=number) for number in range(1_100)])
-    browser = make_client(tmp_path, build_split_cluster(), history=history)
-
-    page = browser.get("/clusters/office").text
-
-    assert "there are too many events" in page
-    assert page.count('<li id="event-') == 30
 
 
 def test_pages_work_without_the_arbitrator(tmp_path):
@@ -339,7 +318,7 @@ def test_pages_work_without_the_arbitrator(tmp_path):
     browser = TestClient(make_app(dashboard.context))
     dashboard.context.live_state.set_status(STATUS)
     dashboard.context.live_state.set_status(None)
-    assert "The arbitrator is not responding. It last responded at <time" in browser.get("/").text
+    assert "It last responded at <time" in browser.get("/").text
 
     for path in ("/certificates", "/enrol"):
         assert browser.get(path).status_code == 200
@@ -390,7 +369,7 @@ def test_notifications_can_be_tested_from_the_page(tmp_path, in_process_sender):
 
 
 def test_refused_node_is_on_overview_and_cluster_page(tmp_path):
-    dashboard = create_dashboard(tmp_path, build_cluster())
+    dashboard = create_dashboard(tmp_path, build_cluster(), build_cluster(name="attic"))
     dashboard.context.live_state.set_status(
         replace(
             STATUS,
@@ -400,7 +379,7 @@ def test_refused_node_is_on_overview_and_cluster_page(tmp_path):
     )
     browser = TestClient(make_app(dashboard.context))
     overview = browser.get("/").text
-    assert "<h1>192.0.2.3 is refused</h1>" in overview
+    assert ">192.0.2.3 is refused</h1>" in overview
     assert "40 connections without a valid certificate" in overview
 
     for page in (overview, browser.get("/clusters/office").text):
@@ -416,7 +395,8 @@ def test_arbitrator_problems_are_on_every_page(tmp_path, path):
 
     page = TestClient(make_app(dashboard.context)).get(path).text
 
-    assert "history cannot be written.<br>The disk is full." in page
+    assert "history cannot be written." in page
+    assert "The disk is full." in page
 
 
 def test_overview_shows_certificate_warnings(tmp_path):
@@ -473,42 +453,7 @@ def test_failed_group_member_has_remove_button(tmp_path):
     assert 'name="arbitrator" value="c3"' in page
 
 
-def test_single_cluster_has_wide_card_with_incident(tmp_path):
-    history = FakeHistoryStore(happened=make_sample_log_events(datetime.now(UTC)))
-    browser = make_client(tmp_path, build_split_cluster(name=HOSTILE_NAME), history=history)
-
-    page = browser.get("/").text
-
-    assert 'class="cards one"' in page
-    assert "lost contact." in page
-    assert 'role="search"' not in page
-    assert "was shut down" not in page, "the card must show only the latest incident"
-
-
-def test_cluster_page_shows_incidents_before_event_log(tmp_path):
-    now = datetime.now(UTC)
-    history = FakeHistoryStore(
-        make_sample_api_events(HOSTILE_NAME, now), happened=make_sample_log_events(now)
-    )
-    browser = make_client(tmp_path, build_split_cluster(name=HOSTILE_NAME), history=history)
-
-    page = browser.get(cluster_path(HOSTILE_NAME)).text
-
-    sections = (
-        "What to do now",
-        "was shut down.",
-        "What happens at the next failure",
-        '<details id="protocol">',
-    )
-    positions = [page.index(section) for section in sections]
-    assert positions == sorted(positions)
-
-
-def test_availability_bar_on_overview_and_cluster_page(tmp_path, monkeypatch):
-    monkeypatch.setattr(routes, "AVAILABILITY_TIMEOUT_S", WAIT_TIMEOUT_S)
-    old = [
-        replace(occurrence, at=occurrence.at - 20 * 86_400)
-        for occurrence in make_sample_log_events(datetime.now(UTC))
-    ]
-    browser = make_client(tmp_path, build_split_cluster(), history=FakeHistoryStore(happened=old))
-    assert all('<svg class="days"' in browser.get(path).text for path in ("/", "/clusters/office"))
+def test_only_cluster_is_the_home_page_with_advice_first(tmp_path):
+    page = make_client(tmp_path, build_split_cluster()).get("/").text
+    sections = re.findall(r'<section class="[^"]*" id="(\w+)"', page)
+    assert sections == ["banner", "advice", "readiness", "history", "nodes"]

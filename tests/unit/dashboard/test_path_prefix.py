@@ -47,7 +47,7 @@ def test_redirects_keep_the_prefix(browser):
 
 
 def test_bare_prefix_serves_overview(browser):
-    assert browser.get(PREFIX).text.count("<h1>") == 1
+    assert browser.get(PREFIX).text.count("</h1>") == 1
     assert browser.get(f"{PREFIX}/api/v1/clusters").json()
 
 
