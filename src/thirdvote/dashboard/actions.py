@@ -7,7 +7,7 @@ and log who asked, from where, and the outcome.
 A submitted form is parsed into the same arguments as the API call. The handler's result or error
 then becomes a `FormResult`, which waits in the user's session while the browser is redirected. The
 next page displays it once. An opened enrolment window stays in the session instead, because the
-*Connect* page follows its progress.
+tab *Connect a cluster* follows its progress.
 
 Permissions are not checked here. `AuthMiddleware` has already rejected unauthorized requests.
 """
