@@ -39,6 +39,7 @@ _SINGULAR_PLURAL_TEXTS: dict[IncidentKind, tuple[str, str]] = {
     ),
     IncidentKind.AWAY: ("{} could not reach the arbitrator", "no node could reach the arbitrator"),
     IncidentKind.NO_QUORUM: ("the cluster lost quorum", "the cluster lost quorum"),
+    IncidentKind.WAITING: ("the cluster waited for quorum", "the cluster waited for quorum"),
     IncidentKind.QUORATE: ("{} kept quorum", "{} kept quorum"),
     IncidentKind.BACK: ("{} is back", "{} are back"),
     IncidentKind.REUNITED: ("{} can reach the others again", "{} can reach each other again"),

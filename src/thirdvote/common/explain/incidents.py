@@ -98,6 +98,8 @@ class IncidentKind(StrEnum):
     # No node can reach the arbitrator.
     AWAY = "away"
     NO_QUORUM = "no-quorum"
+    # Nodes were started, but got no quorum. Only the dashboard's history adds this entry.
+    WAITING = "waiting"
     # These nodes have quorum, after an outage of `seconds`.
     QUORATE = "went-on"
     BACK = "back"
@@ -447,6 +449,8 @@ class _IncidentTracker:
         # During a split: all nodes involved, or the single node that is cut off from the others.
         self._split_nodes: frozenset[int] = frozenset()
         self._outage: _QuorumOutage | None = None
+        # A published outage that could not be followed, because no node was connected.
+        self._suspended_outage: _QuorumOutage | None = None
         self._longest_outage_s = 0.0
 
     def on_event(self, event: LogEvent) -> None:
@@ -789,6 +793,14 @@ class _IncidentTracker:
         if self._has_quorum and not had_quorum:
             self._quorum_since = at
 
+        is_still_divided = any(
+            node.ring and node.ring != self._configured for node in connected.values()
+        )
+        if self._suspended_outage is not None and is_still_divided:
+            # The incident continues, so its timeline would otherwise end without quorum.
+            self._outage = self._outage or self._suspended_outage
+            self._suspended_outage = None
+
         outage = self._outage
         if outage is not None:
             # With no node connected, we can no longer tell whether the outage continues.
@@ -844,6 +856,8 @@ class _IncidentTracker:
         if quorate_nodes and (is_reported or outage.has_cause):
             self._longest_outage_s = max(self._longest_outage_s, duration_s)
             self._timeline.add(IncidentKind.QUORATE, quorate_nodes, at, due=at, seconds=duration_s)
+        elif is_reported:
+            self._suspended_outage = outage
         self._outage = None
 
     def _end_incident(self, at: float) -> None:

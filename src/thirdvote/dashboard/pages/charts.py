@@ -69,7 +69,8 @@ def _place_bars(
 def _draw_bars(state: LaneState, positions: Sequence[tuple[float, float]], height: int) -> Markup:
     sizes = [(begin, _percent(end - begin)) for begin, end in positions]
     if state in MARKED_STATES:
-        sizes += [(begin, str(MIN_MARK_WIDTH_PX)) for begin, _ in positions]
+        # The width in pixels is unknown here, so a narrow bar goes beneath each one.
+        sizes = [(begin, str(MIN_MARK_WIDTH_PX)) for begin, _ in positions] + sizes
     # There can be hundreds of bars, and numbers need no escaping.
     shape = f'y="{50 - height // 2}%" height="{height}%" rx="2"'
     bars = "".join(f'<rect x="{_percent(x)}" width="{width}" {shape}/>' for x, width in sizes)

@@ -17,7 +17,7 @@ from thirdvote.common.explain.cluster_state import MAX_DAEMON_START_S, MAX_SHUTD
 from thirdvote.dashboard.context import DashboardContext
 from thirdvote.dashboard.pages.history_view import ClusterHistory, find_connect_times
 from thirdvote.dashboard.pages.lanes import parse_window
-from thirdvote.dashboard.pages.timeline import Timeline, build_timeline
+from thirdvote.dashboard.pages.timeline import MAX_WAIT_AFTER_START_S, Timeline, build_timeline
 from thirdvote.dashboard.store_file import DAY_S, ClusterRecord, parse_timestamp
 from thirdvote.errors import UserError
 
@@ -26,7 +26,7 @@ CACHE_TTL_S = 3_600.0
 
 # For this long after the last event, an ongoing incident can change through time alone. For
 # example, a stopped daemon no longer counts as a shutdown. Its timeline is cached only briefly.
-UNSETTLED_S = max(MAX_SHUTDOWN_S, MAX_DAEMON_START_S)
+UNSETTLED_S = max(MAX_SHUTDOWN_S, MAX_DAEMON_START_S, MAX_WAIT_AFTER_START_S)
 UNSETTLED_CACHE_TTL_S = 5.0
 
 # Enough for a page of the cluster list.
@@ -139,5 +139,5 @@ class HistoryLoader:
 
 def _is_fully_connected(view: ClusterView) -> bool:
     """Return whether all nodes are connected, in one partition, and have quorum."""
-    nodes = list_nodes_by_id(view).values()
-    return len(view.condition.partitions) == 1 and all(node and node.quorate for node in nodes)
+    is_one_quorate_partition = [part.quorate for part in view.condition.partitions] == [True]
+    return is_one_quorate_partition and all(list_nodes_by_id(view).values())

@@ -10,20 +10,32 @@ This module does no I/O.
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left, bisect_right, insort
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from math import inf
+from operator import attrgetter
 from typing import NamedTuple
 
-from thirdvote.common.explain.incidents import INCIDENT_EVENTS, RESTART_EVENTS, build_incidents
+from thirdvote.common.explain.incidents import (
+    INCIDENT_EVENTS,
+    RESTART_EVENTS,
+    SETTLE_TIME_S,
+    IncidentKind,
+    TimelineEntry,
+    build_incidents,
+)
 from thirdvote.core.model.event_details import DisconnectKind
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.dashboard.pages.episodes import Episode, Period, find_episodes, find_shutdowns
 from thirdvote.dashboard.store_file import ClusterRecord, HistoryGap
 from thirdvote.types import strip_port
+
+# After a shutdown of all nodes, the first to start may have to wait for another one. A longer wait
+# than the difference between two boots is an incident.
+MAX_WAIT_AFTER_START_S = 300.0
 
 
 class LaneState(StrEnum):
@@ -128,6 +140,9 @@ def build_timeline(record: ClusterRecord, now: float, *, is_fully_connected: boo
     episodes = [episode for incident in incidents for episode in find_episodes(incident)]
 
     events = [event for event in record.events if event.event in INCIDENT_EVENTS]
+    for wait in _find_waits(events, gaps):
+        if wait.length_s(now) > MAX_WAIT_AFTER_START_S:
+            _add_wait(episodes, wait)
     lanes = _trace_connections(events, gaps)
     for episode in episodes:
         _mark_episode(lanes, episode, now)
@@ -151,6 +166,49 @@ def build_timeline(record: ClusterRecord, now: float, *, is_fully_connected: boo
 def _get_time(event: LogEvent) -> float:
     """Return the time of an event or, if it reports a silence, when that began."""
     return event.at - event.details.silent_s
+
+
+def _find_waits(events: Sequence[LogEvent], gaps: Sequence[HistoryGap]) -> Iterator[Period]:
+    """Yield the periods in which nodes were connected, and all reported having no quorum."""
+    is_quorate: dict[int, bool] = {}
+    since = None
+    for event in events:
+        if event.node is None:
+            is_quorate.clear()
+        elif event.event == EventKind.QUORUM:
+            is_quorate[event.node] = bool(event.details.quorate)
+        elif event.event == EventKind.LEFT:
+            is_quorate.pop(event.node, None)
+        is_waiting = bool(is_quorate) and not any(is_quorate.values())
+        if is_waiting and since is None:
+            since = event.at
+        elif since is not None and not is_waiting:
+            yield _end_at_gap(Period(since, event.at), gaps)
+            since = None
+    if since is not None:
+        yield _end_at_gap(Period(since), gaps)
+
+
+def _end_at_gap(period: Period, gaps: Sequence[HistoryGap]) -> Period:
+    ends = [gap.since for gap in gaps if gap.until > period.since]
+    return Period(period.since, min([period.until, *ends]))
+
+
+def _add_wait(episodes: list[Episode], wait: Period) -> None:
+    """Add a wait for quorum that no failure explains. Incidents report only losses of quorum."""
+    episode = next((episode for episode in episodes if episode.overlaps(wait)), None)
+    if episode is not None and episode.since <= wait.since + SETTLE_TIME_S:
+        return
+    cause = TimelineEntry(wait.since, IncidentKind.WAITING, ())
+    if episode is None:
+        episode = Episode(wait.since, wait.until, cause=cause, entries=[])
+        insort(episodes, episode, key=attrgetter("since"))
+    # A later episode, such as the release that ends the wait, now begins with it.
+    episode.cause = cause
+    episode.since = wait.since
+    episode.until = max(episode.until, wait.until)
+    episode.without_quorum.append(wait)
+    insort(episode.entries, cause, key=attrgetter("at"))
 
 
 def _trace_connections(

@@ -56,13 +56,11 @@ function isSameDay(a, b) {
 
 // Keyed by the data-show attribute of a <time> element.
 const TIME_FORMATTERS = {
-  clock: (at) => hourAndMinute.format(at),
   time: (at, now) => (isSameDay(at, now) ? clock : dayAndClock).format(at),
   minute: (at, now) => (isSameDay(at, now) ? hourAndMinute : dayAndMinute).format(at),
   day: (at, now) => (isSameDay(at, now) ? hourAndMinute : day).format(at),
   date: (at) => dayAndYear.format(at),
-  dated: (at, now) =>
-    isSameDay(at, now) ? `Today, ${hourAndMinute.format(at)}` : dayAndMinute.format(at),
+  dated: (at, now) => (isSameDay(at, now) ? "Today, " : "") + TIME_FORMATTERS.minute(at, now),
   // A step of an incident needs a date only if that differs from the incident's.
   step: (at, now, element) => {
     const began = new Date(element.closest("details").querySelector("time").dateTime);
