@@ -22,8 +22,8 @@ from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.dashboard.app import make_app
 from thirdvote.dashboard.pages.charts import MARKED_STATES, PLOT_HEIGHT, draw_lane, draw_plot
 from thirdvote.dashboard.pages.history import HistoryLoader
-from thirdvote.dashboard.pages.lanes import parse_window
 from thirdvote.dashboard.pages.timeline import LaneState, Span
+from thirdvote.dashboard.pages.window import parse_window
 from thirdvote.dashboard.store import Store
 from thirdvote.dashboard.store_file import DAY_S, HistoryGap, StoreFile
 from thirdvote.errors import UserError

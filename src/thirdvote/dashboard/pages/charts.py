@@ -8,9 +8,9 @@ from datetime import UTC, datetime
 from markupsafe import Markup
 
 from thirdvote.api.shapes import Health, RoundTrip
-from thirdvote.dashboard.pages.lanes import DAY, TimeWindow
 from thirdvote.dashboard.pages.svg import element, image
 from thirdvote.dashboard.pages.timeline import LaneState, Span
+from thirdvote.dashboard.pages.window import DAY, TimeWindow
 
 # The label of each state, and the height of its bar in percent. Later states are drawn on top.
 SPAN_STYLES = {

@@ -19,7 +19,7 @@ from thirdvote.common.system.formatting import format_iso_ms
 from thirdvote.dashboard.context import DashboardContext, await_or_default
 from thirdvote.dashboard.pages import event_list, rendering, text
 from thirdvote.dashboard.pages.history import HistoryLoader
-from thirdvote.dashboard.pages.lanes import WINDOW_LABELS
+from thirdvote.dashboard.pages.window import WINDOW_LABELS
 from thirdvote.dashboard.store_file import MAX_PAGE_SIZE, EventQuery
 from thirdvote.errors import UserError
 

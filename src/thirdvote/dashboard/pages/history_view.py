@@ -28,8 +28,8 @@ from thirdvote.core.model.node_names import (
     names_by_id,
 )
 from thirdvote.dashboard.pages.episodes import Episode, Period
-from thirdvote.dashboard.pages.lanes import TimeWindow
 from thirdvote.dashboard.pages.timeline import Lane, LaneState, LastSeen, Span, Timeline
+from thirdvote.dashboard.pages.window import TimeWindow
 from thirdvote.dashboard.store_file import DAY_S, HistoryGap
 
 # The number of bars in the cluster list. Each covers 24 hours, and the last one ends now.
