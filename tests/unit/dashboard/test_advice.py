@@ -1,4 +1,4 @@
-"""Tests for the commands and forms in the box "What to do now"."""
+"""Tests for the commands and forms in the card "What to do now"."""
 
 import html
 from dataclasses import replace
@@ -13,21 +13,29 @@ from tests.support.samples.clusters import (
     build_cluster,
     build_degraded_cluster,
     build_node,
+    build_node_names,
     build_stale_waiting_cluster,
 )
 from tests.support.servers.dashboard import NOW, create_dashboard, log_in
-from thirdvote.api.shapes import ClusterView
-from thirdvote.common.explain.cluster_health import assess_cluster
+from thirdvote.core.model.node_names import SOURCE_DNS
+from thirdvote.dashboard import step_commands
 from thirdvote.dashboard.app import make_app
 from thirdvote.dashboard.arbitrator_client import ArbitratorClient
-from thirdvote.dashboard.pages.cluster import find_confirmation_command
 
 on_both_pages = pytest.mark.parametrize("path", ["/", "/clusters/office"])
 
 
 @pytest.fixture(autouse=True)
-def fake_arbitrator(monkeypatch):
-    monkeypatch.setattr(ArbitratorClient, "request", fake_release_request)
+def released(monkeypatch):
+    """Fake the arbitrator, and return the list of the nodes that it has released."""
+    nodes = []
+
+    async def request(self, message):
+        nodes.extend(message.get("node", ()))
+        return await fake_release_request(self, message)
+
+    monkeypatch.setattr(ArbitratorClient, "request", request)
+    return nodes
 
 
 def build_waiting_cluster(**overrides):
@@ -42,43 +50,68 @@ def open_browser(tmp_path, cluster):
     return TestClient(make_app(dashboard.context), headers={"Accept": "text/html"}), dashboard
 
 
-def get_box(browser, path):
-    """Return the HTML from the box's heading to the next heading or diagram."""
+def get_card(browser, path):
+    """Return the HTML of the card."""
     rest = html.unescape(browser.get(path).text).partition("What to do now")[2]
-    return rest.partition("<svg")[0].partition("<h2")[0]
+    return rest.partition("</section>")[0]
 
 
 @on_both_pages
 def test_release_command_becomes_a_form_after_login(tmp_path, path):
     browser, dashboard = open_browser(tmp_path, build_waiting_cluster())
-    box = get_box(browser, path)
-    assert "thirdvote release office</pre>" in box
-    assert f'<a href="/login?next={path}">log in</a>' in box
-    assert "/act/release" not in box
+    card = get_card(browser, path)
+    assert "thirdvote release office</pre>" in card
+    assert f'<a href="/login?next={path}">log in</a>' in card
+    assert "/act/release" not in card
 
     log_in(browser, dashboard)
-    box = get_box(browser, path)
-    assert "Do this only if you know that this node is powered off" in box
-    assert f'name="seen_at" value="{NOW}"' in box
-    assert f'name="next" value="{path}"' in box
-    assert "</pre>" not in box
+    card = get_card(browser, path)
+    assert "both sides may write to shared storage" in card
+    assert f'name="seen_at" value="{NOW}"' in card
+    assert f'name="next" value="{path}"' in card
+    assert "</pre>" not in card
     assert browser.get(path).text.count("/act/release") == 1
 
 
-@on_both_pages
-def test_takeover_command_comes_before_the_release_form(tmp_path, path):
+def test_takeover_command_replaces_the_release_form(tmp_path):
     cluster = build_stale_waiting_cluster(times=BOOT_GUARD_TIMEOUTS)
     browser, dashboard = open_browser(tmp_path, cluster)
-    assert "thirdvote-take-over</pre>" in get_box(browser, path)
+    log_in(browser, dashboard)
 
-    csrf = log_in(browser, dashboard)
-    before, _, form = get_box(browser, path).partition("/act/release")
-    assert "thirdvote-take-over</pre>" in before
-    assert "You lose all changes" in form
-    assert "It is safer to run <code>thirdvote-take-over</code> on node 2 instead." in form
+    before, _ = get_card(browser, "/").split("thirdvote-take-over</pre>")
+    assert "You lose all changes" in before
+    assert "/act/release" not in browser.get("/").text
 
-    result = browser.post("/act/release", data={"csrf": csrf, "cluster": "office", "node": "1"})
-    assert "you still have to run <code>thirdvote-take-over</code> on node 2." in result.text
+
+NAMES = build_node_names("pve1", "pve2")
+DNS_NAMES = tuple(replace(name, source=SOURCE_DNS) for name in NAMES)
+
+
+@pytest.mark.parametrize(
+    ("names", "right", "wrong"), [(NAMES, "pve1", "1"), (DNS_NAMES, "1", "pve1"), ((), "1", "2")]
+)
+def test_release_needs_the_name_that_the_form_shows(tmp_path, released, names, right, wrong):
+    browser, dashboard = open_browser(tmp_path, build_stale_waiting_cluster(names=names))
+    form = {"csrf": log_in(browser, dashboard), "cluster": "office", "node": "1"}
+    before, _ = get_card(browser, "/").split(f"Type <strong>{right}</strong>")
+    assert "You lose all changes" in before
+
+    for fields in ({}, {"confirmation": wrong}, {"confirmation": right, "node": ["1", "2"]}):
+        assert "Nothing was changed" in browser.post("/act/release", data=form | fields).text
+    assert released == []
+
+    result = browser.post("/act/release", data=form | {"confirmation": f"{right} "})
+    assert released == [1]
+    assert "is released.</strong> Before you start or reconnect" in " ".join(result.text.split())
+
+
+def test_only_the_arbitrators_commands_use_docker(tmp_path, monkeypatch):
+    monkeypatch.setattr(step_commands, "format_host_command", lambda line, _: f"docker {line}")
+    browser, dashboard = open_browser(tmp_path, build_waiting_cluster())
+    assert ">docker thirdvote release office</pre>" in get_card(browser, "/")
+
+    dashboard.context.live_state.set_cluster("office", build_degraded_cluster(), NOW)
+    assert ">systemctl status corosync</pre>" in get_card(browser, "/")
 
 
 def test_release_is_not_suggested_during_a_short_wait(tmp_path):
@@ -86,21 +119,20 @@ def test_release_is_not_suggested_during_a_short_wait(tmp_path):
     browser, dashboard = open_browser(tmp_path, cluster)
     log_in(browser, dashboard)
 
-    assert "/act/release" not in browser.get("/").text
-    advice, _, actions = browser.get("/clusters/office").text.partition('<h2 id="act">')
+    advice, fold = get_card(browser, "/").split("<details")
     assert "/act/release" not in advice
-    assert "/act/release" in actions
+    assert "/act/release" in fold
 
 
 def test_cluster_name_cannot_change_the_command(tmp_path):
     browser, _ = open_browser(tmp_path, build_waiting_cluster(name="a`; `thirdvote release b"))
-    assert ">thirdvote release 'a`; `thirdvote release b'</pre>" in get_box(browser, "/")
+    assert ">thirdvote release 'a`; `thirdvote release b'</pre>" in get_card(browser, "/")
 
 
 def build_cluster_with_several_waiting_nodes():
     """Return a Proxmox VE cluster whose nodes 2 and 3 wait for node 1."""
     nodes = [build_node(node_id, [2, 3], has_vote=False, quorate=False) for node_id in (2, 3)]
-    return replace(build_stale_waiting_cluster(), nodes=tuple(nodes))
+    return replace(build_stale_waiting_cluster(times=BOOT_GUARD_TIMEOUTS), nodes=tuple(nodes))
 
 
 def build_split_cluster_without_ledger():
@@ -114,20 +146,14 @@ def build_split_cluster_without_ledger():
 
 
 @pytest.mark.parametrize(
-    ("cluster", "command"),
+    ("cluster", "expected"),
     [
-        (build_waiting_cluster(), "thirdvote release office"),
-        (build_cluster_with_several_waiting_nodes(), "thirdvote release office"),
-        (build_split_cluster_without_ledger(), "thirdvote release office NODE"),
-        (build_stale_waiting_cluster(), "thirdvote-take-over"),
-        (build_degraded_cluster(released=(2,)), "thirdvote-take-over"),
-        (build_degraded_cluster(), ""),
+        (build_cluster_with_several_waiting_nodes(), "/act/release"),
+        (build_split_cluster_without_ledger(), "thirdvote release office NODE</pre>"),
     ],
-    ids=["lost holder", "several waiting", "no ledger", "one waiting", "unmarked", "no wait"],
+    ids=["several waiting", "no ledger"],
 )
-def test_command_is_found_in_each_kind_of_advice(cluster, command):
-    """The dashboard searches the advice for the command, so a rewording could hide the form."""
-    view = ClusterView(
-        name=cluster.name, condition=assess_cluster(cluster), seen_at=NOW, cluster=cluster
-    )
-    assert find_confirmation_command(view) == command
+def test_release_remains_if_a_takeover_would_refuse(tmp_path, cluster, expected):
+    browser, dashboard = open_browser(tmp_path, cluster)
+    log_in(browser, dashboard)
+    assert expected in get_card(browser, "/")
