@@ -62,7 +62,7 @@ def advise_on_failover(cause: OutageCause, failed: str, survivor: str) -> Steps:
     """Return the steps for failed Proxmox VE nodes, while `survivor` has quorum."""
     caution = (
         f"if you use ZFS replication, do not let {failed} rejoin yet, or newer data there can be "
-        "overwritten. If the power is off, unplug the cable"
+        "overwritten. If a node is off, unplug its power cable"
     )
     return (
         replace(_first_check_step(cause, failed), caution=caution, manual=manual.FAILED_NODE),
@@ -70,7 +70,7 @@ def advise_on_failover(cause: OutageCause, failed: str, survivor: str) -> Steps:
         replace(
             _corosync_step(cause, failed),
             title=f"start {failed}, or repair the network",
-            text="a running node rejoins automatically, unless its Corosync has stopped",
+            text="a node rejoins automatically. If it stays offline, its Corosync may have stopped",
         ),
     )
 
@@ -94,8 +94,8 @@ def _advise_on_guests(absent: str, survivor: str) -> Steps:
     return (
         Step(
             title="check the guests",
-            text="HA guests usually fail over after two to three minutes. Other guests may still "
-            f"be running on {absent}, so cut the power there before you move them",
+            text="HA guests usually fail over after two to three minutes. Other guests do not. "
+            f"Before you move one, disconnect {absent} from power, or the guest could run twice",
             host=survivor,
             command="ha-manager status",
             manual=manual.NON_HA_GUESTS,
@@ -117,8 +117,7 @@ def _first_check_step(cause: OutageCause, node: str) -> Step:
         case OutageCause.SHUT_DOWN:
             return Step(
                 title=f"start {node} again when you need it",
-                text="once started, it gets the vote automatically. If it is already running, "
-                "check its network cable",
+                text=f"if {node} is already running, check its network cable",
             )
         case OutageCause.CRASHED:
             return Step(title=f"check whether {node} is running")
