@@ -32,7 +32,7 @@ UNSETTLED_CACHE_TTL_S = 5.0
 # Enough for a page of the cluster list.
 MAX_CACHED_TIMELINES = 100
 
-# If the cluster list is longer, day bars are computed only for this many clusters with a problem.
+# A longer cluster list shows only cached day bars, because each needs all events of its cluster.
 MAX_COMPUTED_DAY_BARS = 24
 
 # How long the cluster list waits for its day bars.
@@ -75,9 +75,10 @@ class HistoryLoader:
 
         The computation continues in the background, for a later refresh of the page.
         """
-        if self._task is None or self._task.done():
-            self._task = asyncio.create_task(self._fill_cache(views))
-        await asyncio.wait({self._task}, timeout=DAY_BARS_TIMEOUT_S)
+        if len(views) <= MAX_COMPUTED_DAY_BARS:
+            if self._task is None or self._task.done():
+                self._task = asyncio.create_task(self._fill_cache(views))
+            await asyncio.wait({self._task}, timeout=DAY_BARS_TIMEOUT_S)
         return {
             view.name: self._select(view, timeline, {}).days
             for view in views
@@ -85,10 +86,8 @@ class HistoryLoader:
         }
 
     async def _fill_cache(self, views: Sequence[ClusterView]) -> None:
-        if len(views) > MAX_COMPUTED_DAY_BARS:
-            views = [view for view in views if view.condition.health is not Health.GOOD]
         with suppress(UserError):
-            for view in views[:MAX_COMPUTED_DAY_BARS]:
+            for view in views:
                 await self._load_timeline(view)
 
     def _select(
