@@ -177,6 +177,14 @@ async def test_long_wait_after_planned_start_is_an_incident(load, wait_s, today)
     assert history.days == (*[Health.GOOD] * 6, today)
 
 
+async def test_outage_lasts_while_returned_node_has_no_quorum(load):
+    script = EventScript(ago(9)).add(ago(2.5), "left", 1).add(ago(2.5), "left", 2)
+    script.running.clear()
+    history = await load(script.start(ago(2.4), 1, quorate=False).events, NODE_2_AWAY)
+    assert len(history.episodes) == 1
+    assert history.days[4:] == (Health.BAD,) * 3
+
+
 async def test_outage_ends_if_survivor_gets_quorum_after_reboot(load):
     script = EventScript(ago(9)).cut_power(ago(3.5), 2)
     # Node 1 does not report quorum.

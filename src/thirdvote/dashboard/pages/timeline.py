@@ -195,19 +195,23 @@ def _end_at_gap(period: Period, gaps: Sequence[HistoryGap]) -> Period:
 
 
 def _add_wait(episodes: list[Episode], wait: Period) -> None:
-    """Add a wait for quorum that no failure explains. Incidents report only losses of quorum."""
-    episode = next((episode for episode in episodes if episode.overlaps(wait)), None)
-    if episode is not None and episode.since <= wait.since + SETTLE_TIME_S:
+    """Add a wait for quorum, unless it follows a loss of quorum, which an episode already has."""
+    overlapping = [episode for episode in episodes if episode.overlaps(wait)]
+    known = (period for episode in overlapping for period in episode.without_quorum)
+    if any(period.since < wait.until <= period.until for period in known):
         return
     cause = TimelineEntry(wait.since, IncidentKind.WAITING, ())
-    if episode is None:
+    if overlapping:
+        episode = overlapping[0]
+    else:
         episode = Episode(wait.since, wait.until, cause=cause, entries=[])
         insort(episodes, episode, key=attrgetter("since"))
-    # A later episode, such as the release that ends the wait, now begins with it.
-    episode.cause = cause
-    episode.since = wait.since
+    if wait.since + SETTLE_TIME_S < episode.since:
+        # The episode is a consequence, such as the release that ends the wait.
+        episode.cause = cause
+        episode.since = wait.since
     episode.until = max(episode.until, wait.until)
-    episode.without_quorum.append(wait)
+    episode.without_quorum.append(Period(max(wait.since, episode.since), wait.until))
     insort(episode.entries, cause, key=attrgetter("at"))
 
 
