@@ -120,17 +120,10 @@ class Store:
     async def events(self, query: EventQuery) -> EventPage:
         return await self._with_file(lambda file: file.events(query))
 
-    async def incidents(
-        self, cluster: str, since: float, *, with_latest: bool = False
-    ) -> tuple[Incident, ...]:
-        """Return the cluster's incidents that had not ended before `since`, oldest first.
-
-        `with_latest` includes timeline entries that are still pending, and so may change.
-        """
+    async def incidents(self, cluster: str, since: float) -> tuple[Incident, ...]:
+        """Return the cluster's incidents that had not ended before `since`, oldest first."""
         events = await self.incident_events(cluster)
-        all_incidents = await asyncio.to_thread(
-            build_incidents, events, time.time(), include_pending=with_latest
-        )
+        all_incidents = await asyncio.to_thread(build_incidents, events, time.time())
         return tuple(
             incident
             for incident in merge_recurrences(all_incidents)

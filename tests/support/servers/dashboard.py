@@ -102,11 +102,10 @@ class FakeHistoryStore:
             older=page[-1].id if len(matches) > len(page) else None,
         )
 
-    async def incidents(self, cluster, since, *, with_latest=False):
+    async def incidents(self, cluster, since):
         return build_incidents(
             self.happened,
             max((event.at for event in self.happened), default=0.0) + 60,
-            include_pending=with_latest,
         )
 
     async def incident_events(self, cluster):

@@ -166,12 +166,6 @@ class Incident:
     in_transition: frozenset[int] = frozenset()
 
     @property
-    def last_began(self) -> float:
-        """When the latest recurrence began, or `began` if there was none."""
-        last = self.timeline[-1]
-        return last.at if last.kind is IncidentKind.RECURRED else self.began
-
-    @property
     def is_planned(self) -> bool:
         """Whether nodes were only shut down, and no running node was left without quorum."""
         kinds = {
