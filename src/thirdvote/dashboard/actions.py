@@ -36,6 +36,7 @@ from thirdvote.core.model.node_names import (
     NodeNames,
     authoritative_names,
     format_nodes,
+    get_node_confirmation,
     validate_name,
 )
 from thirdvote.dashboard.arbitrator_client import ControlRequestError
@@ -285,11 +286,6 @@ class Action:
     # For an irreversible action, takes the handlers and the operation's arguments, and returns what
     # has to be typed into the form's `confirmation` fields.
     confirmations: Callable[..., list[str]] | None = None
-
-
-def get_node_confirmation(node_id: int, names: NodeNames) -> str:
-    """Return what to type to release a node. `names` has the authoritative names."""
-    return names.get(node_id, str(node_id))
 
 
 def _release_confirmations(

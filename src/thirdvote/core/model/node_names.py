@@ -173,6 +173,11 @@ def find_nodes(text: str, names: Iterable[NodeName]) -> list[int]:
     return sorted(nodes)
 
 
+def get_node_confirmation(node_id: int, names: NodeNames) -> str:
+    """Return what to type to release a node. `names` has the authoritative names."""
+    return names.get(node_id, str(node_id))
+
+
 def format_node(node: int, names: NodeNames) -> str:
     """Return the node's name, or a label such as "node 2" if it has none."""
     return names.get(node) or f"node {node}"
