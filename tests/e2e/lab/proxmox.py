@@ -187,8 +187,11 @@ class ProxmoxNode(DebianHost):
 
     def use_own_daemon(self):
         """Switch to `thirdvote node`, as the docs say for a node without the Debian package."""
-        unit_file = f"{ROOT}/packaging/systemd/thirdvote-node.service"
-        self.shell(f"cp {unit_file} /etc/systemd/system; systemctl daemon-reload")
+        unit = (ROOT / "packaging/systemd/thirdvote-node.service").read_text(encoding="utf-8")
+        # PrivateTmp= would hide a checkout in /tmp.
+        unit += f"[Service]\nBindReadOnlyPaths={ROOT}\n"
+        self.run("sh", "-c", "cat > /etc/systemd/system/thirdvote-node.service", text=unit)
+        self.run("systemctl", "daemon-reload")
         self.shell(
             "systemctl disable --now corosync-qdevice; systemctl enable --now thirdvote-node"
         )
