@@ -8,6 +8,7 @@ the node that believes it is the owner.
 import json
 import re
 import shutil
+import time
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -22,6 +23,10 @@ from thirdvote.node_setup.node_files import BOOT_GUARDS, GUARD_FILES, install_co
 FILES = ROOT / "src/thirdvote/node_setup/proxmox_files"
 HA_UNITS = ("pve-ha-crm", "pve-ha-lrm")
 DATABASE = "/var/lib/pve-cluster/config.db"
+
+# A takeover is refused if the other node was lost after it began. Its start is counted in whole
+# seconds, and rounded to the safe side by up to this much.
+TAKEOVER_START_ROUNDING_S = 3.0
 
 # Like the real services, these fail if they start while /etc/pve is missing.
 SERVICE_UNIT = """\
@@ -192,6 +197,7 @@ class BootLab:
         self.power_off(self.pve2)
         self._boot_until_waiting(has_guard=has_guard)
         wait_until(self._is_pve2_awaited, "the arbitrator waits for pve2")
+        time.sleep(TAKEOVER_START_ROUNDING_S)
 
     def boot_alone(self, *, has_guard=True, has_ha=True, delayed_service=None):
         """Boot pve1 while pve2 and the arbitrator are off."""
