@@ -128,7 +128,8 @@ def _write_fields(message: Message) -> bytes:
 _MESSAGE_TYPES = {int(message_type): message_type for message_type in MessageType}
 
 
-@dataclass(frozen=True, slots=True)
+# Every message needs a frame, and a frozen one would take twice as long to create.
+@dataclass(slots=True)
 class Frame:
     """One message with its undecoded body."""
 
