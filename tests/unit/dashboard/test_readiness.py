@@ -44,7 +44,7 @@ def test_cluster_that_meets_every_check_is_ready(group):
     assert assess(status=replace(STATUS, group=group)).verdict.state == "good"
 
 
-FLAWS = {
+FLAWS: dict[str, dict[str, object]] = {
     "node lost": {"cluster": build_degraded_cluster()},
     "split": {"cluster": build_split_cluster()},
     "daemon stopped": {"cluster": build_cluster(build_node(1))},
@@ -80,6 +80,12 @@ def test_tuning_is_not_offered_while_a_node_is_lost():
     """It would take the vote from the only node that is running."""
     checks = assess(build_degraded_cluster(ha_guests="possible")).checks
     assert [check.link for check in checks if check.label == "Boot guard"] == [None]
+
+
+def test_tuning_is_not_offered_while_the_ledger_fails():
+    """A node that reconnects would not get its vote back."""
+    checks = assess(**FLAWS["no boot guard"], **FLAWS["ledger fails"]).checks
+    assert not any(check.link for check in checks)
 
 
 def test_errors_do_not_reveal_recipients_or_hosts():

@@ -64,12 +64,14 @@ def headline(view: ClusterView) -> str:
 def second_line(view: ClusterView) -> str:
     """Return what the headline leaves out, or "" if all is well or as planned."""
     condition = view.condition
+    if view.cluster is None:
+        return condition.sentence
     if condition.warning:
         return describe_situation(view)
     if condition.health is Health.GOOD:
         return ""
     has_failure = bool(condition.lost) or len(condition.partitions) > 1
-    if view.cluster is None or not has_failure:
+    if not has_failure:
         return condition.sentence
     return _explain_wait(view, view.cluster) or describe_next_failure(view)
 

@@ -9,12 +9,24 @@ import math
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 from urllib.parse import urlencode
 
-from thirdvote.api.shapes import ClusterView, Health, ProblemKind, Refused
+from markupsafe import Markup
+
+from thirdvote.api.shapes import ClusterView, Health, ProblemKind, Refused, Status
 from thirdvote.core.model.node_names import format_count, names_by_id
+from thirdvote.dashboard.pages import banner
 from thirdvote.dashboard.pages.banner import State, describe_situation, rate_cluster
-from thirdvote.dashboard.pages.text import MAX_HEADLINE_NAME_LENGTH, capitalize, truncate
+from thirdvote.dashboard.pages.cluster import build_diagram
+from thirdvote.dashboard.pages.readiness import Verdict, rate_readiness
+from thirdvote.dashboard.pages.svg import draw_small
+from thirdvote.dashboard.pages.text import (
+    MAX_HEADLINE_NAME_LENGTH,
+    capitalize,
+    cluster_key,
+    truncate,
+)
 
 # Longer search texts are truncated.
 MAX_QUERY_LENGTH = 200
@@ -78,6 +90,29 @@ class Summary:
     detail: str = ""
 
 
+class Row(NamedTuple):
+    """A cluster in the list."""
+
+    name: str
+    key: str
+    state: State
+    diagram: Markup
+    headline: str
+    verdict: Verdict | None
+
+
+def build_row(view: ClusterView, status: Status | None) -> Row:
+    """Describe a cluster for the list."""
+    return Row(
+        view.name,
+        cluster_key(view.name),
+        rate_cluster(view),
+        draw_small(build_diagram(view)),
+        capitalize(banner.headline(view), names_by_id(view.names)),
+        rate_readiness(view, status),
+    )
+
+
 def parse_cluster_filter(query: Mapping[str, str]) -> ClusterFilter:
     """Parse the cluster filter, ignoring invalid values: the URL may have been typed by hand."""
     health = query.get("health", "")
@@ -118,6 +153,8 @@ def _matches_filter(view: ClusterView, cluster_filter: ClusterFilter) -> bool:
     """Match the health, and search the cluster's name, sentence, node names and addresses."""
     if cluster_filter.health not in (None, view.condition.health):
         return False
+    if not cluster_filter.text:
+        return True
     searchable = [view.name, view.condition.sentence]
     searchable += [name.name for name in view.names]
     if view.cluster is not None:
@@ -128,9 +165,9 @@ def _matches_filter(view: ClusterView, cluster_filter: ClusterFilter) -> bool:
 
 def summarize(views: Collection[ClusterView], refused: Sequence[Refused], awaited: int) -> Summary:
     """Summarize all clusters, including those that a filter hides."""
-    headline = clusters_headline(views, refused, awaited)
     total = format_count(len(views) + awaited, "cluster")
-    troubled = [view for view in views if rate_cluster(view) in (State.BAD, State.ODD)]
+    troubled = [view for view in views if _is_troubled(view)]
+    headline = clusters_headline(troubled or views, refused, awaited)
     if not troubled:
         return Summary(State.ODD if refused or awaited else State.GOOD, total, headline)
 
@@ -138,10 +175,15 @@ def summarize(views: Collection[ClusterView], refused: Sequence[Refused], awaite
     state = State.BAD if counts[State.BAD] else State.ODD
     worst = min(troubled, key=_urgency_key)
     detail = describe_situation(worst)
-    if len(troubled) > 1:
+    # The headline names the cluster only if it stands out.
+    if counts[state] > 1 and not worst.condition.warning:
         detail = f"in {truncate(worst.name, MAX_HEADLINE_NAME_LENGTH)}, {detail}"
     detail = capitalize(detail, names_by_id(worst.names))
     return Summary(state, f"{counts[state]:,} of {total}", headline, worst, detail)
+
+
+def _is_troubled(view: ClusterView) -> bool:
+    return view.condition.health is not Health.GOOD or bool(view.condition.warning)
 
 
 def clusters_headline(

@@ -30,7 +30,7 @@ from thirdvote.dashboard.pages.cluster import failover_time_suffix
 from thirdvote.dashboard.pages.history_view import ClusterHistory
 from thirdvote.dashboard.pages.text import duration
 
-GUESTS_TEXT = "its HA guests need 2 to 3 minutes to restart. Its other guests stay down"
+GUESTS_TEXT = "its HA guests need 2 to 3 minutes. Its other guests stay down"
 
 
 class Mark(Enum):
@@ -83,22 +83,37 @@ class Readiness(NamedTuple):
 
 
 def assess_readiness(
-    view: ClusterView, status: Status | None, other_checks: Sequence[Check] = ()
+    view: ClusterView, status: Status | None, other_checks: Sequence[Check]
 ) -> Readiness | None:
     """Check a cluster, or return None if it has no quorum or the arbitrator does not respond."""
     if status is None or view.cluster is None or not has_quorum(view):
         return None
-    checks = [
-        _check_votes(view),
-        *_check_next_failure(view, view.cluster, status),
-        *_check_setup(view, view.cluster),
-        *other_checks,
-    ]
+    checks = [*_check_cluster(view, view.cluster, status), *other_checks]
     verdict = _find_shortfall(view, status) or _summarize(checks)
     if view.condition.steps:
         # Met checks would distract from the advice.
         checks = [check for check in checks if check.mark is not Mark.MET]
     return Readiness(verdict, checks)
+
+
+def rate_readiness(view: ClusterView, status: Status | None) -> Verdict | None:
+    """Return only the verdict, which for a cluster in trouble is much faster."""
+    if status is None or view.cluster is None or not has_quorum(view):
+        return None
+    return _find_shortfall(view, status) or _summarize(_check_cluster(view, view.cluster, status))
+
+
+def is_safe_to_disturb(view: ClusterView, status: Status | None) -> bool:
+    """Return whether to suggest a test or `tune`. Both take the vote from a node for a time."""
+    return status is not None and status.ledger.state == "ok" and rate_cluster(view) is State.GOOD
+
+
+def _check_cluster(view: ClusterView, cluster: Cluster, status: Status) -> list[Check]:
+    return [
+        _check_votes(view),
+        *_check_next_failure(view, cluster, status),
+        *_check_setup(cluster, TUNE_LINK if is_safe_to_disturb(view, status) else None),
+    ]
 
 
 def _find_shortfall(view: ClusterView, status: Status) -> Verdict | None:
@@ -166,13 +181,14 @@ def _list_fatal_failures(view: ClusterView, cluster: Cluster) -> Iterator[Check]
     if len(running) > 2:
         needed = "another node"
     note = ""
-    if len(running) == 1 and view.condition.lost and cluster.ha_guests != "none":
+    runs_alone = len(running) == 1 and bool(view.condition.lost)
+    if runs_alone and cluster.ha_guests != "none":
         lost = format_nodes(view, view.condition.lost)
         note = f"{lost} can take over only after you confirm that {needed} is off"
     yield Check(f"If {needed} fails", Mark.NOTE, "Quorum is lost", note=note)
 
 
-def _check_setup(view: ClusterView, cluster: Cluster) -> Iterator[Check]:
+def _check_setup(cluster: Cluster, tune_link: Link | None) -> Iterator[Check]:
     # An overlap of None has no limit.
     if (overlap_s := cluster.bounds.overlap_s) != 0:
         limit = "" if overlap_s is None else f" for {duration(overlap_s)}"
@@ -182,8 +198,6 @@ def _check_setup(view: ClusterView, cluster: Cluster) -> Iterator[Check]:
         note = "if a daemon hangs during a split, both sides can have quorum"
         yield Check("Proxy or NAT", Mark.NOTE, note=note)
 
-    # `tune` takes the vote from each node in turn, so it must wait until all nodes are up.
-    tune_link = TUNE_LINK if rate_cluster(view) is State.GOOD else None
     if advise_on_timeouts(cluster):
         note = "not confirmed, so failover may take longer"
         yield Check("Timeouts", Mark.TO_DO, note=note, link=tune_link)
@@ -233,13 +247,14 @@ def check_group(status: Status | None) -> Iterator[Check]:
     yield Check("Arbitrators", mark, f"{fit_count} of {len(members)}")
 
 
-def check_last_failover(view: ClusterView, history: ClusterHistory) -> Iterator[Check]:
+def check_last_failover(
+    view: ClusterView, status: Status | None, history: ClusterHistory
+) -> Iterator[Check]:
     """Check that the history has a failover, if the loss of a node would cause one."""
     check = partial(Check, "Last failover")
     if not history.is_readable:
         yield check(Mark.UNKNOWN, "Unknown")
     elif failover := history.last_failover:
         yield check(Mark.MET, f"Took {duration(failover.seconds)},", at=format_iso(failover.at))
-    # Suggest a test only while the cluster would survive it.
-    elif rate_cluster(view) is State.GOOD and view.condition.may_fail == 1:
+    elif is_safe_to_disturb(view, status) and view.condition.may_fail == 1:
         yield check(Mark.TO_DO, note="none on record", link=TEST_LINK)
