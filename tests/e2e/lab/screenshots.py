@@ -19,7 +19,12 @@ from playwright.async_api import async_playwright
 from tests.style.tree import ROOT
 from tests.support.samples.clusters import BOOT_GUARD_TIMEOUTS
 from tests.support.servers.dashboard import DASHBOARD_PASSWORD, set_password
-from tests.support.servers.dashboard_with_samples import make_sample_clusters, run_sample_dashboard
+from tests.support.servers.dashboard_with_samples import (
+    ALERT_SETTINGS,
+    make_sample_clusters,
+    record_deliveries,
+    run_sample_dashboard,
+)
 from thirdvote.dashboard import badge
 
 PHONE_SIZE = (390, 780)
@@ -47,10 +52,10 @@ class Screenshot:
 
 
 SCREENSHOTS = (
-    Screenshot("healthy", "/clusters/office", (1120, 350)),
+    Screenshot("healthy", "/clusters/office", (1200, 720), logs_in=True),
     Screenshot("overview", "/"),
     Screenshot("phone", "/clusters/shop-porto", PHONE_SIZE, color_scheme="dark"),
-    Screenshot("cluster", "/clusters/branch-lyon", (1120, 1070)),
+    Screenshot("cluster", "/clusters/branch-lyon", (1120, 860)),
     Screenshot("enrol", "/enrol", (1120, 700), logs_in=True, submits_form=True),
     Screenshot("settings", "/settings", (1120, 1060), logs_in=True),
 )
@@ -58,17 +63,18 @@ SCREENSHOTS = (
 
 async def capture_all(directory, screenshots=SCREENSHOTS):
     """Serve a dashboard with sample data, and save its screenshots in `directory`."""
-    # The join command installs the boot guard. Without it, a recommendation would fill the picture.
+    # The join command installs the boot guard.
     clusters = [
         replace(cluster, times=BOOT_GUARD_TIMEOUTS)
         for cluster in make_sample_clusters(datetime.now(UTC))
     ]
     with tempfile.TemporaryDirectory() as data_dir:
         async with (
-            run_sample_dashboard(Path(data_dir), *clusters) as (url, dashboard),
+            run_sample_dashboard(Path(data_dir), *clusters, **ALERT_SETTINGS) as (url, dashboard),
             async_playwright() as playwright,
         ):
             set_password(dashboard)
+            record_deliveries(dashboard)
             browser = await playwright.chromium.launch(
                 executable_path=shutil.which("chromium"), args=["--no-sandbox"]
             )

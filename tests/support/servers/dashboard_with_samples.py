@@ -16,7 +16,7 @@ from tests.support.servers.dashboard import FakeHistoryStore, create_dashboard, 
 from thirdvote.api.shapes import Bounds, Event, Holder, Level, RoundTrip
 from thirdvote.arbitrator.node_names import NodeNameRegistry
 from thirdvote.common.explain.node_commands import join_command, join_command_without_curl
-from thirdvote.core.model.event_details import from_legacy_text
+from thirdvote.core.model.event_details import DisconnectKind, from_legacy_text
 from thirdvote.core.model.node_names import SOURCE_CLUSTER
 from thirdvote.core.settings import Settings
 from thirdvote.dashboard.context import HeartbeatResult
@@ -282,13 +282,16 @@ class FakeSampleHistory(FakeHistoryStore):
 
     async def incident_events(self, cluster):
         now = datetime.now(UTC)
-        if cluster == "branch-lyon":
+        if cluster in ("branch-lyon", "datacenter"):
             return make_sample_log_events(now)
         if cluster == "office":
             return build_week(now.timestamp())
         script = EventScript((now - timedelta(days=8)).timestamp())
         if cluster == "attic":
             script.cut_power(now.timestamp() - 300, 2)
+        if cluster == "shop-porto":
+            script.add(now.timestamp() - 3, "left", 1, disconnect_kind=DisconnectKind.SILENT)
+            script.add(now.timestamp() - 2, "changed", 2, members=(2,), configured=(1, 2))
         return script.events
 
 
