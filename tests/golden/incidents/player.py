@@ -615,10 +615,9 @@ class IncidentPlayer:
 
     def _log_action(self, action: event_details.OperatorAction, cluster: str, node: int) -> None:
         """Log an administrator's action, as the control socket does."""
+        text = f"(the log entry of the {action})"
         details = event_details.EventDetails(action=action)
-        event = LogEvent(
-            LogLevel.WARNING, EventKind.OPERATOR, action, cluster, node, details=details
-        )
+        event = LogEvent(LogLevel.WARNING, EventKind.OPERATOR, text, cluster, node, details=details)
         self._log_event(event, self.wall_time_s())
 
     def _inject(self, site: Site, fault: Fault) -> None:

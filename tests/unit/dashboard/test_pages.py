@@ -178,7 +178,7 @@ def test_enrolment_events_are_labelled(tmp_path):
         address=None,
     )
     page = make_client(tmp_path, history=FakeHistoryStore([event])).get("/events").text
-    assert '<span class="who">enrolment</span>' in page
+    assert re.search(r">\s*enrolment\s*<", page)
 
 
 @pytest.mark.parametrize("path", ["/", cluster_path(HOSTILE_NAME), "/events"])

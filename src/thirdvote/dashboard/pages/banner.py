@@ -65,7 +65,8 @@ def second_line(view: ClusterView) -> str:
     """Return what the headline leaves out, or "" if all is well or as planned."""
     condition = view.condition
     if view.cluster is None:
-        return condition.sentence
+        # Only the sentence has the reason. The API guarantees that it begins with the warning.
+        return condition.sentence.removeprefix(f"{condition.warning}: ")
     if condition.warning:
         return describe_situation(view)
     if condition.health is Health.GOOD:

@@ -30,7 +30,7 @@ from thirdvote.dashboard.pages.cluster import failover_time_suffix
 from thirdvote.dashboard.pages.history_view import ClusterHistory
 from thirdvote.dashboard.pages.text import duration
 
-GUESTS_TEXT = "its HA guests need 2 to 3 minutes. Its other guests stay down"
+GUESTS_TEXT = "its HA guests need 2 to 3 minutes to restart. Others stay down"
 
 
 class Mark(Enum):
@@ -105,7 +105,8 @@ def rate_readiness(view: ClusterView, status: Status | None) -> Verdict | None:
 
 def is_safe_to_disturb(view: ClusterView, status: Status | None) -> bool:
     """Return whether to suggest a test or `tune`. Both take the vote from a node for a time."""
-    return status is not None and status.ledger.state == "ok" and rate_cluster(view) is State.GOOD
+    can_move_vote = status is not None and status.ledger.state == "ok"
+    return can_move_vote and rate_cluster(view) is State.GOOD and not view.condition.steps
 
 
 def _check_cluster(view: ClusterView, cluster: Cluster, status: Status) -> list[Check]:
