@@ -1,4 +1,4 @@
-# One arbitrator: never run more than one pod with this volume. docs/installation.md explains how.
+# One arbitrator: never run more than one pod with this volume. docs/other-platforms.md explains how.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

@@ -44,7 +44,7 @@ For a first start, put both into a new folder named `thirdvote`. \
 To update, put both into the folder that you used before, and replace the old `compose.yaml`. \
 Then `docker load -i thirdvote-VERSION-$(docker version -f '{{.Server.Arch}}').oci.tar \
 && docker compose up -d` |
-| Podman | the same image. Run it with the quadlet, as `docs/installation.md` describes |
+| Podman | the same image. Run it with the quadlet, as `docs/other-platforms.md` describes |
 | Debian 12 or later | `thirdvote_VERSION_all.deb`: `apt install ./thirdvote_VERSION_all.deb` |
 | another Linux with Python 3.11 | `thirdvote-VERSION-py3-none-any.whl`: \
 `pipx install --force thirdvote-VERSION-py3-none-any.whl` |
