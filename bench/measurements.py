@@ -120,13 +120,7 @@ def _format_comparison() -> str:
     row_definitions = (
         ("time for an echo, with 1,000 clusters", f"{ECHO}, {MEDIAN}", 1_000, format_times),
         ("start", f"{restart.START_TIME}, {MEDIAN}", 0, format_times),
-        ("memory, idle", idle.IDLE_MEMORY, 0, format_sizes),
-        (
-            "memory, idle, with the dashboard and enrolment enabled",
-            idle.TOTAL_MEMORY,
-            0,
-            format_sizes,
-        ),
+        ("memory, idle, all processes", idle.TOTAL_MEMORY, 0, format_sizes),
     )
     rows = []
     for label, metric, clusters, format_cell in row_definitions:
