@@ -29,16 +29,6 @@ Terms:
                 except corosync-qdevice under 2nodelms, or under lms with `wait_for_all`.
     probe       A VOTE_INFO message that changes no vote, sent to test whether a node responds.
 
-Suggested reading order:
-
-1. `interface` and `state_machine`: the events and effects, and the entry point.
-2. `cluster` and `node`: the state of one cluster, and of one connected node. `holder_registry` has
-   the state that outlives connections, and is the only module that changes a holder.
-3. `ffsplit`, `lms` and `two_node_lms`: the algorithms that choose the winning partition.
-4. `handover` and `safe_handover`: how the vote moves to the winner. `stock_handover` is the
-   alternative that behaves like corosync-qnetd.
-5. `release_time`: how long a lost node can stay quorate. Read its docstring before you change any
-   timing. It works on the facts in `evidence` and the timeouts in `timing`.
-6. `ha_guests` and `safety_check`: an additional rule for Proxmox VE, and an independent check
-   before each grant.
+Start with `state_machine`, and follow the reading order under "How a vote is decided" in
+docs/architecture.md. Read the docstring of `release_time` before you change any timing.
 """
