@@ -35,6 +35,9 @@ from thirdvote.dashboard.store_file import DAY_S, HistoryGap
 # The number of bars in the cluster list. Each covers 24 hours, and the last one ends now.
 DAY_BARS = 7
 
+# The nodes are unknown for up to this long while the arbitrator's host reboots.
+MAX_RESTART_S = 600.0
+
 
 @dataclass(frozen=True, slots=True)
 class IncidentRow:
@@ -136,8 +139,18 @@ class ClusterHistory:
             return Health.BAD if any(outage.overlaps(day) for outage in outages) else Health.ODD
         if self.known_since is None or not self.known_since < day.until <= self.known_until:
             return None
-        has_gap = any(Period(gap.since, gap.until).overlaps(day) for gap in self.gaps)
-        return None if has_gap else Health.GOOD
+        is_unknown = any(period.overlaps(day) for period in self._unknown_periods)
+        return None if is_unknown else Health.GOOD
+
+    @cached_property
+    def _unknown_periods(self) -> list[Period]:
+        """The gaps, and the absences without an event, as after a restart of the arbitrator."""
+        return [Period(gap.since, gap.until) for gap in self.gaps] + [
+            Period(span.since, span.until)
+            for spans in self.lanes.values()
+            for span in spans
+            if span.state is LaneState.UNKNOWN and span.until - span.since > MAX_RESTART_S
+        ]
 
     @cached_property
     def lanes(self) -> dict[int | None, list[Span]]:
