@@ -803,8 +803,9 @@ def _advance_to(player: IncidentPlayer, line: str) -> Iterator[str]:
         sent_at = datetime.fromtimestamp(timestamp - 5, UTC)
         body = [line for line in message.body.splitlines() if line]
         if not player.shows_full_messages:
-            # Show only the first line, and the first entry of the timeline.
-            body = body[:1] + [line for above, line in pairwise(body) if above == "Timeline:"]
+            # Show only the first line, and the first entry of the steps and of the timeline.
+            headings = ("What to do:", "Timeline:")
+            body = body[:1] + [line for above, line in pairwise(body) if above in headings]
         yield from format_output(f"{sent_at:%H:%M}", [f"message: {message.title}", *body])
 
 
