@@ -177,6 +177,13 @@ async def test_long_wait_after_planned_start_is_an_incident(load, wait_s, today)
     assert history.days == (*[Health.GOOD] * 6, today)
 
 
+@pytest.mark.parametrize(("alone_s", "count"), [(5, 0), (240, 1)])
+async def test_split_from_boot_on_is_not_planned(load, alone_s, count):
+    script = EventScript(ago(9)).shut_down(ago(3), 2).add(ago(2), "joined", 2)
+    history = await load(script.split(ago(2), alone_s).events)
+    assert [episode.length_s(NOW) for episode in history.episodes] == [alone_s] * count
+
+
 async def test_outage_lasts_while_returned_node_has_no_quorum(load):
     script = EventScript(ago(9)).add(ago(2.5), "left", 1).add(ago(2.5), "left", 2)
     script.running.clear()

@@ -299,6 +299,8 @@ class _Loss:
     is_guess: bool
     # The entry that was added when the others reached the node again, although it was disconnected.
     return_entry: _PendingEntry | None = None
+    # The entry that was added when the node connected again, but did not reach the others.
+    split_entry: _PendingEntry | None = None
 
     @property
     def kind(self) -> IncidentKind:
@@ -467,6 +469,8 @@ class _IncidentTracker:
         # An event that we have not seen yet could still change the most recent entries.
         self._timeline.publish_due(now - MAX_EVENT_DELAY_S)
         if include_pending:
+            unconfirmed = [loss.split_entry for loss in self._losses.values()]
+            self._timeline.drop_pending(lambda entry: entry in unconfirmed)
             self._timeline.drop_pending(lambda entry: entry.kind is IncidentKind.NO_QUORUM)
             self._timeline.publish_due(inf)
         if self._outage is not None:
@@ -536,6 +540,9 @@ class _IncidentTracker:
             self._end_incident(
                 max(self._timeline.published_until, event.at - event.details.silent_s)
             )
+        elif loss is not None and loss.split_entry not in (None, *self._timeline.pending):
+            # The timeline says that the node was running again, so this is a new loss.
+            del self._losses[node_id]
 
         disconnect_kind = event.details.likely_ending
         was_alone = node.ring == {node_id}
@@ -584,6 +591,8 @@ class _IncidentTracker:
                 )
         for node_id in sorted(reachable - connected.keys()):
             self._record_reachable(node_id, at)
+        for node_id, loss in self._losses.items():
+            self._update_isolated_start(node_id, loss, connected, at)
         if not connected:
             self._merge_total_loss()
         for node_id in list(self._losses):
@@ -666,6 +675,25 @@ class _IncidentTracker:
         loss.return_entry = self._timeline.add(
             IncidentKind(cause), {node_id}, at, due=at + SETTLE_TIME_S
         )
+
+    def _update_isolated_start(
+        self, node_id: int, loss: _Loss, connected: dict[int, _Node], at: float
+    ) -> None:
+        """Report a split if a node stays apart after a shutdown, which would else look planned."""
+        if loss.disconnect_kind is not DisconnectKind.STOPPED:
+            return
+        ring = connected[node_id].ring if node_id in connected else frozenset()
+        is_apart = bool(ring) and any(
+            other.ring and other.ring.isdisjoint(ring) for other in connected.values()
+        )
+        if is_apart and loss.split_entry is None:
+            nodes = frozenset({node_id})
+            loss.split_entry = _PendingEntry(at, at + SETTLE_TIME_S, IncidentKind.SPLIT, nodes)
+            self._timeline.pending.append(loss.split_entry)
+        elif not is_apart and loss.split_entry in self._timeline.pending:
+            # Every node is briefly alone when it starts.
+            self._timeline.pending.remove(loss.split_entry)
+            loss.split_entry = None
 
     def _merge_total_loss(self) -> None:
         """Replace the pending losses with one entry, if all nodes were lost together and alike.
