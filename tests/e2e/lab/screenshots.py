@@ -28,7 +28,7 @@ from tests.support.servers.dashboard_with_samples import (
 from thirdvote.dashboard import badge
 
 PHONE_SIZE = (390, 780)
-DESKTOP_SIZE = (1120, 760)
+DESKTOP_SIZE = (1120, 654)
 
 # An approximation of how Proxmox VE shows a datacenter's notes, with the badge in them.
 NOTES_HTML = """\
@@ -52,12 +52,12 @@ class Screenshot:
 
 
 SCREENSHOTS = (
-    Screenshot("healthy", "/clusters/office", (1200, 720), logs_in=True),
+    Screenshot("healthy", "/clusters/office", (1200, 660), logs_in=True),
     Screenshot("overview", "/"),
     Screenshot("phone", "/clusters/shop-porto", PHONE_SIZE, color_scheme="dark"),
     Screenshot("cluster", "/clusters/branch-lyon", (1120, 860)),
     Screenshot("enrol", "/enrol", (1120, 700), logs_in=True, submits_form=True),
-    Screenshot("settings", "/settings", (1120, 1060), logs_in=True),
+    Screenshot("settings", "/settings", (1120, 880), logs_in=True),
 )
 
 
