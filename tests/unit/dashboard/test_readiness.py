@@ -44,7 +44,7 @@ def test_cluster_that_meets_every_check_is_ready(group):
     assert assess(status=replace(STATUS, group=group)).verdict.state == "good"
 
 
-FLAWS: dict[str, dict[str, object]] = {
+FLAWS = {
     "node lost": {"cluster": build_degraded_cluster()},
     "split": {"cluster": build_split_cluster()},
     "daemon stopped": {"cluster": build_cluster(build_node(1))},
