@@ -33,10 +33,18 @@ WEB_PAGE_TEXT = (
     "the server responded with a web page instead of a confirmation. Check the URL's host, port "
     "and path, and that no login page is in front of the service"
 )
+UNCONFIRMED_TEXT = (
+    "the server did not confirm the message. Check the URL's host and port, and that any proxy "
+    "forwards this host name to the service"
+)
 NO_DEVICE_TEXT = "the Pushover account has no active device. Log in to the Pushover app"
 
 # Services that never confirm a message with a web page or a redirect, by apprise's name.
 API_SERVICES = frozenset({"ntfy", "Gotify", "HomeAssistant", "Mattermost", "Apprise API"})
+
+# Services that confirm each message with a JSON object. A proxy that does not know the host name
+# may respond with status 200 and an empty body instead.
+_JSON_SERVICES = frozenset({"ntfy", "Gotify"})
 
 # After these redirects, the request is repeated as a GET without the message.
 _LOSSY_REDIRECTS = (HTTPStatus.MOVED_PERMANENTLY, HTTPStatus.FOUND, HTTPStatus.SEE_OTHER)
@@ -45,7 +53,7 @@ _LOSSY_REDIRECTS = (HTTPStatus.MOVED_PERMANENTLY, HTTPStatus.FOUND, HTTPStatus.S
 _EXEMPT_HOST = "script.google.com"
 
 # The content type proves nothing, because PHP and other frameworks label any text as HTML.
-_WEB_PAGE_RE = re.compile(rb"<(!doctype html|html|head|body)[\s>]", re.IGNORECASE)
+_WEB_PAGE_RE = re.compile(rb"<(!doctype html|html|head|body|meta|script|form)[\s>]", re.IGNORECASE)
 
 # Pushover has no error code for this, and responds with status 200.
 _PUSHOVER_NO_DEVICE = b"no active devices"
@@ -108,7 +116,8 @@ def _find_error(service_name: str, response: Response) -> str | None:
         return NO_DEVICE_TEXT if has_no_device else None
     if _WEB_PAGE_RE.search(response.content):
         return failure_type(WEB_PAGE_TEXT)
-    return None
+    # A program that only imitates the service may have delivered the message, so do not repeat it.
+    return FinalFailure(UNCONFIRMED_TEXT) if service_name in _JSON_SERVICES else None
 
 
 def _sendmail(self: smtplib.SMTP, *args: Any, **kwargs: Any) -> dict[str, tuple[int, bytes]]:

@@ -136,8 +136,9 @@ def test_redirect_to_https_must_keep_the_message(internet, status, error):
 
 
 @pytest.mark.parametrize("url", [*API_URLS, WEBHOOK])
-def test_web_page_is_no_confirmation(internet, url):
-    internet.respond = lambda request: (200, {}, WEB_PAGE)
+@pytest.mark.parametrize("page", [WEB_PAGE, '<script>location = "/login"</script>'])
+def test_web_page_is_no_confirmation(internet, url, page):
+    internet.respond = lambda request: (200, {}, page)
     error = send(url, MESSAGE)
 
     assert error == responses.WEB_PAGE_TEXT
@@ -149,6 +150,13 @@ def test_web_page_is_no_confirmation(internet, url):
 def test_webhook_may_label_its_response_as_html(internet, body):
     internet.respond = lambda request: (200, {"Content-Type": "text/html"}, body)
     assert send(WEBHOOK, MESSAGE) is None
+
+
+@pytest.mark.parametrize("url", [NTFY, GOTIFY])
+@pytest.mark.parametrize("body", ["", "Welcome"])
+def test_default_response_of_a_proxy_is_no_confirmation(internet, url, body):
+    internet.respond = lambda request: (200, {}, body)
+    assert isinstance(send(url, MESSAGE), FinalFailure)
 
 
 def test_pushover_without_a_device_fails(internet):
