@@ -62,7 +62,7 @@ async def test_simultaneous_splits_share_one_notification(tmp_path):
     assert "branch is healthy again" in recovery["title"]
 
 
-async def test_status_reports_delivery_failure_and_reason(tmp_path):
+async def test_status_names_failing_target_but_not_the_reply(tmp_path):
     with (
         FakeSmtpServer(RCPT="554 5.7.1 Relay access denied") as smtp,
         run_notifying_arbitrator(tmp_path, smtp.url()) as arbitrator,
@@ -75,7 +75,10 @@ async def test_status_reports_delivery_failure_and_reason(tmp_path):
             (problem,) = arbitrator.status()["wrong_settings"]
 
     assert problem["effect"] == "notifications cannot be delivered"
-    assert "Relay access denied" in problem["text"]
+    assert "Relay access denied" not in problem["text"]
+    (target,) = Outbox(arbitrator.data).get_all_states()
+    assert target.name in problem["text"]
+    assert "Relay access denied" in str(target.problem)
 
 
 def is_split_alert_stored(arbitrator):

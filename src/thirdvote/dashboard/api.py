@@ -11,6 +11,7 @@ import json
 import re
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import replace
 from datetime import UTC, datetime
 from functools import cache
 from hashlib import blake2b
@@ -54,8 +55,7 @@ from thirdvote.errors import NotFound, TransientError, UsageError, UserError
 
 T = TypeVar("T")
 
-# An operation's parameters by name. Write operations also get `principal`, and `body` if they have
-# one.
+# An operation's parameters by name, `principal`, and `body` if the operation has one.
 Arguments = Mapping[str, Any]
 
 # Returns a `Response`, or a value to encode as JSON. It may raise `UserError`.
@@ -185,9 +185,10 @@ class ReadHandlers:
         )
         return from_json(Enrolment, response["status"])
 
-    async def notifications(self, _: Arguments) -> tuple[Notified, ...]:
-        states = asyncio.to_thread(load_delivery_states, self._context.settings, skip_invalid=True)
-        return await _redact_error(states, "the state of notifications cannot be read")
+    async def notifications(self, arguments: Arguments) -> tuple[Notified, ...]:
+        loading = asyncio.to_thread(load_delivery_states, self._context.settings, skip_invalid=True)
+        states = await _redact_error(loading, "the state of notifications cannot be read")
+        return states if arguments["principal"].may_act else tuple(map(_hide_causes, states))
 
     async def stream(self, arguments: Arguments) -> StreamingResponse:
         headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
@@ -209,6 +210,15 @@ async def _redact_error(awaitable: Awaitable[T], message: str) -> T:
         return await awaitable
     except UserError:
         raise UserError(message, SEE_LOG_HINT) from None
+
+
+def _hide_causes(state: Notified) -> Notified:
+    """Replace a target's errors, because a server's reply can name recipients and hosts."""
+    return replace(
+        state,
+        problem=state.problem and "sending has failed. An administrator can see why",
+        dropped=state.dropped and "messages were dropped. An administrator can see why",
+    )
 
 
 def _compute_plan(view: ClusterView) -> dict[str, Any]:
@@ -272,8 +282,8 @@ class Endpoint:
             arguments = parse_arguments(
                 operation, request.path_params, request.query_params.multi_items(), request.headers
             )
+            arguments["principal"] = get_principal(request)
             if operation.method != "GET":
-                arguments["principal"] = get_principal(request)
                 arguments |= _parse_body(operation, await request.body())
             result = await handler(arguments)
         except UserError as error:

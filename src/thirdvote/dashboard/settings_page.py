@@ -155,7 +155,9 @@ class SettingsPage:
         """Send a test message to `url` and save it, or raise `UserError`."""
         await asyncio.to_thread(saved_targets.check_new_url, self._settings, url)
         if error := await send_test_to_new_url(self._settings, url):
-            raise UserError(f"the test message could not be sent: {error}")
+            # The error can name a recipient. As a hint, it stays out of the audit event, which
+            # read-only visitors see.
+            raise UserError("the test message could not be sent", hint=error)
         async with self._write_lock:
             await asyncio.to_thread(saved_targets.add_target, self._settings, url)
         self._context.live_state.publish_targets_change()

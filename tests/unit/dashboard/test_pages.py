@@ -115,18 +115,14 @@ def test_pacemaker_cluster_has_no_text_about_guests(tmp_path, cluster):
     assert not re.findall("guest|guard", browser.get("/").text)
 
 
-def test_visitor_sees_no_form_and_no_reply_of_a_server(tmp_path):
+def test_visitor_sees_an_invalid_setting_but_no_form(tmp_path):
     dashboard = create_dashboard(tmp_path, build_cluster(may_be_off=(2,)))
-    failure = WrongSetting(effect="delivery fails", text="no user ops@example.org", hint="")
+    failure = WrongSetting(effect="MQTT is off", text="the port is invalid", hint="")
     dashboard.context.live_state.set_status(replace(STATUS, wrong_settings=(failure,)))
     browser = TestClient(make_app(dashboard.context))
     page = browser.get("/").text
-    assert "Delivery fails" in page
-    assert "example.org" not in page
+    assert "The port is invalid" in page
     assert "<form" not in page
-
-    log_in(browser, dashboard)
-    assert "ops@example.org" in browser.get("/").text
 
 
 def test_empty_overview_links_to_enrolment(tmp_path):

@@ -3,6 +3,7 @@
 import html
 import re
 import stat
+import time
 
 import apprise
 import pytest
@@ -392,6 +393,29 @@ def test_only_an_administrator_sees_why_a_target_fails(tmp_path):
     assert "mx7.example.org refuses. Next try at" in " ".join(extract_text_lines(page))
     assert "Sending has failed" in readers_page
     assert "example.org" not in readers_page
+
+
+def test_failed_form_keeps_the_reply_out_of_the_events(admin):
+    with FakeSmtpServer(RCPT="550 5.1.1 mx7 has no such user") as smtp:
+        assert "mx7" in form_error(admin.add_email(smtp, user="", password=""))
+
+    assert "not done" in admin.dashboard.events[-1]["text"]
+    assert "mx7" not in str(admin.dashboard.events)
+
+
+def test_api_gives_the_reply_only_to_an_administrator(tmp_path):
+    admin = Admin(tmp_path, notify="json://h")
+    (target,) = load_targets(admin.dashboard.context.settings)
+    Outbox(tmp_path).record_sent(target, 0, time.time(), drop_reason="550 mx7 refuses")
+    Outbox(tmp_path).record_failed_test(target, "550 mx7 refuses")
+
+    (for_admin,) = admin.browser.get("/api/v1/notifications").json()
+    (for_reader,) = TestClient(admin.app).get("/api/v1/notifications").json()
+
+    for field in ("problem", "dropped"):
+        assert "mx7" in for_admin[field]
+        assert for_reader[field]
+        assert "mx7" not in for_reader[field]
 
 
 def test_changes_require_a_password_login(admin, tmp_path):

@@ -105,6 +105,9 @@ def read_setting_file(path: str, setting: str) -> str:
         with Path(path).open("rb") as file:
             return decode_text_file(file.read(MAX_TEXT_BYTES), f"{setting} {path}")
     except OSError as error:
+        if "://" in path:
+            # A URL can contain secrets, so it must not be quoted like a path.
+            raise UserError(f"{setting} is a URL", "set it to the path of a file") from None
         if error.errno == ENOENT:
             hint = "write it, or correct the setting"
         else:

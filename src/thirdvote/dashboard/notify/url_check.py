@@ -50,7 +50,7 @@ async def _check_forever(context: DashboardContext, targets_changed: asyncio.Eve
             except UserError as error:
                 errors.append(error)
         text = "; ".join([*map(str, errors[:1]), *url_errors])
-        hint = errors[0].hint if errors else "`thirdvote notify test` tries all URLs"
+        hint = errors[0].hint if errors else "`thirdvote notify test` shows the details"
         context.report.set_invalid_setting(FAILURE_IMPACT_TEXT, text, hint or "")
         await wait_with_timeout(targets_changed.wait(), POLL_INTERVAL_S)
 

@@ -122,6 +122,25 @@ async def test_invalid_url_is_reported_until_corrected(tmp_path, in_process_send
     assert "secret" not in str(dashboard.events)
 
 
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"notify": "mailto://127.0.0.1/bob@nas?from=me@example.org"},
+        {"notify": "mailto://127.0.0.1?from=bob@nas&to=me@example.org"},
+        {"notify_file": "ntfy://127.0.0.1/bob"},
+    ],
+)
+async def test_report_names_no_recipient(tmp_path, in_process_sender, settings):
+    dashboard = create_dashboard(tmp_path, **settings)
+    task = asyncio.create_task(url_check.run(dashboard.context))
+    await wait_until(lambda: dashboard.events)
+    task.cancel()
+    with suppress(asyncio.CancelledError):
+        await task
+
+    assert "bob" not in str(dashboard.events)
+
+
 async def test_invalid_line_hides_no_other_problem(tmp_path, in_process_sender):
     dashboard = create_dashboard(tmp_path, notify="typo\nsmoke://signal")
     task = asyncio.create_task(url_check.run(dashboard.context))
