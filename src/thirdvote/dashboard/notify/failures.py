@@ -50,9 +50,10 @@ class LikelyOutage(str):
     __slots__ = ()
 
 
-def classify_failure(apprise_reason: str) -> type[str]:
+def classify_failure(apprise_reason: str, *, is_content_refused: bool = False) -> type[str]:
     """Return the type for an error, given apprise's own words without our hints or redaction."""
-    if _NOT_CAUSED_BY_MESSAGE.search(apprise_reason):
+    # A spam filter can reply with any code and words. Trusting them would block the queue for good.
+    if not is_content_refused and _NOT_CAUSED_BY_MESSAGE.search(apprise_reason):
         return TargetFailure
     if _RARELY_CAUSED_BY_MESSAGE.search(apprise_reason):
         return LikelyRefusal

@@ -68,6 +68,8 @@ class Responses:
     error: str | None = None
     # The replies for the recipients that a mail server refused while it accepted others.
     refusals: list[str] = field(default_factory=list)
+    # Whether a mail server accepted the login and a recipient, but then refused the message.
+    is_content_refused: bool = False
 
 
 # Each URL is used in a thread of its own, and so has its own context.
@@ -121,9 +123,15 @@ def _find_error(service_name: str, response: Response) -> str | None:
 
 
 def _sendmail(self: smtplib.SMTP, *args: Any, **kwargs: Any) -> dict[str, tuple[int, bytes]]:
+    responses = _current.get(None)
+    try:
+        refused = _original_sendmail(self, *args, **kwargs)
+    except smtplib.SMTPDataError:
+        if responses is not None:
+            responses.is_content_refused = True
+        raise
     # smtplib raises an exception only if all recipients are refused. apprise 1 ignores the others.
-    refused = _original_sendmail(self, *args, **kwargs)
-    if responses := _current.get(None):
+    if responses is not None:
         for code, reply in refused.values():
             responses.refusals.append(f"{code} {reply.decode(errors='replace')}")
     return refused
