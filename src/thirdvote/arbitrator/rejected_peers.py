@@ -24,11 +24,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple, TypeVar
 
+from thirdvote.arbitrator.known_clusters import KnownClusters
 from thirdvote.common.explain.causes import advise_reenrolment
 from thirdvote.common.explain.cluster_state import STATE_EVENTS
 from thirdvote.common.explain.reasons import find_remedy
 from thirdvote.common.explain.rejections import ENROLMENT, VOTE
-from thirdvote.common.history.known_clusters import KnownClusters
 from thirdvote.common.system.deployment import previous_data_hint
 from thirdvote.core.model import cluster as models
 from thirdvote.core.model.events import EventKind, LogEvent

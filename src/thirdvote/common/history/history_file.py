@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from thirdvote.common.explain.cluster_state import LastKnownCluster
-from thirdvote.common.history.known_clusters import replay_events
+from thirdvote.common.history.replay import replay_events
 from thirdvote.common.storage.database import CorruptDatabaseError, DatabaseFile, NewerSchemaError
 from thirdvote.common.system.formatting import format_iso_ms
 from thirdvote.core.model import event_details

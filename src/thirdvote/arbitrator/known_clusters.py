@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 
 from thirdvote.common.certificates.worker_client import ServerCredentials
@@ -101,32 +101,3 @@ class KnownClusters:
         """Return the last known address of each of a cluster's nodes, by node ID."""
         nodes = self.get(cluster).nodes
         return {node_id: node.host for node_id, node in nodes.items() if node.host is not None}
-
-
-def replay_events(events: Iterable[LogEvent], clock_offset_s: float) -> dict[str, LastKnownCluster]:
-    """Rebuild the cluster records from the events of previous runs.
-
-    Args:
-        events: The events in order. One without a cluster marks a start of the arbitrator.
-        clock_offset_s: What to add to an event's time to get a monotonic time.
-    """
-    records: dict[str, LastKnownCluster] = {}
-    active_since_start: dict[str, LastKnownCluster] = {}
-
-    def apply_restart() -> None:
-        for record in active_since_start.values():
-            record.on_arbitrator_restart()
-        active_since_start.clear()
-
-    for event in events:
-        if event.cluster is None:
-            apply_restart()
-            continue
-        record = records.setdefault(event.cluster, LastKnownCluster())
-        active_since_start[event.cluster] = record
-        if event.node is not None:
-            record.on_event(event, event.node, event.at + clock_offset_s, strip_port(event.address))
-        record.is_removed = event.event == EventKind.REMOVED
-    # The current run began with a restart too.
-    apply_restart()
-    return records
