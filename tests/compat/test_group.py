@@ -7,10 +7,10 @@ import pytest
 from tests.compat.archives import unpack
 from tests.compat.make_group_data import GROUP
 from tests.compat.releases import COMPAT_DIR, RELEASES
-from tests.e2e.test_group import is_leader, wait
-from tests.e2e.test_ledger_votes import BOTH_NODES, connect_fake_nodes, get_vote, wait_for_vote
+from tests.support.fakes.raw_nodes import BOTH_NODES, connect_fake_nodes, get_vote, wait_for_vote
 from tests.support.servers.arbitrator_process import arbitrator_process, ring
 from tests.support.servers.etcd import needs_etcd, run_etcd
+from tests.support.servers.group_members import is_leader, wait_for_group
 from thirdvote.control_client import ControlClient
 from thirdvote.types import Vote
 
@@ -73,11 +73,11 @@ def test_group_from_earlier_release_keeps_its_state(recording, etcd, tmp_path, i
     options = ("--tls", "on", "--late-answers", "off", "--ledger", etcd.url(GROUP))
 
     with arbitrator_process(tmp_path / "a", *options) as arbitrator:
-        wait(lambda: is_leader(arbitrator))
+        wait_for_group(lambda: is_leader(arbitrator))
         ledger = arbitrator.status()["ledger"]
         assert ledger["records"] == 1
         assert ledger["past_complete"] is True
-        wait(lambda: {"joined", "vote-sent"} <= fetch_event_names(arbitrator))
+        wait_for_group(lambda: {"joined", "vote-sent"} <= fetch_event_names(arbitrator))
         assert "branch" in (arbitrator.data / "enroll-tokens.json").read_text()
 
         with connect_fake_nodes(arbitrator, b"office", 2) as (node_2,):

@@ -10,11 +10,11 @@ from contextlib import ExitStack
 import pytest
 
 from tests.compat.archives import unpack
-from tests.e2e.test_group import wait
 from tests.style.tree import ROOT
 from tests.support.ports import free_port
 from tests.support.servers.arbitrator_process import arbitrator_process
 from tests.support.servers.etcd import needs_etcd, run_etcd
+from tests.support.servers.group_members import wait_for_group
 from tests.support.take_over_client import reconnect_node_2, take_over, write_settings
 from thirdvote.core.settings import GROUP_KEY_FILE
 
@@ -59,7 +59,7 @@ def test_release_opens_a_ledger_with_a_mark(released_source, ledger, tmp_path, m
             arbitrator.wait_for_log("https listens")
             if ledger == "etcd":
                 # Records are signed only once the group has its key.
-                wait((arbitrator.data / GROUP_KEY_FILE).exists)
+                wait_for_group((arbitrator.data / GROUP_KEY_FILE).exists)
             asyncio.run(take_over(arbitrator, port))
         stored = run_and_reconnect()
         assert stored["marked"]

@@ -21,8 +21,8 @@ from tests.e2e.lab.docker_group import (
     wait_patiently,
 )
 from tests.e2e.lab.docker_host import get_docker_skip_reason
+from tests.e2e.lab.docker_join import paste_join_command
 from tests.e2e.lab.joining import CLUSTER_NAME, joining_lab
-from tests.e2e.test_docker import paste_join_command
 from tests.support.doc_commands import read_marked_blocks
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_800)]

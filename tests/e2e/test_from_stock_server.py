@@ -8,9 +8,10 @@ import pytest
 
 from tests.e2e.lab.arbitrator import QnetdArbitrator
 from tests.e2e.lab.cluster import enroll_nodes
+from tests.e2e.lab.corosync_conf import write_and_reload
 from tests.e2e.lab.joining import joining_lab
+from tests.e2e.lab.joining_checks import assert_votes
 from tests.e2e.lab.terminal import Terminal
-from tests.e2e.test_join import assert_votes, write_and_reload
 
 pytestmark = [
     pytest.mark.slow,

@@ -8,11 +8,10 @@ import signal
 import pytest
 
 from tests.e2e.lab.settled_group import wait_until_settled
-from tests.e2e.test_group import is_leader, wait
-from tests.e2e.test_group_files import copy_group_key
 from tests.support.fakes.notification_servers import FakeWebhookServer
 from tests.support.servers.arbitrator_process import arbitrator_process, run_failing_arbitrator
 from tests.support.servers.etcd import needs_etcd, run_etcd
+from tests.support.servers.group_members import copy_group_key, is_leader, wait_for_group
 
 pytestmark = [pytest.mark.slow, needs_etcd]
 
@@ -39,13 +38,13 @@ def test_corrupt_file_list_blocks_takeover_until_deleted(tmp_path, etcd):
         FakeWebhookServer() as webhook,
         arbitrator_process(tmp_path / "a", "--ledger", url) as first,
     ):
-        wait(lambda: is_leader(first))
+        wait_for_group(lambda: is_leader(first))
         copy_group_key(first, tmp_path / "b")
         with arbitrator_process(
             tmp_path / "b", "--ledger", url, "--notify", webhook.url()
         ) as second:
             assert wait_until_settled(first, second) is first
-            wait(lambda: (second.data / "group.files").exists())
+            wait_for_group(lambda: (second.data / "group.files").exists())
 
             # Both arbitrators report the damage.
             etcd.ctl("put", key, "nonsense")
@@ -53,7 +52,7 @@ def test_corrupt_file_list_blocks_takeover_until_deleted(tmp_path, etcd):
                 f"the list of shared files in etcd, {key}, is damaged", f" del --prefix {key}"
             )
             second.wait_for_log("this arbitrator could not take over now", f" del --prefix {key}")
-            wait(lambda: lists_damaged_member(first))
+            wait_for_group(lambda: lists_damaged_member(first))
 
             # The standby cannot take over, so it notifies the administrator and exits.
             first.kill(signal.SIGKILL)
@@ -70,7 +69,7 @@ def test_corrupt_file_list_blocks_takeover_until_deleted(tmp_path, etcd):
 
             etcd.ctl("del", "--prefix", key)
             second.start()
-            wait(lambda: is_leader(second))
+            wait_for_group(lambda: is_leader(second))
             assert read_ca(second) == read_ca(first)
 
 
@@ -78,20 +77,20 @@ def test_leader_uploads_deleted_files_again(tmp_path, etcd):
     url = etcd.url("removed")
     key = "/thirdvote/removed/files"
     with arbitrator_process(tmp_path / "a", "--ledger", url) as first:
-        wait(lambda: is_leader(first))
+        wait_for_group(lambda: is_leader(first))
         copy_group_key(first, tmp_path / "b")
         etcd.ctl("del", "--prefix", key)
-        wait(lambda: etcd.ctl("get", "--keys-only", key))
+        wait_for_group(lambda: etcd.ctl("get", "--keys-only", key))
 
         with arbitrator_process(tmp_path / "b", "--ledger", url) as second:
-            wait(lambda: (second.data / "pki" / "ca.crt").exists())
+            wait_for_group(lambda: (second.data / "pki" / "ca.crt").exists())
             assert read_ca(second) == read_ca(first)
 
 
 def test_arbitrator_without_files_creates_no_new_ca(tmp_path, etcd):
     url = etcd.url("empty")
     with arbitrator_process(tmp_path / "a", "--ledger", url) as first:
-        wait(lambda: is_leader(first))
+        wait_for_group(lambda: is_leader(first))
         copy_group_key(first, tmp_path / "b")
     etcd.ctl("del", "--prefix", "/thirdvote/empty/files")
 
@@ -105,7 +104,7 @@ def test_arbitrator_without_files_creates_no_new_ca(tmp_path, etcd):
 def test_leader_reports_a_missing_group_key(tmp_path, etcd):
     """It keeps leading, but could not lead after a restart."""
     with arbitrator_process(tmp_path / "a", "--ledger", etcd.url("lost")) as first:
-        wait(lambda: is_leader(first) and (first.data / "group.files").exists())
+        wait_for_group(lambda: is_leader(first) and (first.data / "group.files").exists())
 
         (first.data / "group.key").unlink()
 

@@ -7,11 +7,8 @@ import hashlib
 import json
 import os
 import re
-import shutil
 import signal
 import ssl
-import subprocess
-import sys
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 
@@ -25,13 +22,18 @@ from cryptography.x509.oid import NameOID
 from tests.e2e.lab.settled_group import wait_until_settled
 from tests.support.ports import free_port
 from tests.support.servers.arbitrator_process import (
-    WAIT_TIMEOUT_S,
     arbitrator_process,
     ring,
     run_failing_arbitrator,
 )
 from tests.support.servers.etcd import needs_etcd, run_etcd
-from tests.support.waiting import poll_until
+from tests.support.servers.group_members import (
+    copy_group_key,
+    is_leader,
+    run_on_member,
+    wait_for_group,
+    wait_until_leader,
+)
 from thirdvote.common.certificates import cluster_certificates, server_certificates
 from thirdvote.control_client import ControlClient
 from thirdvote.core.portable.join_url import parse
@@ -63,30 +65,6 @@ def start(tmp_path):
         yield start_arbitrator
 
 
-def is_leader(arbitrator):
-    """Return True for the leader, False for a standby, and None if there is no response."""
-    # The control socket is briefly unavailable while the process changes roles.
-    with suppress(Exception):
-        return arbitrator.status()["group"]["leads"]
-    return None
-
-
-def wait(condition):
-    return poll_until(condition, "the group reaches the expected state", interval_s=0.1)
-
-
-def wait_until_leader(arbitrator):
-    wait(lambda: is_leader(arbitrator))
-    return arbitrator
-
-
-def copy_group_key(first, directory):
-    """Create a data directory with the group key of `first`."""
-    wait(lambda: (first.data / "group.files").exists())
-    (directory / "data").mkdir(parents=True)
-    shutil.copy(first.data / "group.key", directory / "data")
-
-
 def kill_leader(first, second):
     """Kill the leader once the standby has seen it prove that it has the group's new key.
 
@@ -97,7 +75,7 @@ def kill_leader(first, second):
 
 
 def wait_for_ca_key(arbitrator):
-    wait(lambda: (arbitrator.data / "pki" / "ca.key").exists())
+    wait_for_group(lambda: (arbitrator.data / "pki" / "ca.key").exists())
 
 
 def test_second_arbitrator_accepts_nodes_of_the_first(start, etcd, tmp_path):
@@ -133,7 +111,7 @@ def test_timeouts_and_switches_survive_a_leader_change(start, etcd, tmp_path):
         times = {"token": 5000, "timeout": 2000, "sync_timeout": 30_000, "wait_for_all": False}
         client.request({"command": "tell-times", "cluster": "pair", "times": times})
     names_file = second.data / "names.jsonl"
-    wait(lambda: names_file.exists() and '"token": 5000' in names_file.read_text())
+    wait_for_group(lambda: names_file.exists() and '"token": 5000' in names_file.read_text())
 
     kill_leader(first, second)
     wait_until_leader(second)
@@ -146,7 +124,7 @@ def test_timeouts_and_switches_survive_a_leader_change(start, etcd, tmp_path):
 
 def test_arbitrator_with_another_ca_is_rejected(start, etcd, tmp_path):
     first = wait_until_leader(start("a", etcd.url("other")))
-    wait(lambda: (first.data / "group.files").exists())
+    wait_for_group(lambda: (first.data / "group.files").exists())
 
     other = run_failing_arbitrator(tmp_path / "b", "--ledger", etcd.url("other"))
 
@@ -154,7 +132,7 @@ def test_arbitrator_with_another_ca_is_rejected(start, etcd, tmp_path):
     assert "begin another group" in other.log()
     assert not (other.data / "pki").exists()
     # The rejected arbitrator counts as stopped, not as missing.
-    wait(lambda: get_member_states(first) == {"leads", "stopped"})
+    wait_for_group(lambda: get_member_states(first) == {"leads", "stopped"})
 
 
 def get_member_states(arbitrator):
@@ -177,30 +155,16 @@ def test_killed_leader_leaves_no_enrolment_socket(start, etcd, tmp_path):
     first = wait_until_leader(start_with_https(start, "a", etcd.url("killed")))
     copy_group_key(first, tmp_path / "b")
     second = start_with_https(start, "b", etcd.url("killed"))
-    wait(lambda: (first.data / "enroll.sock").exists())
+    wait_for_group(lambda: (first.data / "enroll.sock").exists())
     wait_for_ca_key(second)
 
     kill_leader(first, second)
     wait_until_leader(second)
     first.start()
-    wait(lambda: is_leader(first) is False)
+    wait_for_group(lambda: is_leader(first) is False)
 
     # A command would otherwise connect to a socket on which nothing listens.
     assert not (first.data / "enroll.sock").exists()
-
-
-def run_thirdvote(arbitrator, *words, data=None):
-    """Run a thirdvote command as if on the arbitrator's host."""
-    command = [sys.executable, "-m", "thirdvote", *words, "--data", str(data or arbitrator.data)]
-    environment = arbitrator.environment | {"THIRDVOTE_CONTROL": str(arbitrator.control_path)}
-    return subprocess.run(
-        command,
-        capture_output=True,
-        text=True,
-        check=False,
-        env=environment,
-        timeout=WAIT_TIMEOUT_S,
-    )
 
 
 def start_with_https(start, name, url, *options):
@@ -209,32 +173,32 @@ def start_with_https(start, name, url, *options):
 
 def create_join_url(leader):
     """Return a URL with which another arbitrator can join the group."""
-    result = run_thirdvote(leader, "enroll", "arbitrator", "--json")
+    result = run_on_member(leader, "enroll", "arbitrator", "--json")
     return json.loads(result.stdout)["url"]
 
 
 def test_arbitrator_joins_with_one_command(start, etcd, tmp_path):
     first = wait_until_leader(start_with_https(start, "a", etcd.url("joined")))
-    result = run_thirdvote(first, "enroll", "arbitrator")
+    result = run_on_member(first, "enroll", "arbitrator")
     assert result.returncode == 0, result.stderr
     url = re.search(r"echo (\S+) \| thirdvote serve --join -", result.stdout)[1]
     assert "other hosts cannot reach etcd" in result.stdout
 
     (tmp_path / "url").write_text(f"{url}\n")
     with arbitrator_process(tmp_path / "b", "--join", str(tmp_path / "url")) as second:
-        wait(lambda: is_leader(second) is False)
+        wait_for_group(lambda: is_leader(second) is False)
         wait_for_ca_key(second)
         assert (second.data / "group.key").stat().st_mode & 0o777 == 0o600
 
     # A service would restart with the same command line.
     with arbitrator_process(tmp_path / "b", "--join", url) as second:
-        wait(lambda: is_leader(second) is False)
+        wait_for_group(lambda: is_leader(second) is False)
 
     # The option is no longer needed.
     with arbitrator_process(tmp_path / "b") as second:
-        wait(lambda: is_leader(second) is False)
+        wait_for_group(lambda: is_leader(second) is False)
 
-        rejected = run_thirdvote(first, "serve", "--join", url, data=tmp_path / "c")
+        rejected = run_on_member(first, "serve", "--join", url, data=tmp_path / "c")
         assert "the token was used" in rejected.stderr
         kill_leader(first, second)
         wait_until_leader(second)
@@ -249,32 +213,32 @@ def test_enroll_commands_work_on_a_standby(start, etcd, tmp_path):
     second = start_with_https(start, "b", etcd.url("anywhere"))
     assert wait_until_settled(first, second) is first
 
-    opened = run_thirdvote(second, "enroll", "open", "--cluster", "office", "--json")
+    opened = run_on_member(second, "enroll", "open", "--cluster", "office", "--json")
     assert opened.returncode == 0, opened.stderr
     assert "leads, so this command runs there" in opened.stderr
-    https = json.loads(run_thirdvote(first, "enroll", "status", "--json").stdout)["https"]
+    https = json.loads(run_on_member(first, "enroll", "status", "--json").stdout)["https"]
     assert https["windows"] == [json.loads(opened.stdout)["window"]]
 
-    token = run_thirdvote(second, "enroll", "token", "office")
+    token = run_on_member(second, "enroll", "token", "office")
     _, _, leader_port = https["listen"].rpartition(":")
     assert re.search(rf"echo https://\S+:{leader_port}/", token.stdout), token.stderr
 
-    reopened = run_thirdvote(second, "enroll", "open", "--cluster", "office", "--replace")
+    reopened = run_on_member(second, "enroll", "open", "--cluster", "office", "--replace")
     assert "//192.0.2.77:" in reopened.stdout
     assert "warning" not in reopened.stdout + reopened.stderr
 
-    rejected = run_thirdvote(second, "enroll", "open", "--cluster", "no\nname")
+    rejected = run_on_member(second, "enroll", "open", "--cluster", "no\nname")
     assert rejected.returncode != 0
     assert rejected.stderr.count("error:") == 1
 
-    closed = run_thirdvote(second, "enroll", "close")
+    closed = run_on_member(second, "enroll", "close")
     assert "closed: window 2" in closed.stdout
 
 
 def test_old_tokens_are_rejected_after_a_leader_change(start, etcd, tmp_path):
     """A used token stays invalid. A new CA ends the group's join URL, which gives out all keys."""
     first = wait_until_leader(start_with_https(start, "a", etcd.url("spent")))
-    url = json.loads(run_thirdvote(first, "enroll", "token", "pair", "--json").stdout)["url"]
+    url = json.loads(run_on_member(first, "enroll", "token", "pair", "--json").stdout)["url"]
     copy_group_key(first, tmp_path / "b")
     second = start_with_https(start, "b", etcd.url("spent"))
 
@@ -287,7 +251,7 @@ def test_old_tokens_are_rejected_after_a_leader_change(start, etcd, tmp_path):
 
     # Create the group's URL, and then a new CA.
     group_url = create_join_url(first)
-    assert run_thirdvote(first, "ca", "renew", "--authority").returncode == 0
+    assert run_on_member(first, "ca", "renew", "--authority").returncode == 0
     new_ca_pem = (first.data / "pki" / "ca.crt").read_text()
     fingerprint = hashlib.sha256(ssl.PEM_cert_to_DER_cert(new_ca_pem)).digest()
 
@@ -303,7 +267,7 @@ def test_old_tokens_are_rejected_after_a_leader_change(start, etcd, tmp_path):
         return TokenEnrolment(replace(parsed, port=int(port), token=token))
 
     spent_enrolment = enrolment_with_new_ca(url)
-    wait(lambda: try_fetch_authority(spent_enrolment))
+    wait_for_group(lambda: try_fetch_authority(spent_enrolment))
     with pytest.raises(UserError, match="the arbitrator does not know this token"):
         spent_enrolment.request_certificate("pair", make_request("pair"))
 
@@ -338,7 +302,7 @@ def test_unused_arbitrator_can_join_a_group(start, etcd, tmp_path):
         alone.wait_for_log("started")
 
     with arbitrator_process(tmp_path / "b", "--join", url) as second:
-        wait(lambda: is_leader(second) is False)
+        wait_for_group(lambda: is_leader(second) is False)
         kill_leader(first, second)
         wait_until_leader(second)
 
@@ -355,7 +319,7 @@ def test_root_joins_on_behalf_of_the_service_user(start, etcd, tmp_path):
     data.mkdir()
     os.chown(data, OTHER_USER, OTHER_USER)
 
-    joined = run_thirdvote(first, "serve", "--join", url, data=data)
+    joined = run_on_member(first, "serve", "--join", url, data=data)
 
     assert joined.returncode == 0, joined.stderr
     assert f"start it as user {OTHER_USER}" in joined.stdout, joined.stderr
@@ -368,7 +332,7 @@ def test_directory_with_other_certificates_cannot_join(start, etcd, tmp_path):
     server_certificates.ensure(tmp_path / "b")
     cluster_certificates.sign(tmp_path / "b", make_request("pair"), "pair")
 
-    rejected = run_thirdvote(first, "serve", "--join", url, data=tmp_path / "b")
+    rejected = run_on_member(first, "serve", "--join", url, data=tmp_path / "b")
 
     assert rejected.returncode != 0
     assert f"mv {tmp_path / 'b'} {tmp_path / 'b'}.old" in rejected.stderr

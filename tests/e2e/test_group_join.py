@@ -6,12 +6,11 @@ from contextlib import contextmanager
 import pytest
 
 from tests.e2e.lab.settled_group import wait_until_settled
-from tests.e2e.test_group import is_leader, wait
-from tests.e2e.test_group_files import run_thirdvote
 from tests.support.ports import free_port
 from tests.support.samples.tls_material import make_authority
 from tests.support.servers.arbitrator_process import arbitrator_process
 from tests.support.servers.etcd import needs_etcd, run_etcd
+from tests.support.servers.group_members import is_leader, run_on_member, wait_for_group
 
 pytestmark = [pytest.mark.slow, needs_etcd]
 
@@ -60,8 +59,8 @@ def test_second_arbitrator_gets_the_files_for_etcd(tmp_path, etcd):
             tmp_path / "a", "--ledger", url, "--enroll-https", f"127.0.0.1:{free_port()}"
         ) as first,
     ):
-        wait(lambda: is_leader(first))
-        result = run_thirdvote(first, "enroll", "arbitrator")
+        wait_for_group(lambda: is_leader(first))
+        result = run_on_member(first, "enroll", "arbitrator")
         assert result.returncode == 0, result.stderr
         join_url = re.search(r"echo (\S+) \| thirdvote serve --join -", result.stdout)[1]
 
@@ -71,12 +70,12 @@ def test_second_arbitrator_gets_the_files_for_etcd(tmp_path, etcd):
             for path in credential_files:
                 # A real second host would never have had these files.
                 path.unlink()
-            wait(lambda: is_leader(second))
-            wait(lambda: (second.data / "pki" / "ca.key").exists())
+            wait_for_group(lambda: is_leader(second))
+            wait_for_group(lambda: (second.data / "pki" / "ca.key").exists())
 
         copies = sorted((second.data / "etcd").iterdir())
         assert {copy.stat().st_mode & 0o777 for copy in copies} == {0o600}
 
         # The copies are enough for a restart.
         with arbitrator_process(tmp_path / "b") as second:
-            wait(lambda: is_leader(second))
+            wait_for_group(lambda: is_leader(second))

@@ -7,20 +7,15 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from tests.e2e.test_group import is_leader, wait
-from tests.e2e.test_ledger_votes import (
-    BOTH_NODES,
-    connect_fake_nodes,
-    get_vote,
-    read_holders,
-    wait_for_vote,
-)
+from tests.support.fakes.raw_nodes import BOTH_NODES, connect_fake_nodes, get_vote, wait_for_vote
+from tests.support.samples.ledgers import read_holders
 from tests.support.servers.arbitrator_process import (
     arbitrator_process,
     ring,
     run_failing_arbitrator,
 )
 from tests.support.servers.etcd import needs_etcd, run_etcd
+from tests.support.servers.group_members import is_leader, wait_for_group
 from thirdvote.cli.main import main
 from thirdvote.types import Vote
 
@@ -61,7 +56,7 @@ def grant_vote_to_node_1(arbitrator):
         second.socket.close()
         first.send_node_lists(ring(1, 6), configured=BOTH_NODES, members=(1,))
         wait_for_vote(first, Vote.ACK)
-        wait(lambda: arbitrator.clusters()["web"]["nodes"][0]["has_vote"])
+        wait_for_group(lambda: arbitrator.clusters()["web"]["nodes"][0]["has_vote"])
 
 
 def assert_node_1_holds_vote(arbitrator):
@@ -88,7 +83,7 @@ def test_holder_keeps_vote_when_ledger_moves_to_etcd_and_back(etcd, tmp_path):
 
     # From SQLite to etcd.
     with run_arbitrator(tmp_path, etcd.url("moved")) as arbitrator:
-        wait(lambda: is_leader(arbitrator))
+        wait_for_group(lambda: is_leader(arbitrator))
         arbitrator.wait_for_log("the ledger is in etcd, with the records of 1 cluster.")
         assert_node_1_holds_vote(arbitrator)
 
@@ -98,26 +93,26 @@ def test_holder_keeps_vote_when_ledger_moves_to_etcd_and_back(etcd, tmp_path):
             arbitrator.wait_for_log("with the records of 1 cluster from etcd")
             assert_node_1_holds_vote(arbitrator)
             other = stack.enter_context(run_arbitrator(tmp_path / "other", etcd.url("moved")))
-            wait(lambda: get_closed_by(other) == socket.gethostname())
+            wait_for_group(lambda: get_closed_by(other) == socket.gethostname())
             assert other.status()["group"]["leader"] is None
 
         # To etcd again. The URL differs, but names the same etcd and the same group.
         with run_arbitrator(tmp_path, f"{etcd.url('moved')}?hold=5s") as arbitrator:
             # The other arbitrator has been waiting to lead, but must not: it has no record of the
             # votes.
-            wait(lambda: is_leader(arbitrator))
+            wait_for_group(lambda: is_leader(arbitrator))
             assert_node_1_holds_vote(arbitrator)
 
 
 def test_group_resumes_after_removing_lost_arbitrator(etcd, tmp_path, capsys):
     """The arbitrator left the group to vote alone, and then its host was lost."""
     with run_arbitrator(tmp_path / "a", etcd.url("lost")) as lost:
-        wait(lambda: is_leader(lost))
+        wait_for_group(lambda: is_leader(lost))
     with run_arbitrator(tmp_path / "a", "sqlite"):
         pass
 
     with run_arbitrator(tmp_path / "b", etcd.url("lost")) as other:
-        wait(lambda: get_closed_by(other))
+        wait_for_group(lambda: get_closed_by(other))
         control = ("--control", str(other.control_path))
         status = run_command("status", *control)
         assert status == 1
@@ -126,7 +121,7 @@ def test_group_resumes_after_removing_lost_arbitrator(etcd, tmp_path, capsys):
 
         status = run_command(*hint_command.split(), "--yes", *control)
         assert status == 0
-        wait(lambda: is_leader(other))
+        wait_for_group(lambda: is_leader(other))
         # The lost arbitrator may have granted votes that etcd has no record of.
         assert not other.status()["ledger"]["past_complete"]
 
@@ -141,7 +136,7 @@ def test_group_resumes_after_removing_lost_arbitrator(etcd, tmp_path, capsys):
 def test_restored_arbitrator_can_vote_alone_or_rejoin_group(etcd, tmp_path):
     """A backup contains neither the ledger nor the arbitrator's ID."""
     with run_arbitrator(tmp_path, etcd.url("restored")) as arbitrator:
-        wait(lambda: is_leader(arbitrator))
+        wait_for_group(lambda: is_leader(arbitrator))
     with run_arbitrator(tmp_path, "sqlite"):
         pass
 
@@ -151,14 +146,14 @@ def test_restored_arbitrator_can_vote_alone_or_rejoin_group(etcd, tmp_path):
     with run_arbitrator(tmp_path, "sqlite"):
         pass
     with run_arbitrator(tmp_path, etcd.url("restored")) as arbitrator:
-        wait(lambda: is_leader(arbitrator))
+        wait_for_group(lambda: is_leader(arbitrator))
 
 
 def test_arbitrator_cannot_vote_alone_while_another_leads(etcd, tmp_path):
     with run_arbitrator(tmp_path / "a", etcd.url("two")) as first:
-        wait(lambda: is_leader(first))
+        wait_for_group(lambda: is_leader(first))
         with run_arbitrator(tmp_path / "b", etcd.url("two")) as second:
-            wait(lambda: is_leader(second) is False)
+            wait_for_group(lambda: is_leader(second) is False)
         with (
             pytest.raises(AssertionError, match="leads the arbitrators to which this one belongs"),
             run_arbitrator(tmp_path / "b", "sqlite"),
@@ -169,9 +164,9 @@ def test_arbitrator_cannot_vote_alone_while_another_leads(etcd, tmp_path):
 def test_accidental_change_of_group_is_rejected(etcd, tmp_path):
     """The arbitrator has its old group's keys, so both groups would serve the same nodes."""
     with run_arbitrator(tmp_path / "a", etcd.url("main")) as first:
-        wait(lambda: is_leader(first))
+        wait_for_group(lambda: is_leader(first))
         with run_arbitrator(tmp_path / "b", etcd.url("main")) as second:
-            wait(lambda: is_leader(second) is False)
+            wait_for_group(lambda: is_leader(second) is False)
 
         rejected = run_failing_arbitrator(tmp_path / "b", *OPTIONS, etcd.url())
         assert "belongs to the group 'main'" in rejected.log()
@@ -183,4 +178,4 @@ def test_accidental_change_of_group_is_rejected(etcd, tmp_path):
         # Another name for the same etcd is accepted.
         same_etcd = etcd.url("main").replace("127.0.0.1", "localhost")
         with run_arbitrator(tmp_path / "b", same_etcd) as second:
-            wait(lambda: is_leader(second) is False)
+            wait_for_group(lambda: is_leader(second) is False)

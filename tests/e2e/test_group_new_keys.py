@@ -11,11 +11,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.e2e.test_group import is_leader, wait
-from tests.e2e.test_group_files import run_thirdvote
 from tests.support.ports import free_port
 from tests.support.servers.arbitrator_process import arbitrator_process
 from tests.support.servers.etcd import needs_etcd, run_etcd
+from tests.support.servers.group_members import is_leader, run_on_member, wait_for_group
 
 pytestmark = [pytest.mark.slow, needs_etcd]
 
@@ -35,10 +34,10 @@ def standby_ports(first):
 
 def add_arbitrator(first, stack, folder):
     """Start another arbitrator, and wait until it has the group's files and `first` lists it."""
-    url = re.search(r"https://\S+", run_thirdvote(first, "enroll", "arbitrator").stdout)[0]
+    url = re.search(r"https://\S+", run_on_member(first, "enroll", "arbitrator").stdout)[0]
     other = stack.enter_context(arbitrator_process(folder, "--join", url))
-    wait(lambda: (other.data / "pki" / "ca.key").exists())
-    wait(lambda: other.port in standby_ports(first))
+    wait_for_group(lambda: (other.data / "pki" / "ca.key").exists())
+    wait_for_group(lambda: other.port in standby_ports(first))
     return other
 
 
@@ -65,12 +64,12 @@ def test_stolen_arbitrator_gets_no_new_key(tmp_path):
         url = f"etcd://arbiter@{etcd.hosts}/stolen?password-file={password}"
         options = ("--ledger", url, "--enroll-https", f"127.0.0.1:{free_port()}")
         first = stack.enter_context(arbitrator_process(tmp_path / "a", *options))
-        wait(lambda: is_leader(first))
+        wait_for_group(lambda: is_leader(first))
         second = add_arbitrator(first, stack, tmp_path / "b")
         stolen = add_arbitrator(first, stack, tmp_path / "c")
         stolen.stop()
 
-        renewal = run_thirdvote(first, "ca", "renew", "--all")
+        renewal = run_on_member(first, "ca", "renew", "--all")
         assert renewal.returncode == 0, renewal.stderr
 
         # The second arbitrator gets the new keys with the printed command.
@@ -78,7 +77,7 @@ def test_stolen_arbitrator_gets_no_new_key(tmp_path):
         serve_command = f"{sys.executable} -m thirdvote serve --data {second.data}"
         rejoin = run("sh", "-c", line.replace("thirdvote serve", serve_command))
         assert "can take over within a minute" in rejoin.stdout, rejoin.stderr
-        wait(lambda: read_ca_key(second.data) == read_ca_key(first.data))
+        wait_for_group(lambda: read_ca_key(second.data) == read_ca_key(first.data))
 
         # The stolen one cannot decrypt them.
         stolen_options = ("--data", str(stolen.data), "--listen", f"127.0.0.1:{free_port()}")
@@ -89,5 +88,5 @@ def test_stolen_arbitrator_gets_no_new_key(tmp_path):
         assert read_ca_key(stolen.data) != read_ca_key(second.data)
 
         first.stop()
-        wait(lambda: is_leader(second))
+        wait_for_group(lambda: is_leader(second))
         assert "somebody without the group's key" not in second.log()

@@ -4,19 +4,17 @@ The arbitrators, etcd and the receiving HTTP servers are real.
 """
 
 import socket
-import threading
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 
 import pytest
 
 from tests.e2e.lab.settled_group import wait_until_settled
-from tests.e2e.test_group import is_leader, make_ring, wait
 from tests.support.fakes.notification_servers import FakeWebhookServer
-from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S, arbitrator_process
+from tests.support.fakes.raw_nodes import connect_heartbeating_pair
+from tests.support.servers.arbitrator_process import arbitrator_process, ring
 from tests.support.servers.etcd import needs_etcd, run_etcd
-from thirdvote.core.protocol.codec import encode
-from thirdvote.core.protocol.messages import EchoRequest, StartTls
+from tests.support.servers.group_members import NOTIFICATION_TIMEOUT_S, is_leader, wait_for_group
 from thirdvote.dashboard.notify.rules import SEND_DURATION_S
 
 pytestmark = [pytest.mark.slow, needs_etcd]
@@ -24,9 +22,6 @@ pytestmark = [pytest.mark.slow, needs_etcd]
 HOST = socket.gethostname()
 LEADER_LOST_TEXT = f"{HOST}: the current leader is not known"
 LEADER_BACK_TEXT = f"{HOST}: there is a leader again"
-
-# On a busy machine, a delivery can time out. It is then retried after a minute.
-DELIVERY_TIMEOUT_S = 3 * WAIT_TIMEOUT_S
 
 
 def posts_containing(receiver, text):
@@ -38,7 +33,7 @@ def posts_containing(receiver, text):
 
 
 def wait_for_post(receiver, text):
-    wait(lambda: posts_containing(receiver, text), DELIVERY_TIMEOUT_S)
+    wait_for_group(lambda: posts_containing(receiver, text), NOTIFICATION_TIMEOUT_S)
 
 
 def start_two_arbitrators(stack, directory, *options):
@@ -79,28 +74,6 @@ def test_each_arbitrator_notifies_once_about_missing_leader(tmp_path):
             assert len(posts_containing(receiver, LEADER_BACK_TEXT)) == 1
 
 
-# An echo request with sequence number 7. The slice drops the 6-byte message header.
-ECHO = EchoRequest(encode(StartTls(7))[6:])
-
-
-def connect_fake_pair(stack, arbitrator, sequence):
-    """Connect two fake nodes that share a ring and send heartbeats until they are closed."""
-
-    def send_heartbeats(node):
-        with suppress(OSError):
-            while True:
-                node.send(ECHO)
-                time.sleep(2)
-
-    nodes = [stack.enter_context(arbitrator.node()) for _ in range(2)]
-    for node_id, node in enumerate(nodes, 1):
-        node.join(b"pair", node_id)
-    for node in nodes:
-        node.send_node_lists(make_ring(sequence), configured=(1, 2), members=(1, 2))
-        threading.Thread(target=send_heartbeats, args=(node,), daemon=True).start()
-    return nodes
-
-
 def test_next_leader_resolves_alert_of_previous_leader(tmp_path):
     offline_text = "pair: node 2 is offline"
     healthy_text = "pair is healthy again"
@@ -115,22 +88,22 @@ def test_next_leader_resolves_alert_of_previous_leader(tmp_path):
         first_receiver, second_receiver = receivers
 
         # The first leader reports that node 2 is offline.
-        node1, node2 = connect_fake_pair(stack, first, sequence=1)
-        wait(lambda: all(node["has_vote"] for node in first.clusters()["pair"]["nodes"]))
+        node1, node2 = connect_heartbeating_pair(stack, first, sequence=1)
+        wait_for_group(lambda: all(node["has_vote"] for node in first.clusters()["pair"]["nodes"]))
         node2.socket.close()
-        node1.send_node_lists(make_ring(5), configured=(1, 2), members=(1,))
+        node1.send_node_lists(ring(1, 5), configured=(1, 2), members=(1,))
         wait_for_post(first_receiver, offline_text)
         # After this delay, the alert is recorded as delivered.
         time.sleep(SEND_DURATION_S + 1)
 
         # The next leader reports only that the alert has ended.
         first.stop()
-        wait(lambda: is_leader(second))
-        node1, node2 = connect_fake_pair(stack, second, sequence=9)
+        wait_for_group(lambda: is_leader(second))
+        node1, node2 = connect_heartbeating_pair(stack, second, sequence=9)
         wait_for_post(second_receiver, healthy_text)
         assert not posts_containing(second_receiver, offline_text)
 
         # It does report a new failure.
         node2.socket.close()
-        node1.send_node_lists(make_ring(13), configured=(1, 2), members=(1,))
+        node1.send_node_lists(ring(1, 13), configured=(1, 2), members=(1,))
         wait_for_post(second_receiver, offline_text)

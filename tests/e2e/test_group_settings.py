@@ -7,14 +7,14 @@ import signal
 import pytest
 
 from tests.e2e.lab.settled_group import wait_until_settled
-from tests.e2e.test_group_files import (
-    copy_group_key,
-    run_thirdvote,
-    wait,
-    wait_until_leader,
-)
 from tests.support.servers.arbitrator_process import arbitrator_process
 from tests.support.servers.etcd import needs_etcd, run_etcd
+from tests.support.servers.group_members import (
+    copy_group_key,
+    run_on_member,
+    wait_for_group,
+    wait_until_leader,
+)
 from thirdvote.extras.group import shared_settings
 from thirdvote.extras.group.membership import load_or_create_id
 
@@ -32,7 +32,7 @@ def read_reporter_ids(data):
 
 
 def effective_config(arbitrator, settings):
-    result = run_thirdvote(arbitrator, "config", "--json", "--config", str(settings))
+    result = run_on_member(arbitrator, "config", "--json", "--config", str(settings))
     return json.loads(result.stdout)
 
 
@@ -54,7 +54,7 @@ def test_latest_change_applies_whichever_arbitrator_made_it(tmp_path):
             tmp_path / "b", "--ledger", etcd.url(), "--config", str(second_file)
         ) as second:
             assert wait_until_settled(first, second) is first
-            wait(lambda: len(read_reporter_ids(second.data)) == 2)
+            wait_for_group(lambda: len(read_reporter_ids(second.data)) == 2)
             assert effective_config(second, second_file)["handover"]["value"] == "fast"
 
             # A change on the standby reaches the leader.
@@ -63,7 +63,9 @@ def test_latest_change_applies_whichever_arbitrator_made_it(tmp_path):
             first.wait_for_log("settings of the group were changed: handover")
             assert get_handover(first) == "stock"
             assert first.status()["group"]["outdated_settings"] == ["handover"]
-            wait(lambda: effective_config(second, second_file)["handover"]["value"] == "stock")
+            wait_for_group(
+                lambda: effective_config(second, second_file)["handover"]["value"] == "stock"
+            )
 
             # After a failover, the settings of both files still apply.
             first.kill(signal.SIGKILL)
@@ -89,7 +91,7 @@ def test_cloned_arbitrator_does_not_change_settings(tmp_path):
         wait_until_leader(first)
         copy_group_key(first, tmp_path / "b")
         with arbitrator_process(tmp_path / "b", "--ledger", etcd.url()) as second:
-            wait(lambda: len(read_reporter_ids(second.data)) == 2)
+            wait_for_group(lambda: len(read_reporter_ids(second.data)) == 2)
         shutil.copytree(tmp_path / "b", tmp_path / "c", ignore=shutil.ignore_patterns("control"))
         original_id = load_or_create_id(tmp_path / "b" / "data")
 
@@ -105,8 +107,8 @@ def test_cloned_arbitrator_does_not_change_settings(tmp_path):
             # Both copies get new IDs.
             ids = {load_or_create_id(copied.data) for copied in (second, third)}
             assert len(ids - {original_id}) == 2
-            wait(lambda: ids <= member_ids())
-            wait(lambda: ids <= read_reporter_ids(first.data))
+            wait_for_group(lambda: ids <= member_ids())
+            wait_for_group(lambda: ids <= read_reporter_ids(first.data))
 
             assert get_handover(first) == "safe"
             assert not first.has_logged("settings of the group were changed: handover")

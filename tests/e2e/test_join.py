@@ -10,7 +10,9 @@ import re
 
 import pytest
 
+from tests.e2e.lab.corosync_conf import config_version, with_version, write_and_reload
 from tests.e2e.lab.joining import joining_lab
+from tests.e2e.lab.joining_checks import assert_removal_recorded, assert_votes
 from thirdvote.node_setup.conf_edit import TWO_NODE_MARKER_COMMENT
 
 pytestmark = pytest.mark.slow
@@ -29,54 +31,11 @@ EXPECTED_DEVICE_SECTION = """\
 """
 
 
-def with_version(text, version):
-    return re.sub(r"config_version: \d+", f"config_version: {version}", text)
-
-
-def write_and_reload(lab, text):
-    """Write `text` with a higher config_version to all nodes, and reload Corosync."""
-    newer = with_version(text, config_version(lab.nodes[0].conf) + 1)
-    for node in lab.nodes:
-        (node.etc / "corosync.conf").write_text(newer)
-    lab.nodes[0].reload()
-
-
-def config_version(text):
-    return int(re.findall(r"config_version: (\d+)", text)[0])
-
-
 def assert_succeeded(lab, result):
     """Check the exit status of a command, and return its output."""
     status, output = result
     assert status == 0, f"{output}\n{lab.evidence()}"
     return output
-
-
-def assert_votes(lab, device):
-    """Check that each node is quorate, and counts all nodes' votes plus `device` votes."""
-    all_votes = len(lab.nodes) + device
-    for node in lab.nodes:
-        quorum = node.quorum
-        assert quorum.quorate
-        assert quorum.total_votes == all_votes
-        assert quorum.expected_votes == all_votes
-        assert quorum.device_votes == (device or None)
-
-
-def assert_removal_recorded(lab):
-    """Check that the arbitrator was notified of the cluster's removal."""
-    events = json.loads(lab.arbitrator.thirdvote("history", "--json"))
-    # Skip the later event for rereading the revoked certificates, which names no cluster.
-    last_event = [event for event in events if "cluster" in event][-1]
-    assert last_event["event"] == "removed", last_event
-    assert last_event["cluster"] == "office", last_event
-
-    assert json.loads(lab.arbitrator.thirdvote("status", "--json"))["away"] == []
-    assert "office" not in lab.arbitrator.thirdvote("clusters")
-    *_, previous_line, last_line = lab.arbitrator.thirdvote("history", "office").splitlines()
-    assert last_line.endswith("it was disconnected on purpose")
-    assert "has confirmed that" not in previous_line
-    assert " lost " not in previous_line
 
 
 @pytest.fixture(scope="module")

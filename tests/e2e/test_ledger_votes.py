@@ -10,28 +10,31 @@ import re
 import signal
 import sqlite3
 import time
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing
 
 import pytest
 
-from tests.support.samples.ledgers import WEB, make_record
+from tests.support.fakes.raw_nodes import (
+    BOTH_NODES,
+    connect_fake_nodes,
+    get_vote,
+    receive_until,
+    wait_for_vote,
+)
+from tests.support.samples.ledgers import WEB, make_record, read_holders, read_records
 from tests.support.servers.arbitrator_process import (
     WAIT_TIMEOUT_S,
     arbitrator_process,
     ring,
 )
-from thirdvote.arbitrator.ledger_file import record_from_row
 from thirdvote.core.protocol.codec import encode
 from thirdvote.core.protocol.messages import (
     EchoReply,
     EchoRequest,
-    InitReply,
     NodeListReply,
     StartTls,
-    VoteInfo,
-    VoteInfoReply,
 )
-from thirdvote.types import ClusterName, Vote
+from thirdvote.types import Vote
 
 pytestmark = pytest.mark.slow
 
@@ -39,17 +42,6 @@ pytestmark = pytest.mark.slow
 ECHO = EchoRequest(encode(StartTls(7))[6:])
 KILLS = 12
 CLUSTERS = 6
-BOTH_NODES = (1, 2)
-
-
-def read_records(path):
-    with closing(sqlite3.connect(path)) as database:
-        return dict(record_from_row(row) for row in database.execute("SELECT * FROM cluster"))
-
-
-def read_holders(path, cluster):
-    record = read_records(path).get(ClusterName(cluster))
-    return set() if record is None else {holder.node_id for holder in record.holders}
 
 
 def wait_for_record(path, record):
@@ -64,34 +56,6 @@ def data_version(database):
     """Return a number that changes whenever another connection has written."""
     version: int = database.execute("PRAGMA data_version").fetchone()[0]
     return version
-
-
-def get_vote(message):
-    return message.vote if isinstance(message, NodeListReply | VoteInfo) else None
-
-
-@contextmanager
-def connect_fake_nodes(arbitrator, cluster, *node_ids):
-    with ExitStack() as stack:
-        nodes = [stack.enter_context(arbitrator.node()) for _ in node_ids]
-        for node, node_id in zip(nodes, node_ids, strict=True):
-            assert isinstance(node.join(cluster, node_id), InitReply)
-        yield nodes
-
-
-def receive_until(node, predicate):
-    """Receive until a message matches, and reply to each VOTE_INFO as a node would."""
-    while True:
-        message = node.receive()
-        assert message is not None, "the connection was closed"
-        if isinstance(message, VoteInfo):
-            node.send(VoteInfoReply(message.sequence_number))
-        if predicate(message):
-            return
-
-
-def wait_for_vote(node, vote):
-    receive_until(node, lambda message: get_vote(message) is vote)
 
 
 def report_full_membership(nodes):

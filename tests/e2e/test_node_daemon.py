@@ -19,15 +19,14 @@ from tests.e2e.lab.arbitrator import QnetdArbitrator, ThirdvoteArbitrator
 from tests.e2e.lab.bare import without_device
 from tests.e2e.lab.cluster import running_cluster
 from tests.e2e.lab.node import corosync_conf
+from tests.e2e.lab.node_daemon import WAIT_TIMEOUT_S, read_daemon_log, wait_until
 from tests.e2e.lab.settings import QUICK_TOKEN_MS, Settings
 from tests.e2e.lab.watch import OVERLAP_RESOLUTION_S
 from tests.support.shared_libraries import find_shared_library
-from tests.support.waiting import poll_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 
-WAIT_TIMEOUT_S = 60.0
 # The retry interval has reached its maximum by then, so a longer outage would show nothing more.
 LONG_OUTAGE_S = 15.0
 
@@ -79,10 +78,6 @@ def cmap_value(node, key):
     return output.rpartition("= ")[2].strip() if "=" in output else ""
 
 
-def wait_until(condition, description):
-    poll_until(condition, description, timeout_s=WAIT_TIMEOUT_S, interval_s=0.1)
-
-
 def wait_until_third_vote_is_lost(cluster):
     cluster.watch.wait(
         lambda states: all(state.total_votes == 2 for state in states.values()),
@@ -116,10 +111,6 @@ def write_and_reload(cluster, conf):
 
 def run_thirdvote(node, *arguments):
     return node.run(node.python, "-m", "thirdvote", *arguments)
-
-
-def read_daemon_log(node):
-    return (node.logs / "qdevice.log").read_text(encoding="utf-8")
 
 
 def stable_lines(text):

@@ -9,8 +9,8 @@ from tests.e2e.lab.arbitrator import ThirdvoteArbitrator
 from tests.e2e.lab.bare import without_device
 from tests.e2e.lab.cluster import running_cluster
 from tests.e2e.lab.joining import joining_lab
+from tests.e2e.lab.node_daemon import WAIT_TIMEOUT_S, read_daemon_log, wait_until
 from tests.e2e.lab.settings import QUICK_TOKEN_MS, Settings
-from tests.e2e.test_node_daemon import WAIT_TIMEOUT_S, read_daemon_log, wait_until
 from thirdvote.extras.node_daemon.command import EXIT_NOT_CONFIGURED
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]

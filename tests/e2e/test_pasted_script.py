@@ -12,9 +12,9 @@ from itertools import zip_longest
 import pytest
 
 from tests.e2e.lab.joining import joining_lab
+from tests.e2e.lab.joining_checks import assert_removal_recorded, assert_votes
 from tests.e2e.lab.pasting import is_clean, paste
 from tests.e2e.lab.terminal import Terminal
-from tests.e2e.test_join import assert_removal_recorded, assert_votes
 from tests.support.interpreters import find_interpreters
 from tests.support.kill_points import KILL_TEST_TIMEOUT_S, choose_kill_points
 

@@ -11,15 +11,19 @@ import httpx2
 import pytest
 
 from tests.e2e.lab.settled_group import wait_until_settled
-from tests.e2e.test_group import make_ring, wait
-from tests.e2e.test_group_files import copy_group_key, wait_until_leader
-from tests.e2e.test_group_notifications import DELIVERY_TIMEOUT_S, connect_fake_pair
 from tests.support.fakes.node_pair import connect_fake_pairs
 from tests.support.fakes.notification_servers import FakeHeartbeatServer, FakeSmtpServer
+from tests.support.fakes.raw_nodes import connect_heartbeating_pair
 from tests.support.ports import free_port
-from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S, arbitrator_process
+from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S, arbitrator_process, ring
 from tests.support.servers.dashboard import DASHBOARD_PASSWORD, write_password_file
 from tests.support.servers.etcd import needs_etcd, run_etcd
+from tests.support.servers.group_members import (
+    NOTIFICATION_TIMEOUT_S,
+    copy_group_key,
+    wait_for_group,
+    wait_until_leader,
+)
 from tests.support.waiting import poll_until
 from thirdvote.core.settings import SAVED_TARGETS_FILE
 from thirdvote.dashboard import heartbeat
@@ -42,7 +46,9 @@ def submit(arbitrator, port, form, /, **fields):
     """Log in to an arbitrator's dashboard, and submit a form of the Settings page."""
     poll_until(lambda: get_status_code(port, "/readyz") == 200, "the dashboard is ready")
     write_password_file(arbitrator.data)
-    with httpx2.Client(base_url=f"http://127.0.0.1:{port}", timeout=DELIVERY_TIMEOUT_S) as browser:
+    with httpx2.Client(
+        base_url=f"http://127.0.0.1:{port}", timeout=NOTIFICATION_TIMEOUT_S
+    ) as browser:
         browser.post("/login", data={"password": DASHBOARD_PASSWORD})
         csrf = re.search('name="csrf" value="(.+?)"', browser.get("/settings").text)[1]
         response = browser.post("/settings", data={"csrf": csrf, "form": form, **fields})
@@ -59,7 +65,7 @@ def wait_for_email(smtp, subject):
     def find_emails():
         return [mail for mail in smtp.messages if subject in mail["subject"]]
 
-    return poll_until(find_emails, f"an email about {subject!r}", DELIVERY_TIMEOUT_S)[0]
+    return poll_until(find_emails, f"an email about {subject!r}", NOTIFICATION_TIMEOUT_S)[0]
 
 
 async def test_email_needs_no_restart_and_survives_new_keys(tmp_path):
@@ -106,10 +112,10 @@ def test_next_leader_sends_to_the_saved_email(tmp_path):
 
         first.stop()
         wait_until_leader(second)
-        node1, node2 = connect_fake_pair(stack, second, sequence=1)
-        wait(lambda: all(node["has_vote"] for node in second.clusters()["pair"]["nodes"]))
+        node1, node2 = connect_heartbeating_pair(stack, second, sequence=1)
+        wait_for_group(lambda: all(node["has_vote"] for node in second.clusters()["pair"]["nodes"]))
         node2.socket.close()
-        node1.send_node_lists(make_ring(5), configured=(1, 2), members=(1,))
+        node1.send_node_lists(ring(1, 5), configured=(1, 2), members=(1,))
         wait_for_email(smtp, "node 2 is offline")
 
         # Without etcd, the arbitrator becomes a standby, which uses the saved target too.

@@ -9,10 +9,10 @@ from http import HTTPStatus
 import pytest
 
 from tests.e2e.lab.settled_group import wait_until_settled
-from tests.e2e.test_group import wait
 from tests.support.ports import free_port
 from tests.support.servers.arbitrator_process import arbitrator_process
 from tests.support.servers.etcd import needs_etcd, run_etcd
+from tests.support.servers.group_members import wait_for_group
 from tests.support.take_over_client import (
     CLUSTER,
     build_body,
@@ -82,7 +82,7 @@ def test_mark_survives_a_change_of_leader(tmp_path):
         options = ("--tls", "on", "--ledger", etcd.url("takeover"), *write_settings(tmp_path))
         first = stack.enter_context(run_with_https(tmp_path / "a", first_port, *options))
         first.wait_for_log("https listens")
-        wait((first.data / GROUP_KEY_FILE).exists)
+        wait_for_group((first.data / GROUP_KEY_FILE).exists)
         (tmp_path / "b" / "data").mkdir(parents=True)
         shutil.copy(first.data / GROUP_KEY_FILE, tmp_path / "b" / "data")
         second = stack.enter_context(run_with_https(tmp_path / "b", second_port, *options))
@@ -95,7 +95,7 @@ def test_mark_survives_a_change_of_leader(tmp_path):
 
         asyncio.run(take_over(first, first_port))
         # The route does not wait until the mark is stored.
-        wait(lambda: is_mark_stored(etcd))
+        wait_for_group(lambda: is_mark_stored(etcd))
         first.stop(signal.SIGKILL)
         second.wait_for_log("https listens")
 

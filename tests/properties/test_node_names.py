@@ -12,7 +12,7 @@ import pytest
 
 from tests.golden.scenarios import story
 from tests.golden.scenarios.story import STORY_DIR, StoryPlayer, find_stories
-from tests.properties.test_vote_exclusivity import no_check, play, script
+from tests.support.fakes.splitting_cluster import no_check, play_steps, random_steps
 from tests.support.fakes.world import SAFE_SETTINGS, STOCK_SETTINGS, FakeClient, VotingWorld
 from tests.support.hypothesis_examples import scale_examples
 from thirdvote.api.codec import to_json
@@ -101,7 +101,7 @@ def test_names_do_not_affect_scenarios(path, effects, monkeypatch):
 def test_names_do_not_affect_random_runs(algorithm, effects, monkeypatch):
     def play_all_seeds():
         for seed in range(RUNS):
-            play(algorithm, script(seed), no_check)
+            play_steps(algorithm, random_steps(seed), no_check)
 
     assert_names_change_no_effect(effects, monkeypatch, play_all_seeds)
 
@@ -148,4 +148,4 @@ def test_scenario_texts_use_names(path):
 @pytest.mark.parametrize("algorithm", [Algorithm.FFSPLIT, Algorithm.LMS])
 def test_random_run_texts_use_names(algorithm):
     for seed in range(RUNS):
-        play(algorithm, script(seed), lambda site: assert_texts_use_names(site.world))
+        play_steps(algorithm, random_steps(seed), lambda site: assert_texts_use_names(site.world))

@@ -16,7 +16,7 @@ from math import inf
 
 import pytest
 
-from tests.properties.test_vote_exclusivity import NODE_COUNT, FakeCluster
+from tests.support.fakes.splitting_cluster import NODE_COUNT, SplittingCluster
 from tests.support.fakes.world import SAFE_SETTINGS, VotingWorld
 from tests.support.hypothesis_examples import scale_examples
 from thirdvote.core.protocol.messages import EchoReply, NodeListReply, VoteInfo
@@ -37,8 +37,8 @@ FAST_SETTINGS = replace(SAFE_SETTINGS, handover=Handover.FAST)
 
 
 @dataclass
-class TimedCluster(FakeCluster):
-    """A `FakeCluster` with a clock.
+class TimedCluster(SplittingCluster):
+    """A `SplittingCluster` with a clock.
 
     As with Corosync, time passes only after every connected node has reported its actual ring.
 

@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from tests.sim.test_regressions import REGRESSION_SCHEDULES
 from tests.support.hypothesis_examples import scale_examples
+from tests.support.samples.regression_schedules import REGRESSION_SCHEDULES
 from thirdvote.sim.faults import run
 from thirdvote.sim.generate import DaemonMix, Overrides, draw
 from thirdvote.sim.invariants import MAX_OVERLAP_S

@@ -1,7 +1,7 @@
 """`python -m tests.sim.search orders` and `python -m tests.sim.search neighbours`:
 look for schedules that break an invariant of the simulator.
 
-Each one is made small, and printed so that it can be copied into `tests.sim.test_regressions.py`.
+Each one is made small, and printed so that it can be copied into `REGRESSION_SCHEDULES`.
 """
 
 import argparse

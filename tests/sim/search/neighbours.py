@@ -7,7 +7,7 @@ from dataclasses import replace
 from itertools import count
 from random import Random
 
-from tests.sim.test_regressions import REGRESSION_SCHEDULES
+from tests.support.samples.regression_schedules import REGRESSION_SCHEDULES
 from thirdvote.core.portable.quorum_device import DEFAULT_TOKEN_MS
 from thirdvote.sim.generate_faults import draw_fault
 from thirdvote.sim.schedule import ChangeSettings, Schedule

@@ -16,9 +16,9 @@ from tests.stress.fuzz.engine import Target
 from tests.stress.fuzz.loop import Loop
 from tests.stress.fuzz.mutate import dictionary_mutator
 from tests.support.fakes.world import VotingWorld, make_cluster_record, ring
+from tests.support.samples.ha_pairs import settings_with_ha_guests
 from tests.support.take_over_client import build_body
 from tests.unit.arbitrator.control.helpers import run_control_server
-from tests.unit.core.voting.test_ha_guests import settings_with_ha_guests
 from thirdvote.common.http.http_connection import HttpError
 from thirdvote.core.voting.interface import RecoveredState
 from thirdvote.enrolment import take_over

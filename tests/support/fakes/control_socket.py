@@ -148,6 +148,11 @@ HISTORY: tuple[dict[str, Any], ...] = (
     },
 )
 
+CONNECTED_STORY = (
+    "cluster ffsplit of nodes 1 2, tie-breaker lowest",
+    "nodes 1 2 start together in ring 1.a",
+)
+
 
 def _add_node_names(event, names):
     """Return an event's JSON with node names, as the arbitrator sends it."""

@@ -331,3 +331,8 @@ class SetupJob:
 
     def run(self):
         perform(self.plan.steps, self._context.print_line, self._context.interruption)
+
+
+def script_that_prints(text, status=0):
+    """Return a shell script that prints `text` and exits with `status`."""
+    return f"cat << 'END'\n{text}END\nexit {status}"

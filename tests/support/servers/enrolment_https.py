@@ -14,7 +14,7 @@ from typing import Any
 from tests.support.ports import free_port
 from tests.support.samples.certificate_requests import NOW
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
-from thirdvote.common.certificates import server_certificates
+from thirdvote.common.certificates import inventory, paths, server_certificates
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.common.children.enrolment_settings import EnrolmentSettings
 from thirdvote.common.children.enrolment_sockets import open_socket
@@ -101,3 +101,13 @@ def run_https_service(data, address=None, **options):
         thread.join(WAIT_TIMEOUT_S)
         sock.close()
         loop.close()
+
+
+def load_inventory(harness):
+    """Return the records of all certificates that were signed."""
+    return inventory.load(paths.pki_layout(harness.data).path)
+
+
+def unrevoked_clusters(harness):
+    """Return the cluster of each certificate that is not revoked."""
+    return [entry.cluster for entry in load_inventory(harness) if entry.revoked_at is None]

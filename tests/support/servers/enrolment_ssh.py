@@ -11,6 +11,7 @@ from typing import Any
 import asyncssh
 
 from tests.support.ports import free_port
+from tests.support.samples.certificate_requests import make_csr
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from thirdvote.common.certificates import server_certificates
 from thirdvote.common.children.child_process import EventReporter
@@ -24,6 +25,8 @@ from thirdvote.extras.ssh.service import SshService
 
 # The password for tests that configure one instead of having it generated.
 FIXED_PASSWORD = "a password of ours"
+
+REQUEST_PATH = "/tmp/qdevice-net-node.crq"
 
 
 @dataclass
@@ -92,3 +95,15 @@ async def run_ssh_service(directory, **settings):
         yield SshServer(service, windows, port, events, data, now)
     finally:
         await service.stop()
+
+
+async def request_certificate(connection, cluster, csr=None):
+    """Upload a certificate request, and return the result of the command that signs it."""
+    async with connection.start_sftp_client() as sftp, sftp.open(REQUEST_PATH, "wb") as file:
+        await file.write(csr if csr is not None else make_csr(cluster))
+    return await connection.run(f"corosync-qnetd-certutil -s -c {REQUEST_PATH} -n '{cluster}'")
+
+
+async def assert_enrolls(connection, cluster):
+    result = await request_certificate(connection, cluster)
+    assert result.exit_status == 0, result.stderr

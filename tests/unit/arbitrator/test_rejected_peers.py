@@ -7,13 +7,13 @@ nodes, and "strangers" summarizes all other unauthenticated peers.
 
 import asyncio
 import socket
-import ssl
 from dataclasses import replace
 from datetime import timedelta
 from math import inf
 
 import pytest
 
+from tests.support.fakes.tls_node import arbitrator_context, connect_tls_node
 from tests.support.fakes.world import format_plain_reason
 from tests.support.loop_clock import wait_until
 from tests.support.samples.tls_material import VALID_DAYS, make_authority
@@ -28,83 +28,24 @@ from thirdvote.arbitrator.rejected_peers import (
 )
 from thirdvote.common.certificates.revocation_list import RevocationList
 from thirdvote.common.certificates.worker_client import ServerCredentials
-from thirdvote.common.net.tls import TlsStream, create_server_context
+from thirdvote.common.net.tls import create_server_context
 from thirdvote.core.model.event_details import EventDetails
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.core.protocol.codec import encode
-from thirdvote.core.protocol.messages import Init, Preinit, StartTls
+from thirdvote.core.protocol.messages import Preinit
 from thirdvote.core.settings import Limits
 from thirdvote.types import (
     Algorithm,
     ClusterName,
     LogLevel,
     NodeId,
-    RingId,
-    TieBreaker,
-    TieBreakerMode,
     strip_port,
 )
 
 OFFICE = "office"
 # Issuing a certificate this long ago makes it expired now.
 EXPIRED = timedelta(days=-VALID_DAYS - 1)
-
-
-def arbitrator_context(authority):
-    server = authority.issue("Qnetd Server")
-    return create_server_context(server, server, authority.path)
-
-
-def node_context(certificate):
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    if certificate is not None:
-        context.load_cert_chain(certificate)
-    return context
-
-
-def context_that_trusts(authority):
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.load_verify_locations(authority.path)
-    return context
-
-
-def join_over_tls(port, certificate, cluster="office", trusts=None, **init):
-    """Join like a node, as far as the server allows, and return the open socket."""
-    connection = socket.create_connection(("127.0.0.1", port), WAIT_TIMEOUT_S)
-    preinit = encode(Preinit(1, ClusterName(cluster.encode())))
-    connection.sendall(preinit)
-    connection.recv(4096)
-    connection.sendall(encode(StartTls(2)))
-    context = node_context(certificate) if trusts is None else context_that_trusts(trusts)
-    tls = TlsStream(context, "Qnetd Server")
-    try:
-        while not tls.do_handshake():
-            connection.sendall(tls.data_to_send())
-            tls.feed(connection.recv(4096))
-    except ssl.SSLError:
-        connection.sendall(tls.data_to_send())  # Send the TLS alert.
-        return connection
-
-    fields = {"node_id": NodeId(1), "algorithm": Algorithm.FFSPLIT, "heartbeat_ms": 8_000} | init
-    init_message = Init(
-        3,
-        supported_messages=(),
-        supported_options=(),
-        tie_breaker=TieBreaker(TieBreakerMode.LOWEST),
-        ring_id=RingId(NodeId(1), 1),
-        **fields,
-    )
-    try:
-        tls.write(preinit + encode(init_message))
-        connection.sendall(tls.data_to_send())
-        connection.recv(4096)
-    except (OSError, ssl.SSLError):
-        pass  # Rejected. The tests check this on the server's side.
-    return connection
 
 
 async def wait_for_status(client, field):
@@ -141,10 +82,6 @@ def credentials_for(*clusters):
     return ServerCredentials(last_use_by_cluster=dict.fromkeys(clusters, -inf))
 
 
-async def connect(harness, certificate, **overrides):
-    return await asyncio.to_thread(join_over_tls, harness.port, certificate, **overrides)
-
-
 def issue_forged(authority, directory):
     """Return an expired certificate that names our CA but is signed by another key."""
     return make_authority(directory / "forged", "Test CA").issue("office", EXPIRED)
@@ -172,7 +109,7 @@ async def test_peer_without_our_certificate_is_only_counted(
 ):
     async with run_control_server(tmp_path, context=arbitrator_context(ca)) as harness:
         client = await harness.connect()
-        with await connect(harness, issue_certificate(ca, tmp_path)):
+        with await connect_tls_node(harness, issue_certificate(ca, tmp_path)):
             status = await wait_for_status(client, "strangers")
 
     peer = status["strangers"]["latest"]
@@ -196,7 +133,7 @@ async def test_peer_without_our_certificate_is_only_counted(
 async def test_invalid_certificate_is_listed(tmp_path, ca, issue_arguments, text, hint):
     async with run_control_server(tmp_path, context=arbitrator_context(ca)) as harness:
         client = await harness.connect()
-        with await connect(harness, ca.issue(*issue_arguments)):
+        with await connect_tls_node(harness, ca.issue(*issue_arguments)):
             peer = await wait_for_rejected_peer(client)
 
     assert text in peer["text"]
@@ -208,7 +145,7 @@ async def test_invalid_certificate_is_listed(tmp_path, ca, issue_arguments, text
 async def test_local_address_of_cluster_is_recorded(tmp_path, ca):
     async with run_control_server(tmp_path, context=arbitrator_context(ca)) as harness:
         known_clusters = harness.server.rejections.known_clusters
-        with await connect(harness, ca.issue("office")):
+        with await connect_tls_node(harness, ca.issue("office")):
             await wait_until(lambda: known_clusters.get("office").own_address == "127.0.0.1")
 
 
@@ -217,8 +154,8 @@ async def test_peer_trusting_old_ca_is_listed_until_any_join(tmp_path, ca):
     async with run_control_server(tmp_path, context=arbitrator_context(ca)) as harness:
         client = await harness.connect()
         with (
-            await connect(harness, certificate=None, trusts=old_ca),
-            await connect(harness, certificate=None, trusts=old_ca),
+            await connect_tls_node(harness, certificate=None, trusts=old_ca),
+            await connect_tls_node(harness, certificate=None, trusts=old_ca),
         ):
             peer = await wait_for_rejected_peer(client)
         assert peer["cluster"] == "office"
@@ -229,8 +166,8 @@ async def test_peer_trusting_old_ca_is_listed_until_any_join(tmp_path, ca):
         assert "thirdvote enroll open --cluster office --replace" in peer["remedy"]
 
         with (
-            await connect(harness, ca.issue("home"), cluster="home"),
-            await connect(harness, certificate=None, trusts=old_ca),
+            await connect_tls_node(harness, ca.issue("home"), cluster="home"),
+            await connect_tls_node(harness, certificate=None, trusts=old_ca),
         ):
             status = await wait_for_status(client, "strangers")
         assert status["refused"] == [], "another cluster has joined, so the CA is trusted"
@@ -244,8 +181,8 @@ async def test_known_cluster_distrusting_server_stays_listed(tmp_path, ca):
         harness.server.rejections.known_clusters.credentials = credentials_for("home", "office")
         client = await harness.connect()
         with (
-            await connect(harness, ca.issue("home"), cluster="home"),
-            await connect(harness, certificate=None, trusts=newer_ca),
+            await connect_tls_node(harness, ca.issue("home"), cluster="home"),
+            await connect_tls_node(harness, certificate=None, trusts=newer_ca),
         ):
             peer = await wait_for_rejected_peer(client)
 
@@ -258,7 +195,7 @@ async def test_expired_server_certificate_hints_at_clocks(tmp_path, ca):
     context = create_server_context(expired, expired, ca.path)
     async with run_control_server(tmp_path, context=context) as harness:
         client = await harness.connect()
-        with await connect(harness, certificate=None, trusts=ca):
+        with await connect_tls_node(harness, certificate=None, trusts=ca):
             peer = await wait_for_rejected_peer(client)
 
         assert peer["cluster"] == "office"
@@ -321,7 +258,7 @@ async def test_revoked_certificate_is_listed(tmp_path, ca):
         revocations = RevocationList(clusters={b"office": frozenset()})
         harness.server.tls_policy = replace(harness.server.tls_policy, revocations=revocations)
         client = await harness.connect()
-        with await connect(harness, ca.issue("office")):
+        with await connect_tls_node(harness, ca.issue("office")):
             peer = await wait_for_rejected_peer(client)
         assert "is revoked" in peer["text"]
         assert "put ` remove` at the end" in peer["remedy"]
@@ -340,8 +277,8 @@ async def test_node_with_unsupported_settings_is_listed(tmp_path, ca, init, hint
         client = await harness.connect()
         certificate = ca.issue("office")
         with (
-            await connect(harness, certificate),
-            await connect(harness, certificate, **{"node_id": NodeId(2)} | init),
+            await connect_tls_node(harness, certificate),
+            await connect_tls_node(harness, certificate, **{"node_id": NodeId(2)} | init),
         ):
             peer = await wait_for_rejected_peer(client)
 
@@ -551,7 +488,7 @@ async def test_addresses_survive_disconnect(tmp_path, ca):
         client = await harness.connect()
         assert await client.call(command="addresses", cluster="office") == {"ok": True, "nodes": []}
 
-        with await connect(harness, ca.issue("office")):
+        with await connect_tls_node(harness, ca.issue("office")):
             nodes = (await client.call(command="addresses", cluster="office"))["nodes"]
             assert nodes == [{"node": 1, "address": "127.0.0.1", "connected": True}]
         async with asyncio.timeout(WAIT_TIMEOUT_S):

@@ -7,10 +7,10 @@ from threading import Thread
 
 import pytest
 
+from tests.support.command_line import run_thirdvote
 from tests.support.fakes.control_socket import fake_control_socket
 from tests.support.fakes.notification_servers import FakeWebhookServer
 from tests.support.waiting import poll_until
-from tests.unit.cli.helpers import run_thirdvote
 from thirdvote.common.net.tcp import listen_tcp
 from thirdvote.control_client import NotRunning
 from thirdvote.dashboard.credentials import Credentials

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests.support.command_line import run_thirdvote
 from tests.support.samples.clusters import REJECTED_NODE
 from tests.support.samples.doctor_facts import (
     make_arbitrator_facts,
@@ -14,7 +15,6 @@ from tests.support.samples.doctor_facts import (
     make_observations,
     make_quorum_status,
 )
-from tests.unit.cli.helpers import run_thirdvote
 from thirdvote.api.codec import to_json
 from thirdvote.cli.doctor import command, report
 from thirdvote.cli.doctor.checks import Observations

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
+from tests.support.command_line import run_thirdvote
 from tests.support.samples.certificate_requests import fake_arbitrator_socket
-from tests.unit.cli.helpers import run_thirdvote
 from thirdvote.common.explain.node_commands import STOCK_TOOLS_TEXT, WITHOUT_CURL_TEXT
 from thirdvote.common.system.formatting import format_datetime, format_time_or_date
 from thirdvote.core.portable.join_url import JoinUrl, Token

@@ -5,8 +5,8 @@ import json
 import pytest
 from click.shell_completion import ShellComplete
 
+from tests.support.command_line import run_thirdvote
 from tests.support.fakes.control_socket import fake_control_socket
-from tests.unit.cli.helpers import run_thirdvote
 from thirdvote.cli.main import thirdvote
 from thirdvote.errors import UsageError, UserError
 

@@ -6,6 +6,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from tests.support.cli_checks import assert_sudo_is_suggested, run_command
 from tests.support.fakes.control_socket import fake_control_socket
 from thirdvote.cli import options
 from thirdvote.cli import settings as cli_settings
@@ -14,18 +15,10 @@ from thirdvote.cli.options import control_client
 from thirdvote.cli.settings import MAX_FILE_BYTES, load, parse_plain_flags
 from thirdvote.common.storage import data_lock
 from thirdvote.common.system import deployment
-from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings import Settings
 from thirdvote.core.settings.options import LIMIT_NAMES, OPTIONS, OPTIONS_BY_NAME
 from thirdvote.errors import UsageError, UserError
 from thirdvote.types import TlsSupport
-
-
-def run(*arguments):
-    """Run a command that must not start an arbitrator, and return its exit code."""
-    return main(
-        [str(argument) for argument in arguments], lambda settings, reload: pytest.fail("started")
-    )
 
 
 def test_settings_file_is_named_by_option_or_variable(tmp_path, monkeypatch):
@@ -142,7 +135,7 @@ def test_relative_data_path_in_file_gets_warning(tmp_path, monkeypatch, capsys):
     def read_unwrapped_stderr():
         return " ".join(capsys.readouterr().err.split())
 
-    assert run("config", "--config", "f") == 0
+    assert run_command("config", "--config", "f") == 0
     assert f"write the full path, which is {tmp_path}/third vote" in read_unwrapped_stderr()
 
     started = []
@@ -151,14 +144,14 @@ def test_relative_data_path_in_file_gets_warning(tmp_path, monkeypatch, capsys):
     assert "write the full path" in read_unwrapped_stderr()
 
     # A relative path on the command line needs no warning.
-    run("config", "--data", "third vote")
+    run_command("config", "--data", "third vote")
     assert capsys.readouterr().err == ""
 
 
 def test_inaccessible_directory_is_not_a_usage_error(tmp_path, monkeypatch, capsys):
     """A command that needs the directory reports its owner at that point."""
     monkeypatch.setattr(os, "access", lambda path, mode: False)
-    run("config", "--data", str(tmp_path))
+    run_command("config", "--data", str(tmp_path))
     assert str(tmp_path) in capsys.readouterr().out
 
 
@@ -202,11 +195,11 @@ def test_serve_starts_arbitrator_and_reloads_settings(tmp_path):
 
 def test_serve_rejects_invalid_setting():
     with pytest.raises(UsageError, match="--tls is 'x'"):
-        run("serve", "--tls", "x")
+        run_command("serve", "--tls", "x")
 
 
 def test_help_of_serve_has_every_setting(capsys):
-    run("serve", "--help")
+    run_command("serve", "--help")
 
     out = capsys.readouterr().out
     for option in OPTIONS:
@@ -246,7 +239,7 @@ def test_command_waits_for_starting_arbitrator(tmp_path, monkeypatch, capsys, ar
     monkeypatch.setattr(data_lock, "find_lock_owner", fake_find_lock_owner)
     monkeypatch.setattr(options, "POLL_INTERVAL_S", 0)
     with ExitStack() as stack:
-        run(*arguments, "--data", tmp_path)
+        run_command(*arguments, "--data", tmp_path)
     assert polls[:3] == [tmp_path] * 3
     assert "the arbitrator is running but does not answer" not in capsys.readouterr().out
 
@@ -263,20 +256,7 @@ def test_command_waits_for_starting_container(tmp_path, monkeypatch):
             "sleep",
             lambda _: stack.enter_context(fake_control_socket(tmp_path / "control.sock")),
         )
-        assert run("status", "--data", tmp_path) == 0
-
-
-def assert_sudo_is_suggested(tmp_path, monkeypatch, arguments):
-    """Run a command as a user whose own data directory has never been used by an arbitrator."""
-    monkeypatch.setattr(cli_settings, "user_data_home", lambda: str(tmp_path))
-    monkeypatch.setattr(cli_settings, "_system_config", str)
-    monkeypatch.setattr(options, "is_service_inaccessible", lambda: True)
-    monkeypatch.setattr("thirdvote.cli.status.NODE_FILES", ())
-    monkeypatch.setattr("sys.argv", ["thirdvote", *arguments])
-    monkeypatch.setattr("thirdvote.common.system.deployment._has_sudo", lambda: True)
-    with pytest.raises(UserError, match="only root") as caught:
-        run(*arguments)
-    assert caught.value.hint == f"`{format_command('sudo', 'thirdvote', *arguments)}`"
+        assert run_command("status", "--data", tmp_path) == 0
 
 
 @pytest.mark.parametrize(
@@ -291,7 +271,7 @@ def test_config_shows_where_each_setting_comes_from(tmp_path, capsys, monkeypatc
     file = tmp_path / "f.toml"
     file.write_text('[limits]\nclusters = 5\n[clusters.pve]\nhandover = "stock"')
     monkeypatch.setenv("THIRDVOTE_LOG_LEVEL", "debug")
-    assert run("config", "--json", "--tls", "on", "--config", file) == 0
+    assert run_command("config", "--json", "--tls", "on", "--config", file) == 0
 
     document = json.loads(capsys.readouterr().out)
     assert document.keys() == {*OPTIONS_BY_NAME, "limits", "clusters"}
@@ -311,7 +291,7 @@ def test_config_warns_if_running_settings_differ(tmp_path, capsys):
     other = {"dashboard": "*:5480", "notify": "set, not shown", "data": "elsewhere"}
     for settings, warnings in ((same, 0), (same | other, 1)):
         with fake_control_socket(tmp_path / "control.sock", status={"settings": settings}):
-            assert run("config", "--data", tmp_path) == 0
+            assert run_command("config", "--data", tmp_path) == 0
         err = capsys.readouterr().err
         assert err.count("warning") == warnings
 
@@ -322,7 +302,7 @@ def test_config_warns_if_running_settings_differ(tmp_path, capsys):
 def test_config_warns_if_running_limit_differs(tmp_path, capsys):
     limits = {"listen_backlog": 7, "before_init_s": 10.0, "dead_peer_enabled": True}
     with fake_control_socket(tmp_path / "control.sock", status={"limits": limits}):
-        assert run("config", "--data", tmp_path) == 0
+        assert run_command("config", "--data", tmp_path) == 0
 
     assert "other settings: limits.listen-backlog is 7\n" in capsys.readouterr().err
 
@@ -344,12 +324,12 @@ def test_arbitrator_is_found_despite_invalid_line(tmp_path, capsys, invalid_line
     assert resolved.settings.clusters[b"web"].timeout_ms == 1000
 
     with fake_control_socket(tmp_path / "control.sock"):
-        run("doctor", "--here", "--as", "arbitrator", "--config", file)
-        assert run("clusters", "--config", file) == 0
+        run_command("doctor", "--here", "--as", "arbitrator", "--config", file)
+        assert run_command("clusters", "--config", file) == 0
     assert capsys.readouterr().err.count("thirdvote.toml") == 1
 
     with pytest.raises(UserError, match="toml"):
-        run("config", "--config", file)
+        run_command("config", "--config", file)
 
 
 def test_arbitrator_is_found_despite_unknown_table(tmp_path):

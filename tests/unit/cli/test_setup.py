@@ -12,14 +12,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.command_line import run_thirdvote
 from tests.support.fakes.control_socket import fake_control_socket
 from tests.support.fakes.node_hosts import create_fake_cluster
+from tests.support.fakes.survivor import fake_survivor
 from tests.support.samples.certificate_requests import make_csr
 from tests.support.samples.corosync_confs import PROXMOX, with_nodes
 from tests.support.servers.enrolment_https import run_https_service
-from tests.unit.cli.helpers import run_thirdvote
-from tests.unit.enrolment.test_needed_certificates import fake_survivor
-from tests.unit.node_setup.test_remove import joined as create_joined_cluster
+from tests.support.setup_jobs import create_joined_cluster
 from thirdvote.cli.setup import LocalEnrolment, run_task
 from thirdvote.common.certificates import inventory, paths, server_certificates, x509_utils
 from thirdvote.core.portable.join_url import JoinUrl, Token

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.unit.cli.helpers import run_thirdvote
+from tests.support.command_line import run_thirdvote
 from thirdvote.cli import setup
 from thirdvote.core.portable.join_url import JoinUrl, Token
 from thirdvote.errors import UsageError

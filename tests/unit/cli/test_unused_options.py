@@ -4,7 +4,7 @@ from contextlib import suppress
 
 import pytest
 
-from tests.unit.cli.helpers import run_thirdvote
+from tests.support.command_line import run_thirdvote
 from thirdvote.errors import UsageError, UserError
 
 

@@ -2,10 +2,10 @@
 
 import asyncio
 
+from tests.support.fakes.tls_node import arbitrator_context, connect_tls_node
 from tests.support.samples.certificate_requests import parse_pem_certificates
 from tests.support.samples.tls_material import make_authority
 from tests.unit.arbitrator.control.helpers import run_control_server
-from tests.unit.arbitrator.test_rejected_peers import arbitrator_context, connect
 from thirdvote.enrolment.advice import group_nodes_by_certificate
 from thirdvote.types import NodeId
 
@@ -20,7 +20,7 @@ async def test_nodes_are_grouped_by_certificate(tmp_path):
             path = authority.issue("office")
             certificate, *_ = parse_pem_certificates(path.read_bytes())
             serial_by_node[node] = f"{certificate.serial_number:x}"
-            connections.append(await connect(harness, path, node_id=NodeId(node)))
+            connections.append(await connect_tls_node(harness, path, node_id=NodeId(node)))
 
         async def group_by(serial):
             return await asyncio.to_thread(

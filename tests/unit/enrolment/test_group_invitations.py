@@ -5,8 +5,8 @@ The HTTPS service is real. The group's backend, which would need etcd, is a fake
 
 import pytest
 
+from tests.support.enrolment_client import Response, post_json, request_certificate
 from tests.support.servers.enrolment_https import run_https_service
-from tests.unit.enrolment.test_https import Response, post_json, request_certificate
 from thirdvote.core.portable import join_url
 from thirdvote.enrolment import context
 from thirdvote.errors import UserError

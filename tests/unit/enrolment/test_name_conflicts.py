@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.enrolment_client import post_json, post_receipt, request_certificate
 from tests.support.fakes.control_socket import fake_control_socket
 from tests.support.samples.certificate_requests import make_csr
 from tests.support.servers.enrolment_https import run_https_service
-from tests.unit.enrolment.test_https import post_json, post_receipt, request_certificate
 from thirdvote.common.certificates import (
     cluster_certificates,
     inventory,

@@ -1,44 +1,16 @@
 """Tests that no request over HTTPS revokes a certificate that a node needs for quorum."""
 
-from contextlib import contextmanager
-
 import pytest
 
-from tests.support.servers.enrolment_https import run_https_service
-from tests.unit.enrolment.test_https import (
+from tests.support.enrolment_client import post_json, post_receipt, request_certificate
+from tests.support.fakes.survivor import fake_survivor
+from tests.support.servers.enrolment_https import (
     load_inventory,
-    post_json,
-    post_receipt,
-    request_certificate,
+    run_https_service,
     unrevoked_clusters,
 )
-from thirdvote.common.certificates import arbitrator_client
 from thirdvote.core.settings import TOKENS_FILE
 from thirdvote.enrolment import https, tokens
-
-
-def fake_survivor(monkeypatch, serial_number=""):
-    """Make the arbitrator report that node 1 of two is alone, with this certificate."""
-    survivor = {
-        "node": 1,
-        "has_vote": True,
-        "config_list": [{"node": 1}, {"node": 2}],
-        "membership_list": [{"node": 1}],
-    }
-
-    class FakeClient:
-        def request(self, request):
-            return {
-                "snapshot": {"clusters": [{"algorithm": "ffsplit", "nodes": [survivor]}]},
-                "certificates": [{"node": 1, "serial_number": serial_number}],
-                "ended": 1,
-            }
-
-    @contextmanager
-    def connect(*arguments):
-        yield FakeClient()
-
-    monkeypatch.setattr(arbitrator_client, "ControlClient", connect)
 
 
 @pytest.fixture

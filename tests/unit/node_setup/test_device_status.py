@@ -2,19 +2,19 @@
 
 import pytest
 
-from tests.unit.node_setup.test_running_cluster import DEVICE, QUORUM_HEADER
+from tests.support.samples.quorumtool_output import MEMBERS_WITH_DEVICE, QUORUM_HEADER
 from thirdvote.errors import UserError
 from thirdvote.node_setup.device_status import wait_for_vote
 from thirdvote.node_setup.host import CommandResult, Systemd
 from thirdvote.node_setup.steps import InterruptFlag
 
-DEVICE_WITHOUT_VOTE = DEVICE.replace("A,V,NMW n2", "A,NV,NMW n2")
+DEVICE_WITHOUT_VOTE = MEMBERS_WITH_DEVICE.replace("A,V,NMW n2", "A,NV,NMW n2")
 
 
 class FakeNode:
     """A node on which only Corosync's two status tools work. `state=None` means no daemon."""
 
-    def __init__(self, name, members=DEVICE, state="Connected"):
+    def __init__(self, name, members=MEMBERS_WITH_DEVICE, state="Connected"):
         self.name = name
         self._outputs = {"corosync-quorumtool": QUORUM_HEADER + members}
         if state is not None:

@@ -13,11 +13,11 @@ from dataclasses import replace
 
 import pytest
 
+from tests.support.fakes.enrolment import FakeEnrolment
 from tests.support.fakes.node_hosts import create_fake_cluster, create_fake_proxmox_cluster
 from tests.support.kill_points import KILL_TEST_TIMEOUT_S, choose_kill_points
 from tests.support.samples.corosync_confs import PROXMOX
-from tests.unit.node_setup.test_join import Enrolment, make_join_job, read_state
-from tests.unit.node_setup.test_remove import make_remove_job
+from tests.support.setup_jobs import make_join_job, make_remove_job, read_node_states
 from thirdvote.errors import UserError
 from thirdvote.node_setup import conf_change, join_common, lock
 from thirdvote.node_setup.journal import JOURNAL_PATH
@@ -56,7 +56,7 @@ def run_job(fake_cluster, job, kill_point=math.inf):
 
 
 def make_join(fake_cluster):
-    return make_join_job(fake_cluster, enrolment=Enrolment())
+    return make_join_job(fake_cluster, enrolment=FakeEnrolment())
 
 
 def make_remove(fake_cluster):
@@ -64,7 +64,7 @@ def make_remove(fake_cluster):
 
 
 def make_replace(fake_cluster):
-    return make_join_job(fake_cluster, enrolment=Enrolment(), replace_device=True)
+    return make_join_job(fake_cluster, enrolment=FakeEnrolment(), replace_device=True)
 
 
 @pytest.fixture(autouse=True)
@@ -147,7 +147,9 @@ def test_next_run_completes_killed_run(clusters, make_cluster, first, second):
 
         run_job(fake_cluster, second(fake_cluster))
 
-        assert read_state(fake_cluster) == read_state(reference), f"killed at {kill_point}"
+        assert read_node_states(fake_cluster) == read_node_states(reference), (
+            f"killed at {kill_point}"
+        )
         assert is_clean(fake_cluster), f"killed at {kill_point}"
 
 
@@ -176,12 +178,14 @@ def test_failed_run_leaves_repair_to_next_run(clusters, second):
             run_job(fake_cluster, make_join(fake_cluster))
 
     output = []
-    run_job(fake_cluster, make_join_job(fake_cluster, output, Enrolment(signing_error="no room")))
+    run_job(
+        fake_cluster, make_join_job(fake_cluster, output, FakeEnrolment(signing_error="no room"))
+    )
     assert "this could not be undone: an unfinished change is left on n1" in output[-1]
 
     run_job(fake_cluster, second(fake_cluster))
     reference = clusters.get(create_fake_cluster, make_join, second)
-    assert read_state(fake_cluster) == read_state(reference)
+    assert read_node_states(fake_cluster) == read_node_states(reference)
     assert is_clean(fake_cluster)
 
 
@@ -213,5 +217,7 @@ def test_next_run_completes_killed_undo(tmp_path, monkeypatch, make_cluster, sec
 
         run_job(fake_cluster, second(fake_cluster))
 
-        assert read_state(fake_cluster) == read_state(reference), f"killed at {kill_point}"
+        assert read_node_states(fake_cluster) == read_node_states(reference), (
+            f"killed at {kill_point}"
+        )
         assert is_clean(fake_cluster), f"killed at {kill_point}"

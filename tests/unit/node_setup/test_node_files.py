@@ -7,13 +7,14 @@ from pathlib import Path
 import pytest
 
 from tests.support.doc_commands import read_marked_blocks
+from tests.support.fakes.enrolment import FakeEnrolment
 from tests.support.fakes.node_hosts import (
     SetupJob,
     create_fake_cluster,
     create_fake_proxmox_cluster,
 )
 from tests.support.samples.corosync_confs import PROXMOX
-from tests.unit.node_setup.test_join import HOST, Enrolment
+from tests.support.setup_jobs import ARBITRATOR_HOST
 from thirdvote.errors import UserError
 from thirdvote.node_setup import (
     authenticated_requests,
@@ -55,7 +56,9 @@ def reports(monkeypatch):
         lambda host, port, key, times: collected.append(times),
     )
     monkeypatch.setattr(
-        Enrolment, "send_timeout_report", lambda self, name, times, nodes: collected.append(times)
+        FakeEnrolment,
+        "send_timeout_report",
+        lambda self, name, times, nodes: collected.append(times),
     )
     return collected
 
@@ -75,7 +78,9 @@ def run_task(running_cluster, task, *arguments):
 
 
 def run_join(cluster):
-    return run_task(cluster.running_cluster, join.plan, Enrolment(), JoinOptions(HOST))
+    return run_task(
+        cluster.running_cluster, join.plan, FakeEnrolment(), JoinOptions(ARBITRATOR_HOST)
+    )
 
 
 def run_tune(cluster):
@@ -198,7 +203,7 @@ def test_guard_is_reported_while_pve_cluster_is_stopped(cluster, monkeypatch):
 @pytest.mark.parametrize(
     ("task", "arguments", "expected"),
     [
-        (join.plan, (Enrolment(), JoinOptions("10.0.0.99", replace_device=True)), UP_TO_DATE),
+        (join.plan, (FakeEnrolment(), JoinOptions("10.0.0.99", replace_device=True)), UP_TO_DATE),
         (tune.plan, TUNE_ARGUMENTS, UP_TO_DATE),
         (remove.plan, REMOVE_ARGUMENTS, {}),
     ],

@@ -6,33 +6,15 @@ Its hosts are n1 and n2, which corosync.conf calls pve1 and pve2. The marker fil
 
 import pytest
 
-from tests.support.fakes.node_hosts import SetupJob, create_fake_cluster
+from tests.support.fakes.node_hosts import create_fake_cluster
 from tests.support.samples.corosync_confs import PROXMOX, with_nodes
+from tests.support.setup_jobs import create_joined_cluster, make_remove_job
 from thirdvote.errors import UserError
 from thirdvote.node_setup import certificates, cluster, conf_edit, remove
 from thirdvote.node_setup.journal import BACKUP_SUFFIX
 from thirdvote.node_setup.running_cluster import CONF_PATH
 
 pytestmark = pytest.mark.slow
-
-
-def joined(directory, text=PROXMOX, count=2):
-    """Return a fake cluster in the state after `join`."""
-    directory.mkdir(exist_ok=True)
-    choice = cluster.choose_device(cluster.parse_cluster(text), forced=True)
-    fake_cluster = create_fake_cluster(
-        directory, conf_edit.with_device(text, "10.0.0.9", choice), count
-    )
-    for host in fake_cluster.hosts:
-        certificates.create_database(host, "authority\n")
-        (host.root / "running").touch()
-        (host.root / "enabled").touch()
-    return fake_cluster
-
-
-def make_remove_job(fake_cluster, output=None, purge=False):
-    report = (output if output is not None else []).append
-    return SetupJob(remove.plan, fake_cluster.running_cluster, report, purge, 5443)
 
 
 def run_remove(fake_cluster, purge=False):
@@ -44,7 +26,7 @@ def run_remove(fake_cluster, purge=False):
 
 
 def test_device_is_removed_and_certificates_stay(tmp_path):
-    fake_cluster = joined(tmp_path)
+    fake_cluster = create_joined_cluster(tmp_path)
     output = run_remove(fake_cluster)
 
     assert output == [
@@ -68,7 +50,7 @@ def test_device_is_removed_and_certificates_stay(tmp_path):
 
 
 def test_node_without_daemon_does_not_block_removal(tmp_path):
-    fake_cluster = joined(tmp_path, with_nodes(PROXMOX, 3), count=3)
+    fake_cluster = create_joined_cluster(tmp_path, with_nodes(PROXMOX, 3), count=3)
     for file in ("running", "enabled"):
         (fake_cluster.hosts[2].root / file).unlink()
     (fake_cluster.hosts[2].root / "not-installed").touch()
@@ -77,7 +59,7 @@ def test_node_without_daemon_does_not_block_removal(tmp_path):
 
 
 def test_certificates_are_removed_on_request(tmp_path):
-    fake_cluster = joined(tmp_path)
+    fake_cluster = create_joined_cluster(tmp_path)
 
     *_, last_line = run_remove(fake_cluster, purge=True)
 
@@ -89,7 +71,7 @@ def test_certificates_are_removed_on_request(tmp_path):
 
 @pytest.mark.parametrize(("count", "members"), [(2, [1]), (4, [1, 2])])
 def test_removal_is_refused_if_quorum_needs_device(tmp_path, count, members):
-    fake_cluster = joined(tmp_path, with_nodes(PROXMOX, count), count)
+    fake_cluster = create_joined_cluster(tmp_path, with_nodes(PROXMOX, count), count)
     fake_cluster.members(members)
     before = fake_cluster.loaded_conf
 
@@ -109,7 +91,7 @@ def test_last_node_keeps_quorum_during_removal(tmp_path):
 
     On Proxmox VE, that file cannot be written without quorum.
     """
-    joined_text = joined(tmp_path / "two").loaded_conf
+    joined_text = create_joined_cluster(tmp_path / "two").loaded_conf
     start = joined_text.index("  node {\n    name: pve2")
     end = joined_text.index("}\n\nquorum")
     without_pve2 = joined_text[:start] + joined_text[end:]
@@ -145,7 +127,7 @@ def test_missing_node_is_reported_even_without_device(tmp_path):
 )
 @pytest.mark.parametrize("host_index", [0, 1])
 def test_error_is_undone(tmp_path, failing_command, host_index):
-    fake_cluster = joined(tmp_path)
+    fake_cluster = create_joined_cluster(tmp_path)
     before = fake_cluster.loaded_conf
     setup_job = make_remove_job(fake_cluster)
     setup_job.prepare()
@@ -162,7 +144,7 @@ def test_error_is_undone(tmp_path, failing_command, host_index):
 
 def test_quorum_loss_restores_device(tmp_path, monkeypatch):
     monkeypatch.setattr(remove, "QUORUM_TIMEOUT_S", 0.0)
-    fake_cluster = joined(tmp_path)
+    fake_cluster = create_joined_cluster(tmp_path)
     output = []
     setup_job = make_remove_job(fake_cluster, output)
     setup_job.prepare()

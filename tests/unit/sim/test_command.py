@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.cli.helpers import run_thirdvote
+from tests.support.command_line import run_thirdvote
 from thirdvote.core.voting import release_time
 from thirdvote.errors import UsageError
 from thirdvote.sim import campaign, command

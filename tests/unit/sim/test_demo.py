@@ -1,6 +1,6 @@
 """Tests for `thirdvote demo`."""
 
-from tests.unit.cli.helpers import run_thirdvote
+from tests.support.command_line import run_thirdvote
 
 
 def summarize_node_line(line):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.cli.test_main import assert_has_help, commands_in
+from tests.support.cli_checks import assert_has_help, commands_in
 
 
 @pytest.mark.parametrize("name", commands_in("sim"))

@@ -8,10 +8,10 @@ from datetime import UTC, datetime
 
 import pytest
 
+from tests.support.fakes.node_hosts import script_that_prints
 from tests.support.ports import free_port
 from tests.support.samples.doctor_facts import CONF, FakeRootHost
-from tests.unit.node_setup.test_running_cluster import DEVICE as MEMBERS
-from tests.unit.node_setup.test_running_cluster import QUORUM_HEADER
+from tests.support.samples.quorumtool_output import MEMBERS_WITH_DEVICE, QUORUM_HEADER
 from thirdvote.cli.doctor import collect_node
 from thirdvote.cli.doctor.collect_node import collect
 from thirdvote.cli.doctor.observations import DaemonFacts, DatabaseFacts, ProbeStage, SystemdUnit
@@ -67,24 +67,19 @@ Heuristics result:\tFail (regular: Undefined, membership: Fail, connect: Undefin
 """
 
 
-def print_script(text, status=0):
-    """Return a shell script that prints `text` and exits with `status`."""
-    return f"cat << 'END'\n{text}END\nexit {status}"
-
-
 def fake_host(directory, **programs):
     defaults = {
-        "corosync_quorumtool": print_script(QUORUM_HEADER + MEMBERS),
-        "corosync_qdevice_tool": print_script(QDEVICE_TOOL_OUTPUT),
-        "corosync_cmapctl": print_script(
+        "corosync_quorumtool": script_that_prints(QUORUM_HEADER + MEMBERS_WITH_DEVICE),
+        "corosync_qdevice_tool": script_that_prints(QDEVICE_TOOL_OUTPUT),
+        "corosync_cmapctl": script_that_prints(
             "quorum.device.votes (u32) = 1\ntotem.cluster_name (str) = my office\n"
         ),
-        "systemctl": print_script(SYSTEMCTL_OUTPUT),
-        "journalctl": print_script(
+        "systemctl": script_that_prints(SYSTEMCTL_OUTPUT),
+        "journalctl": script_that_prints(
             "no connection: timed out\nno connection: refused\nthe vote is lost\n"
         ),
-        "timedatectl": print_script("no\n"),
-        "ip": print_script(IP_OUTPUT),
+        "timedatectl": script_that_prints("no\n"),
+        "ip": script_that_prints(IP_OUTPUT),
         "id": "echo root",
     }
     host = FakeRootHost(directory, **{**defaults, **programs})
@@ -138,7 +133,7 @@ def test_collects_healthy_node(tmp_path):
 @pytest.mark.parametrize(("timer", "is_casting"), [("Yes", False), ("No", None)])
 def test_poll_timer_without_vote_is_parsed(tmp_path, timer, is_casting):
     tool_output = QDEVICE_TOOL_OUTPUT.replace("Yes (cast vote)", timer)
-    host = fake_host(tmp_path, corosync_qdevice_tool=print_script(tool_output))
+    host = fake_host(tmp_path, corosync_qdevice_tool=script_that_prints(tool_output))
 
     node = collect_node.collect_quick(host)
 
@@ -150,7 +145,7 @@ def test_poll_timer_without_vote_is_parsed(tmp_path, timer, is_casting):
 )
 def test_loopback_ring_address_is_detected(tmp_path, address, expected):
     links = f"Local node ID 1, transport knet\nLINK ID 0 udp\n\taddr\t= {address}\n\tstatus:\n"
-    host = fake_host(tmp_path, corosync_cfgtool=print_script(links))
+    host = fake_host(tmp_path, corosync_cfgtool=script_that_prints(links))
 
     node = collect_node.collect_quick(host)
 
@@ -173,7 +168,7 @@ def test_disconnected_link_is_detected(tmp_path, up, down):
         f"LINK ID {link} udp\n\taddr\t= 192.0.2.1\n\tstatus:\n\t\t{state}\n"
         for link, state in enumerate((up, down, up))
     )
-    host = fake_host(tmp_path, corosync_cfgtool=print_script(links))
+    host = fake_host(tmp_path, corosync_cfgtool=script_that_prints(links))
 
     assert collect_node.collect_quick(host).unreachable_by_link == {1: (2,)}
 
@@ -206,7 +201,7 @@ def test_non_root_user_is_reported_as_the_cause(tmp_path):
 def test_collects_last_connection_error_from_log(tmp_path):
     host = fake_host(
         tmp_path,
-        corosync_qdevice_tool=print_script(
+        corosync_qdevice_tool=script_that_prints(
             QDEVICE_TOOL_OUTPUT.replace("Connected", "Connect failed")
         ),
     )
@@ -243,7 +238,9 @@ def test_hung_daemons_time_out(tmp_path, monkeypatch):
     [("shutdown.target", True), ("shutdown.target pve-ha-lrm.service", False)],
 )
 def test_collects_shutdown_order_on_proxmox(tmp_path, before, stops_early):
-    host = fake_host(tmp_path, systemctl=print_script(f"{SYSTEMCTL_OUTPUT}\nBefore={before}\n"))
+    host = fake_host(
+        tmp_path, systemctl=script_that_prints(f"{SYSTEMCTL_OUTPUT}\nBefore={before}\n")
+    )
     assert collect(host, is_this_host=True).stops_before_guests is False
 
     convert_to_proxmox(host)
@@ -322,7 +319,7 @@ def test_cmap_is_used_if_conf_is_invalid(tmp_path):
         f"quorum.device.net.{key} (str) = {value}\n"
         for key, value in (("host", "127.0.0.1"), ("port", free_port()))
     )
-    host = fake_host(tmp_path, corosync_cmapctl=print_script(lines))
+    host = fake_host(tmp_path, corosync_cmapctl=script_that_prints(lines))
     (host.root / "corosync/corosync.conf").write_text("quorum {\n  two_node: 1 # broken since\n}\n")
     node = collect(host, is_this_host=True)
 

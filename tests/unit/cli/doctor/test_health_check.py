@@ -9,9 +9,9 @@ import sys
 import pytest
 
 from tests.support.fakes.control_socket import fake_control_socket
+from tests.support.fakes.tcp_server import fake_tcp_server
 from tests.support.ports import free_port
 from tests.support.servers.arbitrator import run_arbitrator
-from tests.unit.cli.doctor.test_probe import fake_server
 from thirdvote.cli.doctor import health_check
 from thirdvote.core.protocol.codec import encode
 from thirdvote.core.protocol.messages import Preinit, PreinitReply
@@ -40,7 +40,7 @@ def test_running_arbitrator_passes(tmp_path):
 def test_foreign_or_missing_reply_is_reported(monkeypatch, reply, problem):
     if reply is None:
         monkeypatch.setattr(health_check, "RESPONSE_TIMEOUT_S", 0.5)
-    with fake_server(reply) as port:
+    with fake_tcp_server(reply) as port:
         assert problem in health_check.probe_port("127.0.0.1", port)
 
 

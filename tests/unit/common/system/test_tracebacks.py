@@ -4,15 +4,14 @@ import asyncio
 import json
 import os
 import queue
-import subprocess
-import sys
 import threading
 import traceback
 
 import pytest
 
+from tests.support.crash_log import assert_crash_is_logged
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
-from tests.unit.common.children.test_child_process import child, run_until
+from tests.support.supervised_child import make_supervisor, supervise_until
 from thirdvote.common.children import child_process
 from thirdvote.common.net.tcp import suppress_duplicate_close_errors
 from thirdvote.common.system import tracebacks
@@ -191,7 +190,7 @@ async def test_failed_callback_of_a_web_server_is_logged(entries):
 
 
 def test_subprocess_call_logs_its_traceback_once(tmp_path, monkeypatch, entries):
-    child(tmp_path, monkeypatch, "def inner(): 1 / 0\ndef outer(): inner()")
+    make_supervisor(tmp_path, monkeypatch, "def inner(): 1 / 0\ndef outer(): inner()")
     for _ in range(2):
         with pytest.raises(TransientError, match=r"failed: ZeroDivisionError: division by zero$"):
             child_process.call_in_subprocess("child_of_this_test:outer", timeout_s=60)
@@ -219,8 +218,8 @@ sys.exit(child_process.run_child("enrolment", None, run))
 
 
 def test_long_traceback_of_a_child_reaches_only_the_log(tmp_path, monkeypatch, entries):
-    supervisor, events = child(tmp_path, monkeypatch, CRASHING_CHILD)
-    run_until(supervisor, lambda: len(events) >= 2)
+    supervisor, events = make_supervisor(tmp_path, monkeypatch, CRASHING_CHILD)
+    supervise_until(supervisor, lambda: len(events) >= 2)
     text = "\n".join(entries[0].lines)
 
     assert text.startswith("ValueError: 0 ")
@@ -235,8 +234,8 @@ def test_malformed_traceback_of_a_child_is_ignored(tmp_path, monkeypatch, entrie
     valid = {"traceback": "a\x1b", "fingerprint": "1", "summary": "b\nc", "repeats": 0}
     lines = ['{"traceback": ', json.dumps(valid | {"repeats": float("inf")}), json.dumps(valid)]
     program = f"import sys\nprint(*{lines!r}, sep=chr(10), flush=True)\nsys.stdin.read()"
-    supervisor, _ = child(tmp_path, monkeypatch, program)
-    run_until(supervisor, lambda: entries)
+    supervisor, _ = make_supervisor(tmp_path, monkeypatch, program)
+    supervise_until(supervisor, lambda: entries)
 
     assert entries == [tracebacks.TracebackEntry("1", "b\\nc", ("a\\x1b",))]
 
@@ -247,15 +246,6 @@ from thirdvote.core.settings import Settings
 start._serve = lambda *arguments: 1 / 0
 start.serve(Settings(data=".", log_format="json"))
 """
-
-
-def assert_crash_is_logged(tmp_path, program, expected):
-    """Run `program`, and check that it logs tracebacks for the `expected` exception names."""
-    command = [sys.executable, "-c", program]
-    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
-    records = [json.loads(line) for line in result.stderr.splitlines() if line.startswith("{")]
-    assert [record["text"].partition(":")[0] for record in records] == expected
-    assert all(record["traceback"].startswith("Traceback") for record in records)
 
 
 def test_daemon_logs_the_exception_that_ends_it(tmp_path):

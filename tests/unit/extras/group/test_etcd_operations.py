@@ -7,14 +7,13 @@ from dataclasses import replace
 
 import pytest
 
+from tests.support.etcd_model import FIRST_CANDIDATE, GROUP, SECOND_CANDIDATE, run_operation
 from thirdvote.arbitrator.ledger_records import decode_records
 from thirdvote.core.settings.etcd_url import MAX_HOLD_S
 from thirdvote.extras.group import etcd_operations
 from thirdvote.extras.group.election import Leader
 from thirdvote.extras.group.etcd_operations import (
-    Candidate,
     ElectionResult,
-    Group,
     KeyValue,
     Put,
     Transaction,
@@ -22,32 +21,9 @@ from thirdvote.extras.group.etcd_operations import (
 from thirdvote.extras.group.signing import Signer
 from thirdvote.sim.etcd import Store
 
-GROUP = Group("default")
-FIRST = Candidate(GROUP, lease=11, lease_s=3, name="a", since="2026-01-01T00:00:00+00:00")
-SECOND = Candidate(GROUP, lease=22, lease_s=3, name="b", since="2026-01-01T00:00:01+00:00")
-
-
 SIGNER = Signer(b"ours")
-SIGNED_FIRST = replace(FIRST, signer=SIGNER)
-SIGNED_SECOND = replace(SECOND, signer=SIGNER)
-
-
-def run_operation(store, operation, stop_before=None):
-    """Execute an operation's requests against `store` and return its result.
-
-    With `stop_before`, return the request at that index instead of sending it.
-    """
-    response = None
-    count = 0
-    while True:
-        try:
-            request = next(operation) if response is None else operation.send(response)
-        except StopIteration as stop:
-            return stop.value
-        if count == stop_before:
-            return request
-        response = store.execute(request)
-        count += 1
+SIGNED_FIRST = replace(FIRST_CANDIDATE, signer=SIGNER)
+SIGNED_SECOND = replace(SECOND_CANDIDATE, signer=SIGNER)
 
 
 def campaign(store, candidate, **options):
@@ -81,26 +57,26 @@ def overwrite(store, name, value, lease=0):
 def test_one_of_two_candidates_is_elected():
     store = Store()
 
-    election = campaign(store, FIRST)
+    election = campaign(store, FIRST_CANDIDATE)
     assert isinstance(election, ElectionResult)
-    leader = Leader(election.term, FIRST.name, FIRST.since)
-    assert campaign(store, SECOND).leader == replace(leader, is_waiting=True)
+    leader = Leader(election.term, FIRST_CANDIDATE.name, FIRST_CANDIDATE.since)
+    assert campaign(store, SECOND_CANDIDATE).leader == replace(leader, is_waiting=True)
 
-    assert confirm(store, FIRST, election.term, leads=True)
-    assert campaign(store, SECOND).leader == leader
+    assert confirm(store, FIRST_CANDIDATE, election.term, leads=True)
+    assert campaign(store, SECOND_CANDIDATE).leader == leader
 
 
 def test_first_election_is_not_orderly():
-    assert not campaign(Store(), FIRST).is_clean_handover
+    assert not campaign(Store(), FIRST_CANDIDATE).is_clean_handover
 
 
 def test_orderly_shutdown_applies_only_to_next_leader():
     store = Store()
-    lead_and_resign(store, FIRST)
+    lead_and_resign(store, FIRST_CANDIDATE)
 
-    second_election = campaign(store, SECOND)
-    store.end_lease(SECOND.lease)
-    third_election = campaign(store, FIRST)
+    second_election = campaign(store, SECOND_CANDIDATE)
+    store.end_lease(SECOND_CANDIDATE.lease)
+    third_election = campaign(store, FIRST_CANDIDATE)
 
     assert second_election.is_clean_handover
     assert not third_election.is_clean_handover
@@ -108,8 +84,8 @@ def test_orderly_shutdown_applies_only_to_next_leader():
 
 def test_orderly_shutdown_in_outdated_store_is_ignored():
     store = Store()
-    lead_and_resign(store, FIRST)
-    ahead_of_store = replace(SECOND, since="", highest_revision=1_000)
+    lead_and_resign(store, FIRST_CANDIDATE)
+    ahead_of_store = replace(SECOND_CANDIDATE, since="", highest_revision=1_000)
 
     election = campaign(store, ahead_of_store)
 
@@ -130,13 +106,15 @@ def test_silent_marker_requires_signature():
     assert election.predecessor.name == "a"
 
     # A replayed marker is ignored.
-    store.end_lease(SECOND.lease)
+    store.end_lease(SECOND_CANDIDATE.lease)
     overwrite(store, "silent", old_marker)
     election = campaign(store, SIGNED_FIRST)
     assert not election.is_clean_handover
 
     # So is an unsigned one.
-    run_operation(store, etcd_operations.resign(FIRST, election.term, is_clean_handover=True))
+    run_operation(
+        store, etcd_operations.resign(FIRST_CANDIDATE, election.term, is_clean_handover=True)
+    )
     election = campaign(store, SIGNED_SECOND)
     assert not election.is_clean_handover
 
@@ -147,7 +125,7 @@ def test_leader_name_is_signed():
     assert campaign(store, SIGNED_SECOND).leader.name == "a"
 
     forged = store.keys[GROUP.key("leader")].value.replace(b'"a"', b'"evil"')
-    overwrite(store, "leader", forged, FIRST.lease)
+    overwrite(store, "leader", forged, FIRST_CANDIDATE.lease)
     assert campaign(store, SIGNED_SECOND).leader.name == "evil (without proof)"
 
     # The next renewal repairs the key.
@@ -158,8 +136,8 @@ def test_leader_name_is_signed():
 def test_next_leader_learns_previous_hold_time():
     """This holds even if another member was elected in between and lost before voting."""
     store = Store()
-    long_hold = replace(FIRST, hold_s=60.0)
-    short_hold = replace(SECOND, hold_s=2.0)
+    long_hold = replace(FIRST_CANDIDATE, hold_s=60.0)
+    short_hold = replace(SECOND_CANDIDATE, hold_s=2.0)
     term = campaign(store, long_hold).term
     assert confirm(store, long_hold, term, leads=True)
     store.end_lease(long_hold.lease)
@@ -193,7 +171,7 @@ def test_invalid_hold_time_defaults_to_maximum(text):
     store = Store()
     overwrite(store, "hold", text)
 
-    assert campaign(store, FIRST).hold_s == MAX_HOLD_S == 60.0
+    assert campaign(store, FIRST_CANDIDATE).hold_s == MAX_HOLD_S == 60.0
 
 
 def test_hold_time_requires_signature():
@@ -235,55 +213,57 @@ def test_each_renewal_writes_new_mark_visible_to_others():
     assert 0 < first_mark < second_mark
     assert second_mark == hold.mod_revision
 
-    store.end_lease(FIRST.lease)
+    store.end_lease(FIRST_CANDIDATE.lease)
     assert campaign(store, SIGNED_SECOND).confirmation_revision == second_mark
 
 
 def test_leader_without_renewal_mark_reports_zero():
     """Versions before 0.3.0 write no mark, and the previous leader's is still in etcd."""
     store = Store()
-    term = campaign(store, FIRST).term
-    assert confirm(store, FIRST, term, leads=True)
-    store.end_lease(FIRST.lease)
+    term = campaign(store, FIRST_CANDIDATE).term
+    assert confirm(store, FIRST_CANDIDATE, term, leads=True)
+    store.end_lease(FIRST_CANDIDATE.lease)
 
-    overwrite(store, "leader", FIRST.leader_value())
+    overwrite(store, "leader", FIRST_CANDIDATE.leader_value())
 
-    assert campaign(store, SECOND).confirmation_revision == 0
+    assert campaign(store, SECOND_CANDIDATE).confirmation_revision == 0
 
 
 def test_winner_with_lost_response_finds_key_and_waits():
     store = Store()
-    lead_and_resign(store, SECOND)
-    lost_response = campaign(store, FIRST)
+    lead_and_resign(store, SECOND_CANDIDATE)
+    lost_response = campaign(store, FIRST_CANDIDATE)
 
-    retried = campaign(store, FIRST)
+    retried = campaign(store, FIRST_CANDIDATE)
 
     assert retried == ElectionResult(lost_response.term, is_clean_handover=False)
 
 
 def test_late_resignation_does_not_affect_next_leader():
     store = Store()
-    first_term = campaign(store, FIRST).term
-    resignation = etcd_operations.resign(FIRST, first_term, is_clean_handover=True)
+    first_term = campaign(store, FIRST_CANDIDATE).term
+    resignation = etcd_operations.resign(FIRST_CANDIDATE, first_term, is_clean_handover=True)
     late_request = run_operation(store, resignation, stop_before=0)
-    store.end_lease(FIRST.lease)
-    second_term = campaign(store, SECOND).term
+    store.end_lease(FIRST_CANDIDATE.lease)
+    second_term = campaign(store, SECOND_CANDIDATE).term
 
     store.execute(late_request)
 
-    assert confirm(store, SECOND, second_term)
-    assert not confirm(store, FIRST, first_term)
+    assert confirm(store, SECOND_CANDIDATE, second_term)
+    assert not confirm(store, FIRST_CANDIDATE, first_term)
 
 
 def test_only_closing_member_reopens_restored_group():
     store = Store()
-    closer = replace(FIRST, id="1")
+    closer = replace(FIRST_CANDIDATE, id="1")
     term = lead_and_close_group(store, closer)
     store.end_lease(closer.lease)
-    assert campaign(store, SECOND).leader == Leader(term, "a", FIRST.since, id="1", has_left=True)
+    assert campaign(store, SECOND_CANDIDATE).leader == Leader(
+        term, "a", FIRST_CANDIDATE.since, id="1", has_left=True
+    )
 
     # Another member may have closed a group with the same term in another etcd.
-    snapshot = campaign(store, replace(SECOND, id="2"), closed_term=term)
+    snapshot = campaign(store, replace(SECOND_CANDIDATE, id="2"), closed_term=term)
     assert snapshot.leader.has_left
 
     election = campaign(store, closer, closed_term=term)
@@ -296,9 +276,9 @@ def test_only_closing_member_reopens_restored_group():
 def test_renamed_arbitrator_reopens_group(new_id, closed_as):
     """A container is renamed by each settings change. A restore also changes the ID."""
     store = Store()
-    standalone = replace(FIRST, id="1", name=f"a{etcd_operations.STANDALONE_SUFFIX}")
+    standalone = replace(FIRST_CANDIDATE, id="1", name=f"a{etcd_operations.STANDALONE_SUFFIX}")
     term = lead_and_close_group(store, standalone)
-    renamed = replace(FIRST, id=new_id, name="b")
+    renamed = replace(FIRST_CANDIDATE, id=new_id, name="b")
 
     election = campaign(store, renamed, closed_term=term, closed_as=closed_as)
 
@@ -308,9 +288,9 @@ def test_renamed_arbitrator_reopens_group(new_id, closed_as):
 def test_member_that_closed_group_reopens_without_wait():
     """No other arbitrator has voted since the group was closed."""
     store = Store()
-    term = lead_and_close_group(store, FIRST)
+    term = lead_and_close_group(store, FIRST_CANDIDATE)
 
-    election = campaign(store, replace(FIRST, lease=33), closed_term=term)
+    election = campaign(store, replace(FIRST_CANDIDATE, lease=33), closed_term=term)
 
     assert election.is_clean_handover
     assert election.term > term
@@ -319,9 +299,9 @@ def test_member_that_closed_group_reopens_without_wait():
 def test_group_closed_by_older_version_is_reopened():
     """The older version writes no ID."""
     store = Store()
-    term = lead_and_close_group(store, FIRST)
+    term = lead_and_close_group(store, FIRST_CANDIDATE)
 
-    election = campaign(store, replace(FIRST, id="1"), closed_term=term)
+    election = campaign(store, replace(FIRST_CANDIDATE, id="1"), closed_term=term)
 
     assert isinstance(election, ElectionResult)
 
@@ -329,7 +309,7 @@ def test_group_closed_by_older_version_is_reopened():
 @pytest.mark.parametrize("text", [b"", b"[]", b"{}", b'{"name": 1}', b"\xff"])
 def test_malformed_leader_key_still_counts_as_leader(text):
     store = Store()
-    campaign(store, FIRST)
+    campaign(store, FIRST_CANDIDATE)
     key = store.keys[GROUP.key("leader")]
     malformed = KeyValue(key.key, text, key.create_revision, key.mod_revision, key.lease)
 

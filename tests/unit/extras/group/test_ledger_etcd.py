@@ -2,8 +2,8 @@
 
 import pytest
 
+from tests.support.samples.ledgers import NODE_1_RECORD, WEB
 from tests.unit.extras.group.fake_etcd import GROUP, URL
-from tests.unit.extras.group.test_ledger_move import RECORD, WEB
 from thirdvote.arbitrator.ledger_file import LedgerError
 from thirdvote.core.settings import GROUP_KEY_FILE
 from thirdvote.core.settings.etcd_url import parse_etcd_url
@@ -32,7 +32,7 @@ def ledger(create_ledger, tmp_path):
     (tmp_path / GROUP_KEY_FILE).write_text("ours" * 11)
     ledger = create_ledger()
     ledger.open()
-    ledger.write({WEB: RECORD})
+    ledger.write({WEB: NODE_1_RECORD})
     ledger.mark_complete()
     return ledger
 
@@ -47,7 +47,7 @@ def test_complete_ledger_is_trusted(ledger, create_ledger):
 
     loaded = reopened.open()
 
-    assert loaded.records == {WEB: RECORD}
+    assert loaded.records == {WEB: NODE_1_RECORD}
     assert not loaded.incomplete_reason
     assert reopened.record_count == 1
 

@@ -8,12 +8,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.support.etcd_model import run_operation
+from tests.support.samples.ledgers import NODE_1_RECORD, WEB
 from tests.unit.extras.group.fake_etcd import GROUP, URL
-from tests.unit.extras.group.test_etcd_operations import run_operation
 from thirdvote.arbitrator.ledger_file import LedgerFile
 from thirdvote.core.settings import LEDGER_FILE
 from thirdvote.core.settings.etcd_url import parse_etcd_url
-from thirdvote.core.voting.interface import ClusterRecord, HolderRecord
 from thirdvote.errors import UserError
 from thirdvote.extras.group import etcd_operations, leaving, membership
 from thirdvote.extras.group.etcd import EtcdClient, EtcdError
@@ -22,15 +22,7 @@ from thirdvote.extras.group.leaving import leave_group, rejoin_group
 from thirdvote.extras.group.ledger_etcd import EtcdLedger
 from thirdvote.extras.group.membership import GroupMembership, HighestRevision
 from thirdvote.sim.etcd import Store
-from thirdvote.types import Algorithm, ClusterName, NodeId
 
-WEB = ClusterName(b"web")
-RECORD = ClusterRecord(
-    Algorithm.FFSPLIT,
-    partition=frozenset({NodeId(1)}),
-    holders=(HolderRecord(NodeId(1), heartbeat_ms=8_000),),
-    nodes=2,
-)
 CANDIDATE = Candidate(GROUP, lease=11, lease_s=30, name="a", since="")
 
 
@@ -66,11 +58,11 @@ def become_leader(client, data):
 
 def test_records_move_to_etcd_and_back(fake_etcd, tmp_path):
     """After each move the ledger is incomplete, so clusters without a record wait."""
-    write_local_ledger(tmp_path / LEDGER_FILE, {WEB: RECORD})
+    write_local_ledger(tmp_path / LEDGER_FILE, {WEB: NODE_1_RECORD})
     term, ledger = become_leader(fake_etcd, tmp_path)
 
     loaded = ledger.open()
-    assert loaded.records == {WEB: RECORD}
+    assert loaded.records == {WEB: NODE_1_RECORD}
     assert loaded.incomplete_reason
     assert loaded.already_reported
     assert "with the records of 1 cluster. The earlier ledger is" in loaded.log_message
@@ -81,7 +73,7 @@ def test_records_move_to_etcd_and_back(fake_etcd, tmp_path):
     assert "with the records of 1 cluster from etcd" in message
 
     loaded = LedgerFile(tmp_path / LEDGER_FILE).open()
-    assert loaded.records == {WEB: RECORD}
+    assert loaded.records == {WEB: NODE_1_RECORD}
     assert loaded.incomplete_reason
     assert loaded.already_reported
 
@@ -90,8 +82,8 @@ def test_records_are_discarded_if_two_ledgers_exist(fake_etcd, tmp_path):
     """Either ledger may lack the other's latest votes, as after an interrupted move."""
     _, ledger = become_leader(fake_etcd, tmp_path)
     ledger.open()
-    ledger.write({WEB: RECORD})
-    write_local_ledger(tmp_path / LEDGER_FILE, {WEB: RECORD})
+    ledger.write({WEB: NODE_1_RECORD})
+    write_local_ledger(tmp_path / LEDGER_FILE, {WEB: NODE_1_RECORD})
 
     loaded = ledger.open()
 
@@ -166,7 +158,7 @@ def test_member_does_not_leave_if_deposed_while_waiting(memory_etcd, member_data
 
 
 def test_leaving_without_etcd_discards_old_local_ledger(memory_etcd, member_data):
-    write_local_ledger(member_data / LEDGER_FILE, {WEB: RECORD})
+    write_local_ledger(member_data / LEDGER_FILE, {WEB: NODE_1_RECORD})
     memory_etcd.error = EtcdError("etcd is down")
 
     assert "a new one begins: etcd is down" in leave_group(member_data)

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.unit.extras.group.test_etcd_operations import run_operation
+from tests.support.etcd_model import run_operation
 from thirdvote.core.settings import LEDGER_FILE, Settings
 from thirdvote.errors import UserError
 from thirdvote.extras.group import member

@@ -21,9 +21,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from tests.support.crash_injection import run_until_crash
+from tests.support.etcd_model import run_operation
 from tests.support.hypothesis_examples import scale_examples
 from tests.support.samples.certificate_requests import make_csr
-from tests.unit.extras.group.test_etcd_operations import run_operation
 from thirdvote.cli import rotate_keys
 from thirdvote.common.backup import archive, restore
 from thirdvote.common.certificates import (

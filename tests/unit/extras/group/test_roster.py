@@ -17,8 +17,8 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.support.etcd_model import run_operation
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
-from tests.unit.extras.group.test_etcd_operations import run_operation
 from thirdvote.api.group import ArbitratorState
 from thirdvote.core.settings import Settings
 from thirdvote.core.settings.etcd_url import parse_etcd_url

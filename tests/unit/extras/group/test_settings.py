@@ -1,6 +1,6 @@
 """The settings of commands on a member of a group."""
 
-from tests.unit.cli.test_settings import assert_sudo_is_suggested
+from tests.support.cli_checks import assert_sudo_is_suggested
 from thirdvote.cli.settings import load
 from thirdvote.core.settings.etcd_url import parse_etcd_url
 from thirdvote.extras.group import membership

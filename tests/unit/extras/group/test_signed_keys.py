@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.unit.extras.group.test_etcd_operations import FIRST, GROUP, SECOND, run_operation
+from tests.support.etcd_model import FIRST_CANDIDATE, GROUP, SECOND_CANDIDATE, run_operation
 from thirdvote.extras.group import etcd_operations
 from thirdvote.extras.group.etcd_operations import Delete, Put, Range, Transaction
 from thirdvote.extras.group.signed_keys import ForeignWriteError, SignatureStatus, SignedKeys
@@ -31,8 +31,8 @@ def store():
 
 @pytest.fixture
 def term(store):
-    """Elect the candidate `FIRST`, and return its term."""
-    return run_operation(store, etcd_operations.campaign(FIRST)).term
+    """Elect the candidate `FIRST_CANDIDATE`, and return its term."""
+    return run_operation(store, etcd_operations.campaign(FIRST_CANDIDATE)).term
 
 
 def write_ledger(store, term, **records):
@@ -105,7 +105,7 @@ ALL_KEYS = [SIGNATURE_KEY, WEB, MAIL]
 def test_no_mix_of_earlier_values_is_trusted(writes, data):
     """An attacker who recorded every value may replay any of them, in any order."""
     store = Store()
-    ledger = make_keys(run_operation(store, etcd_operations.campaign(FIRST)).term)
+    ledger = make_keys(run_operation(store, etcd_operations.campaign(FIRST_CANDIDATE)).term)
     run_operation(store, ledger.read())
     recorded = {name: {None} for name in ALL_KEYS}
     for write in writes:
@@ -171,8 +171,8 @@ def test_new_group_key_signs_existing_values(store, term):
 
 def test_deposed_leader_writes_nothing(store, term):
     ledger = write_ledger(store, term, web=b"1")
-    store.end_lease(FIRST.lease)
-    run_operation(store, etcd_operations.campaign(SECOND))
+    store.end_lease(FIRST_CANDIDATE.lease)
+    run_operation(store, etcd_operations.campaign(SECOND_CANDIDATE))
     assert not run_operation(store, ledger.write({WEB: b"2"}))
     assert read(store).values == {WEB: b"1"}
 

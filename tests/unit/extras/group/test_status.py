@@ -1,16 +1,15 @@
 """`thirdvote status` on a member of a group."""
 
-from tests.support.fakes.control_socket import fake_control_socket
+from tests.support import cli_fixtures
+from tests.support.fakes.control_socket import CONNECTED_STORY, fake_control_socket
 from tests.support.samples.groups import make_isolated_standby, with_third_arbitrator
-from tests.unit.cli import test_status
-from tests.unit.cli.test_status import CONNECTED_STORY
 from thirdvote.api.codec import to_json
 from thirdvote.cli.main import main
 
 # `arbitrator` is the control socket of a fake standby. `status` returns the command's output for
 # a fake arbitrator with the given status fields.
-arbitrator = test_status.arbitrator
-status = test_status.status
+arbitrator = cli_fixtures.fake_standby
+status = cli_fixtures.status
 
 
 def run_status(control, *options):

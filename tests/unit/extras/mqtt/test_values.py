@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 import pytest
 from hypothesis import given
 
-from tests.properties.test_health_consistency import (
+from tests.support.samples.cluster_health import (
     CLI_ONLY_FINDINGS,
     TIMESTAMP,
     connected_clusters,

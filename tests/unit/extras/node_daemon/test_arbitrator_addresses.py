@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from tests.unit.extras.node_daemon.test_core import (
+from tests.support.fakes.daemon_harness import (
     LEASE,
     LOCAL_NODE,
     NEW_RING,
-    Harness,
-    make_settings,
+    DaemonHarness,
+    make_device_settings,
 )
 from thirdvote.core.protocol.client_rules import DisconnectCause
 from thirdvote.core.protocol.messages import SetOptionReply
@@ -33,7 +33,7 @@ from thirdvote.extras.node_daemon.core_interface import (
 from thirdvote.types import LogLevel, Vote
 
 KNOWN_ADDRESSES = ("a:5403", "b:5403")
-LONG_LEASE = make_settings(lease=replace(LEASE, lease_ms=15_000))
+LONG_LEASE = make_device_settings(lease=replace(LEASE, lease_ms=15_000))
 
 
 def refuse_connection(harness):
@@ -98,7 +98,7 @@ def test_silent_address_periodically_gets_longer_timeout():
 
 
 def test_addresses_are_accepted_only_over_tls():
-    harness = Harness().acquire_vote()
+    harness = DaemonHarness().acquire_vote()
     announcement = SetOptionReply(sequence_number=3, arbitrators=KNOWN_ADDRESSES)
     harness.receive(announcement)
     assert not harness.get_effects(SaveAddresses)
@@ -112,7 +112,7 @@ def test_addresses_are_accepted_only_over_tls():
 
 
 def test_other_addresses_are_tried_at_once_on_disconnect():
-    harness = Harness(known=KNOWN_ADDRESSES).acquire_vote()
+    harness = DaemonHarness(known=KNOWN_ADDRESSES).acquire_vote()
 
     harness.lose_connection()
     assert dialled_addresses(harness.effects) == ["a:5403"]
@@ -135,7 +135,7 @@ def test_other_addresses_are_tried_at_once_on_disconnect():
 
 
 def test_rejected_certificate_causes_backoff():
-    harness = Harness(known=KNOWN_ADDRESSES)
+    harness = DaemonHarness(known=KNOWN_ADDRESSES)
 
     for _ in range(8):
         harness.step(ConnectResult(harness.connection))
@@ -150,7 +150,7 @@ def test_rejected_certificate_causes_backoff():
 
 
 def test_silent_address_costs_half_a_second_but_no_vote():
-    harness = Harness(LONG_LEASE, known=KNOWN_ADDRESSES).acquire_vote()
+    harness = DaemonHarness(LONG_LEASE, known=KNOWN_ADDRESSES).acquire_vote()
     harness.lose_connection()
     harness.wait(CONNECT_TIMEOUT_S - 0.01)
     assert not dialled_addresses(harness.effects)
@@ -166,7 +166,7 @@ def test_silent_address_costs_half_a_second_but_no_vote():
 
 def test_silent_connection_stays_open_until_lease_ends():
     """Closing the connection would tell the arbitrator that the vote ends earlier."""
-    harness = Harness(LONG_LEASE, known=KNOWN_ADDRESSES).acquire_vote()
+    harness = DaemonHarness(LONG_LEASE, known=KNOWN_ADDRESSES).acquire_vote()
     lease_end = harness.daemon.vote_caster.lease_until
     assert harness.wait_for(Disconnect) < 11.0
     (disconnect,) = harness.get_effects(Disconnect)
@@ -177,7 +177,7 @@ def test_silent_connection_stays_open_until_lease_ends():
 
 
 def test_new_ring_drops_vote_while_disconnected():
-    harness = Harness(LONG_LEASE, known=KNOWN_ADDRESSES).acquire_vote()
+    harness = DaemonHarness(LONG_LEASE, known=KNOWN_ADDRESSES).acquire_vote()
     harness.lose_connection()
     harness.step(RingChanged(NEW_RING, LOCAL_NODE))
     assert harness.polls()[-1] == (NEW_RING, False)

@@ -4,25 +4,26 @@ from dataclasses import replace
 
 import pytest
 
-from thirdvote.common.qdevice.settings import DeviceSettings, HeuristicsMode, HeuristicsSettings
+from tests.support.fakes.daemon_harness import (
+    BOTH_NODES,
+    FIRST_RING,
+    LEASE,
+    LOCAL_NODE,
+    NEW_RING,
+    QUORUM,
+    DaemonHarness,
+    filter_by_type,
+    make_device_settings,
+)
+from thirdvote.common.qdevice.settings import HeuristicsMode, HeuristicsSettings
 from thirdvote.core.protocol.client_rules import DisconnectCause
-from thirdvote.core.protocol.client_session import CorosyncState, NodeIdentity
-from thirdvote.core.protocol.codec import Frame, FrameReader, decode, encode
 from thirdvote.core.protocol.messages import (
-    STOCK_OPTIONS,
     AskForVote,
     AskForVoteReply,
-    EchoReply,
-    EchoRequest,
     HeuristicsChange,
     Init,
-    InitReply,
-    MessageType,
     NodeList,
     NodeListReply,
-    OptionType,
-    PreinitReply,
-    VoteInfo,
     VoteInfoReply,
 )
 from thirdvote.extras.node_daemon.core import (
@@ -30,7 +31,6 @@ from thirdvote.extras.node_daemon.core import (
     REJECTED_BACKOFF_S,
     SYNC_DEADLINE_RATIO,
     HeuristicsTrigger,
-    QdeviceStateMachine,
 )
 from thirdvote.extras.node_daemon.core_interface import (
     ConfigChanged,
@@ -45,36 +45,21 @@ from thirdvote.extras.node_daemon.core_interface import (
     Received,
     RingChanged,
     RunHeuristics,
-    Send,
     SetTimeouts,
     Stop,
-    TimerExpired,
     Unregister,
 )
 from thirdvote.types import (
     Algorithm,
-    ClusterName,
     Heuristics,
-    Lease,
     LogLevel,
     NodeId,
     NodeInfo,
     NodeListType,
-    NodeState,
-    RingId,
-    TieBreaker,
-    TieBreakerMode,
     TlsSupport,
     Vote,
 )
 
-FIRST_RING = RingId(NodeId(1), 5)
-NEW_RING = RingId(NodeId(1), 9)
-BOTH_NODES = (NodeInfo(NodeId(1)), NodeInfo(NodeId(2)))
-LOCAL_NODE = BOTH_NODES[:1]
-QUORUM = (NodeInfo(NodeId(2), state=NodeState.MEMBER), NodeInfo(NodeId(1), state=NodeState.MEMBER))
-LEASE = Lease(lease_ms=1_000, timeout_ms=500, sync_timeout_ms=1_000)
-MAX_MESSAGE_BYTES = 32_768
 # Corosync's timeouts for the device, without and with a lease.
 DEFAULT_TIMEOUTS = SetTimeouts(timeout_ms=10_000, sync_timeout_ms=30_000)
 LEASE_TIMEOUTS = SetTimeouts(LEASE.timeout_ms, LEASE.sync_timeout_ms)
@@ -85,185 +70,11 @@ HEURISTICS = HeuristicsSettings(
 )
 
 
-def make_settings(**changes):
-    """Return device settings. Each change applies to them or to the node's identity."""
-    identity = NodeIdentity(
-        ClusterName(b"c"),
-        NodeId(1),
-        Algorithm.FFSPLIT,
-        TieBreaker(TieBreakerMode.LOWEST),
-        tls=TlsSupport.UNSUPPORTED,
-        lease=LEASE,
-    )
-    device_changes = {
-        name: changes.pop(name)
-        for name in list(changes)
-        if name in ("heuristics", "wait_for_all", "timeout_ms")
-    }
-    return DeviceSettings(replace(identity, **changes), "192.0.2.20", **device_changes)
-
-
-SETTINGS_WITH_HEURISTICS = make_settings(heuristics=HEURISTICS, uses_heuristics=True)
-
-
-def filter_by_type(kind, items):
-    return [item for item in items if isinstance(item, kind)]
-
-
-class Harness:
-    """A real daemon state machine, with a fake arbitrator that the test controls.
-
-    `effects`, and the methods that inspect them, cover only the latest step or wait.
-    """
-
-    def __init__(self, device_settings=None, jitter=0.5, known=()):
-        self.now = 100.0
-        self.daemon = QdeviceStateMachine(
-            device_settings or make_settings(),
-            CorosyncState(
-                FIRST_RING,
-                config=BOTH_NODES,
-                members=BOTH_NODES,
-                quorum=QUORUM,
-                quorate=True,
-                config_version=1,
-            ),
-            lambda: jitter,
-            known,
-        )
-        self.connection = 0
-        self.effects = []
-        self._sent = []
-        self._echoes = []
-        self._reader = FrameReader(MAX_MESSAGE_BYTES)
-        self._record(self.daemon.start(self.now))
-
-    def step(self, event, after=0.0):
-        self.now += after
-        self._record(self.daemon.step(event, self.now))
-        deadline = self.daemon.deadline()
-        assert deadline is None or deadline >= self.now
-        return self.effects
-
-    def wait(self, seconds):
-        """Advance the clock and return all effects."""
-        end = self.now + seconds
-        effects = []
-        steps = 0
-        while (deadline := self.daemon.deadline()) is not None and deadline <= end:
-            self.now = deadline
-            steps += 1
-            assert steps < 1_000, "the daemon's deadline does not advance"
-            effects += self.daemon.step(TimerExpired(), self.now)
-        self.now = end
-        self._record(effects)
-        return effects
-
-    def wait_for(self, kind):
-        """Advance the clock until an effect of this kind occurs; return the elapsed seconds."""
-        started_at = self.now
-        while not self.get_effects(kind):
-            deadline = self.daemon.deadline()
-            assert deadline is not None
-            self.wait(deadline - self.now)
-        return self.now - started_at
-
-    def _record(self, effects):
-        self.effects = effects
-        self._sent = []
-        for effect in effects:
-            if isinstance(effect, Connect):
-                self.connection = effect.connection
-                self._reader = FrameReader(MAX_MESSAGE_BYTES)
-                self._echoes = []
-            if isinstance(effect, Send):
-                self._reader.feed(effect.data)
-        while isinstance(frame := self._reader.next_frame(), Frame):
-            message = decode(frame.type, frame.body)
-            self._sent.append(message)
-            if isinstance(message, EchoRequest):
-                self._echoes.append(message)
-
-    def sent(self):
-        return self._sent
-
-    def sent_types(self):
-        return [type(message) for message in self._sent]
-
-    def polled_votes(self):
-        return [poll.cast_vote for poll in self.get_effects(Poll)]
-
-    def polls(self):
-        """Return what was passed to Corosync, as pairs of (ring ID, whether the vote is cast)."""
-        return [(poll.ring_id, poll.cast_vote) for poll in self.get_effects(Poll)]
-
-    def get_effects(self, kind):
-        return filter_by_type(kind, self.effects)
-
-    def has_logged(self, level, text):
-        return any(
-            isinstance(effect, EmitEvent) and effect.level is level and text in effect.text
-            for effect in self.effects
-        )
-
-    def receive(self, message, after=0.0):
-        return self.step(Received(self.connection, encode(message)), after)
-
-    def exchange_preinit(self):
-        """Accept the connection, and reply that TLS is unsupported."""
-        self.step(ConnectResult(self.connection))
-        (preinit,) = self.sent()
-        reply = PreinitReply(
-            preinit.sequence_number,
-            tls_supported=TlsSupport.UNSUPPORTED,
-            client_certificate_required=False,
-        )
-        self.receive(reply)
-
-    def lose_connection(self, reason="gone"):
-        self.step(ConnectionLost(self.connection, DisconnectCause.END_OF_STREAM, reason))
-
-    def connect(self, leased=False):
-        """Complete the handshake, after which the daemon reports its state."""
-        self.exchange_preinit()
-        (init,) = self.sent()
-        group_options = (OptionType.ARBITRATOR,) if self.daemon.addresses.known else ()
-        extra_options = (*group_options, OptionType.LEASE) if leased else ()
-        self.receive(
-            InitReply(
-                error_code=0,
-                supported_messages=tuple(MessageType),
-                supported_options=(*STOCK_OPTIONS, *extra_options),
-                sequence_number=init.sequence_number,
-                maximum_request_size=MAX_MESSAGE_BYTES,
-                maximum_reply_size=MAX_MESSAGE_BYTES,
-                supported_algorithms=tuple(Algorithm),
-            )
-        )
-
-    def vote(self, vote, ring_id=FIRST_RING):
-        """Send a vote from the arbitrator."""
-        self.receive(VoteInfo(1, vote=vote, ring_id=ring_id))
-
-    def answer_echoes(self):
-        """Reply to all pending echoes and return the messages that the daemon sends in turn."""
-        sent = []
-        while self._echoes:
-            echo = self._echoes.pop(0)
-            self.receive(EchoReply(echo.body, echo.sequence_number))
-            sent += self._sent
-        return sent
-
-    def acquire_vote(self, leased=True):
-        """Connect and obtain the vote, with a fresh lease."""
-        self.connect(leased)
-        self.answer_echoes()
-        self.vote(Vote.ACK)
-        return self
+SETTINGS_WITH_HEURISTICS = make_device_settings(heuristics=HEURISTICS, uses_heuristics=True)
 
 
 def test_node_reports_state_after_connecting():
-    harness = Harness()
+    harness = DaemonHarness()
     assert harness.get_effects(Connect) == [Connect(connection=1)]
 
     harness.connect()
@@ -276,7 +87,7 @@ def test_node_reports_state_after_connecting():
 
 @pytest.mark.parametrize(("vote", "cast"), [(Vote.ACK, True), (Vote.NACK, False)])
 def test_vote_is_polled_immediately_and_repeated(vote, cast):
-    harness = Harness()
+    harness = DaemonHarness()
     harness.connect()
     harness.vote(vote)
     assert harness.polls() == [(FIRST_RING, cast)]
@@ -291,7 +102,7 @@ def test_vote_is_polled_immediately_and_repeated(vote, cast):
 
 @pytest.mark.parametrize("vote", [Vote.NO_CHANGE, Vote.WAIT_FOR_REPLY, Vote.ASK_LATER])
 def test_undecided_votes_cause_no_poll(vote):
-    harness = Harness()
+    harness = DaemonHarness()
     harness.connect()
     harness.vote(vote)
     assert harness.polls() == []
@@ -299,7 +110,7 @@ def test_undecided_votes_cause_no_poll(vote):
 
 
 def test_vote_change_is_logged_once():
-    harness = Harness()
+    harness = DaemonHarness()
     harness.connect()
     harness.vote(Vote.ACK)
     assert harness.has_logged(LogLevel.INFO, "casts the arbitrator's vote for nodes 1, 2")
@@ -318,7 +129,7 @@ def test_vote_change_is_logged_once():
 
 
 def test_vote_for_other_ring_is_ignored():
-    harness = Harness()
+    harness = DaemonHarness()
     harness.connect()
     harness.vote(Vote.ACK, NEW_RING)
     assert harness.polls() == []
@@ -326,7 +137,7 @@ def test_vote_for_other_ring_is_ignored():
 
 
 def test_new_ring_is_reported_and_needs_new_vote():
-    harness = Harness()
+    harness = DaemonHarness()
     harness.connect()
     harness.vote(Vote.ACK)
 
@@ -349,7 +160,7 @@ def test_new_ring_is_reported_and_needs_new_vote():
 
 
 def test_quorum_change_is_reported():
-    harness = Harness()
+    harness = DaemonHarness()
     harness.connect()
 
     harness.step(QuorumChanged(quorate=True, nodes=QUORUM))
@@ -359,12 +170,12 @@ def test_quorum_change_is_reported():
 
 
 def test_configuration_change_is_reported():
-    harness = Harness()
+    harness = DaemonHarness()
     harness.connect()
     harness.step(QuorumChanged(quorate=True, nodes=QUORUM))
     three_nodes = (*BOTH_NODES, NodeInfo(NodeId(3)))
 
-    harness.step(ConfigChanged(make_settings(), three_nodes, version=2))
+    harness.step(ConfigChanged(make_device_settings(), three_nodes, version=2))
 
     (report,) = harness.sent()
     assert isinstance(report, NodeList)
@@ -374,16 +185,16 @@ def test_configuration_change_is_reported():
 
 
 def test_reload_sets_timeouts_again():
-    harness = Harness().acquire_vote()
-    harness.step(ConfigChanged(make_settings(), BOTH_NODES, version=1))
+    harness = DaemonHarness().acquire_vote()
+    harness.step(ConfigChanged(make_device_settings(), BOTH_NODES, version=1))
     assert harness.sent() == []
     assert harness.get_effects(SetTimeouts) == [LEASE_TIMEOUTS]
     assert harness.polls() == [(FIRST_RING, True)]
 
 
 def test_node_rename_keeps_vote_while_disconnected():
-    settings = make_settings(algorithm=Algorithm.TWO_NODE_LMS)
-    harness = Harness(settings).acquire_vote(leased=False)
+    settings = make_device_settings(algorithm=Algorithm.TWO_NODE_LMS)
+    harness = DaemonHarness(settings).acquire_vote(leased=False)
     harness.lose_connection("test")
 
     harness.step(ConfigChanged(settings, BOTH_NODES, version=1, names=((NodeId(1), "pve1"),)))
@@ -396,8 +207,10 @@ def test_node_rename_keeps_vote_while_disconnected():
 
 
 def test_new_connection_settings_need_restart():
-    harness = Harness().acquire_vote()
-    harness.step(ConfigChanged(replace(make_settings(), host="192.0.2.21"), BOTH_NODES, version=2))
+    harness = DaemonHarness().acquire_vote()
+    harness.step(
+        ConfigChanged(replace(make_device_settings(), host="192.0.2.21"), BOTH_NODES, version=2)
+    )
     assert harness.has_logged(LogLevel.WARNING, "restart this daemon")
     assert harness.get_effects(Disconnect) == []
     assert harness.daemon.vote_caster.casts_vote
@@ -406,15 +219,15 @@ def test_new_connection_settings_need_restart():
 @pytest.mark.parametrize(
     ("device_settings", "casts"),
     [
-        (make_settings(lease=None), False),
-        (make_settings(algorithm=Algorithm.LMS, lease=None), False),
-        (make_settings(algorithm=Algorithm.LMS, lease=None, wait_for_all=True), True),
-        (make_settings(algorithm=Algorithm.TWO_NODE_LMS, lease=None), True),
+        (make_device_settings(lease=None), False),
+        (make_device_settings(algorithm=Algorithm.LMS, lease=None), False),
+        (make_device_settings(algorithm=Algorithm.LMS, lease=None, wait_for_all=True), True),
+        (make_device_settings(algorithm=Algorithm.TWO_NODE_LMS, lease=None), True),
     ],
     ids=["ffsplit", "lms", "lms with wait_for_all", "2nodelms"],
 )
 def test_some_algorithms_keep_vote_while_disconnected(device_settings, casts):
-    harness = Harness(device_settings)
+    harness = DaemonHarness(device_settings)
     harness.connect()
     harness.vote(Vote.ACK)
     harness.lose_connection()
@@ -426,7 +239,7 @@ def test_some_algorithms_keep_vote_while_disconnected(device_settings, casts):
 
 @pytest.mark.differs("C11")
 def test_unanswered_echo_closes_connection():
-    harness = Harness()
+    harness = DaemonHarness()
     harness.connect()
     harness.vote(Vote.ACK)
     harness.wait(16.1)  # two heartbeat intervals of 8 s
@@ -437,7 +250,7 @@ def test_unanswered_echo_closes_connection():
 
 @pytest.mark.differs("C5", "C10")
 def test_refused_connection_is_retried_with_backoff():
-    harness = Harness(jitter=1.0)
+    harness = DaemonHarness(jitter=1.0)
     pauses = []
     for number in range(1, 8):
         harness.step(ConnectResult(number, "connection refused"))
@@ -449,7 +262,7 @@ def test_refused_connection_is_retried_with_backoff():
 
 def test_tls_failure_backoff_ignores_short_timeout():
     """An unenrolled node would otherwise start several TLS handshakes per second."""
-    harness = Harness(make_settings(timeout_ms=1_000), jitter=1.0)
+    harness = DaemonHarness(make_device_settings(timeout_ms=1_000), jitter=1.0)
     for number in range(1, 8):
         harness.step(ConnectResult(number))
         harness.step(ConnectionLost(number, DisconnectCause.TLS_FAILED, "unknown certificate"))
@@ -459,8 +272,8 @@ def test_tls_failure_backoff_ignores_short_timeout():
 
 @pytest.mark.differs("C4")
 def test_backoff_has_jitter():
-    quick = Harness(jitter=0.0)
-    slow = Harness(jitter=1.0)
+    quick = DaemonHarness(jitter=0.0)
+    slow = DaemonHarness(jitter=1.0)
     for harness in (quick, slow):
         harness.step(ConnectResult(connection=1, error="connection refused"))
     assert quick.get_effects(Connect)
@@ -468,7 +281,7 @@ def test_backoff_has_jitter():
 
 
 def test_repeated_error_is_logged_once():
-    harness = Harness(jitter=0.0)
+    harness = DaemonHarness(jitter=0.0)
     harness.step(ConnectResult(connection=1, error="connection refused"))
     assert harness.has_logged(LogLevel.WARNING, "connection refused")
 
@@ -479,7 +292,7 @@ def test_repeated_error_is_logged_once():
 
 @pytest.mark.differs("C6")
 def test_rejected_handshake_causes_longer_backoff():
-    harness = Harness(make_settings(tls=TlsSupport.REQUIRED), jitter=0.0)
+    harness = DaemonHarness(make_device_settings(tls=TlsSupport.REQUIRED), jitter=0.0)
 
     harness.exchange_preinit()
     assert harness.has_logged(
@@ -494,7 +307,7 @@ def test_rejected_handshake_causes_longer_backoff():
 
 
 def test_events_from_old_connection_are_ignored():
-    harness = Harness(jitter=0.0)
+    harness = DaemonHarness(jitter=0.0)
     harness.connect()
     harness.lose_connection()
     harness.wait_for(Connect)
@@ -503,7 +316,7 @@ def test_events_from_old_connection_are_ignored():
 
 
 def test_timed_out_connection_attempt_is_replaced():
-    harness = Harness(jitter=0.0)
+    harness = DaemonHarness(jitter=0.0)
     harness.wait(8.1)  # the connect timeout is 8 s
     assert harness.get_effects(Disconnect) == [Disconnect()]
     assert harness.get_effects(Connect) == [Connect(connection=2)]
@@ -511,7 +324,7 @@ def test_timed_out_connection_attempt_is_replaced():
 
 @pytest.mark.differs("C7")
 def test_heuristics_run_before_node_reports():
-    harness = Harness(SETTINGS_WITH_HEURISTICS)
+    harness = DaemonHarness(SETTINGS_WITH_HEURISTICS)
     assert harness.get_effects(RunHeuristics) == [RunHeuristics(run=1, timeout_ms=15_000)]
 
     harness.step(HeuristicsDone(run=1, result=Heuristics.PASS))
@@ -527,7 +340,7 @@ def test_heuristics_run_before_node_reports():
 
 
 def test_new_heuristics_run_serves_all_pending_triggers():
-    harness = Harness(SETTINGS_WITH_HEURISTICS)
+    harness = DaemonHarness(SETTINGS_WITH_HEURISTICS)
     harness.step(RingChanged(NEW_RING, LOCAL_NODE))
     assert harness.get_effects(RunHeuristics) == [RunHeuristics(run=2, timeout_ms=15_000)]
     assert harness.step(HeuristicsDone(run=1, result=Heuristics.PASS)) == []
@@ -543,7 +356,7 @@ def test_new_heuristics_run_serves_all_pending_triggers():
 
 
 def test_periodic_heuristics_report_changed_result():
-    harness = Harness(SETTINGS_WITH_HEURISTICS)
+    harness = DaemonHarness(SETTINGS_WITH_HEURISTICS)
     harness.step(HeuristicsDone(run=1, result=Heuristics.PASS))
     harness.connect()
     harness.step(HeuristicsDone(run=2, result=Heuristics.PASS))
@@ -557,10 +370,10 @@ def test_periodic_heuristics_report_changed_result():
 
 
 def test_heuristics_added_by_reload_run_periodically():
-    harness = Harness()
+    harness = DaemonHarness()
     harness.connect()
 
-    harness.step(ConfigChanged(make_settings(heuristics=HEURISTICS), BOTH_NODES, version=1))
+    harness.step(ConfigChanged(make_device_settings(heuristics=HEURISTICS), BOTH_NODES, version=1))
     harness.wait(HEURISTICS.interval_ms / 1_000 + 0.1)
 
     (run,) = harness.get_effects(RunHeuristics)
@@ -568,7 +381,7 @@ def test_heuristics_added_by_reload_run_periodically():
 
 
 def test_init_requests_lease():
-    harness = Harness()
+    harness = DaemonHarness()
 
     harness.exchange_preinit()
 
@@ -578,7 +391,7 @@ def test_init_requests_lease():
 
 
 def test_lease_shortens_poll_interval():
-    harness = Harness().acquire_vote()
+    harness = DaemonHarness().acquire_vote()
     assert harness.daemon.lease == LEASE
     assert harness.polls() == [(FIRST_RING, True)]
 
@@ -588,23 +401,25 @@ def test_lease_shortens_poll_interval():
 
 
 def test_changed_token_timeout_is_reported_once():
-    harness = Harness().acquire_vote()
+    harness = DaemonHarness().acquire_vote()
 
     for token_ms in (1_650, 1_000):
-        harness.step(ConfigChanged(make_settings(), BOTH_NODES, version=1, token_ms=token_ms))
+        harness.step(
+            ConfigChanged(make_device_settings(), BOTH_NODES, version=1, token_ms=token_ms)
+        )
         (report,) = harness.sent()
         assert isinstance(report, NodeList)
         assert report.list_type == NodeListType.CHANGED_CONFIG
         assert report.token_ms == token_ms
 
-    harness.step(ConfigChanged(make_settings(), BOTH_NODES, version=1, token_ms=1_000))
+    harness.step(ConfigChanged(make_device_settings(), BOTH_NODES, version=1, token_ms=1_000))
     assert harness.sent() == []
 
 
 def test_token_timeout_is_not_sent_to_stock_arbitrator():
-    harness = Harness().acquire_vote(leased=False)
+    harness = DaemonHarness().acquire_vote(leased=False)
 
-    harness.step(ConfigChanged(make_settings(), BOTH_NODES, version=2, token_ms=1_650))
+    harness.step(ConfigChanged(make_device_settings(), BOTH_NODES, version=2, token_ms=1_650))
 
     (report,) = harness.sent()
     assert isinstance(report, NodeList)
@@ -612,7 +427,7 @@ def test_token_timeout_is_not_sent_to_stock_arbitrator():
 
 
 def test_lease_starts_when_answered_echo_was_sent():
-    harness = Harness().acquire_vote()
+    harness = DaemonHarness().acquire_vote()
     until = harness.daemon.vote_caster.lease_until
     assert harness.now < until <= harness.now + 1.0
 
@@ -625,7 +440,7 @@ def test_lease_starts_when_answered_echo_was_sent():
 
 
 def test_vote_is_requested_again_after_lease_expires():
-    harness = Harness().acquire_vote()
+    harness = DaemonHarness().acquire_vote()
     harness.wait(1.01)  # just past the lease
     assert not harness.daemon.vote_caster.casts_vote
 
@@ -639,13 +454,13 @@ def test_vote_is_requested_again_after_lease_expires():
 
 
 def test_three_lease_periods_of_silence_close_connection():
-    harness = Harness().acquire_vote()
+    harness = DaemonHarness().acquire_vote()
     harness.wait(4.0)
     assert harness.get_effects(Disconnect) == [Disconnect()]
 
 
 def test_new_ring_gets_no_vote_if_reply_is_late():
-    harness = Harness().acquire_vote()
+    harness = DaemonHarness().acquire_vote()
     harness.step(RingChanged(NEW_RING, LOCAL_NODE))
     for _ in range(2):
         harness.wait(ECHO_INTERVAL_S)
@@ -658,7 +473,7 @@ def test_new_ring_gets_no_vote_if_reply_is_late():
 
 
 def test_new_ring_is_denied_at_once_after_lease_expires():
-    harness = Harness().acquire_vote()
+    harness = DaemonHarness().acquire_vote()
     harness.wait(1.2)  # longer than the lease
     harness.step(RingChanged(NEW_RING, LOCAL_NODE))
     assert harness.polls() == [(NEW_RING, False)]
@@ -666,7 +481,7 @@ def test_new_ring_is_denied_at_once_after_lease_expires():
 
 def test_disconnected_node_polls_without_heuristics_wait():
     """Heuristics cannot win the vote then, and a waiting Corosync reports the old quorum."""
-    harness = Harness(SETTINGS_WITH_HEURISTICS)
+    harness = DaemonHarness(SETTINGS_WITH_HEURISTICS)
     harness.step(HeuristicsDone(run=1, result=Heuristics.PASS))
     harness.step(RingChanged(NEW_RING, LOCAL_NODE))
     assert harness.polls() == [(NEW_RING, False)]
@@ -675,7 +490,7 @@ def test_disconnected_node_polls_without_heuristics_wait():
 
 def start_heuristics_in_new_ring():
     """Return a daemon that runs heuristics in a new ring and has the old ring's vote."""
-    harness = Harness(SETTINGS_WITH_HEURISTICS)
+    harness = DaemonHarness(SETTINGS_WITH_HEURISTICS)
     harness.step(HeuristicsDone(run=1, result=Heuristics.PASS))
     harness.connect(leased=True)
     harness.answer_echoes()
@@ -715,7 +530,7 @@ def test_vote_for_old_ring_is_ignored_during_heuristics():
 
 
 def test_vote_outlives_connection_until_lease_ends():
-    harness = Harness(jitter=0.0).acquire_vote()
+    harness = DaemonHarness(jitter=0.0).acquire_vote()
     harness.lose_connection("the arbitrator closed the connection")
     assert harness.polls() == []
     assert harness.daemon.vote_caster.casts_vote
@@ -729,7 +544,7 @@ def test_vote_outlives_connection_until_lease_ends():
 
 
 def test_vote_does_not_outlive_its_ring():
-    harness = Harness().acquire_vote()
+    harness = DaemonHarness().acquire_vote()
     harness.lose_connection("the arbitrator closed the connection")
     harness.step(RingChanged(NEW_RING, LOCAL_NODE))
     assert harness.polls()[-1] == (NEW_RING, False)
@@ -737,7 +552,7 @@ def test_vote_does_not_outlive_its_ring():
 
 
 def test_arbitrator_may_stop_using_leases():
-    harness = Harness(jitter=0.0).acquire_vote()
+    harness = DaemonHarness(jitter=0.0).acquire_vote()
     harness.lose_connection()
     harness.wait_for(Connect)
     harness.connect(leased=False)
@@ -750,7 +565,7 @@ def test_arbitrator_may_stop_using_leases():
 
 @pytest.mark.parametrize("leased", [False, True])
 def test_stop_withdraws_vote_first(leased):
-    harness = Harness().acquire_vote(leased)
+    harness = DaemonHarness().acquire_vote(leased)
 
     effects = harness.step(Stop())
 
@@ -761,7 +576,7 @@ def test_stop_withdraws_vote_first(leased):
 
 
 def test_two_node_lms_keeps_vote_on_stop():
-    harness = Harness(make_settings(algorithm=Algorithm.TWO_NODE_LMS, lease=None))
+    harness = DaemonHarness(make_device_settings(algorithm=Algorithm.TWO_NODE_LMS, lease=None))
     harness.connect()
     harness.vote(Vote.ACK)
     harness.step(Stop())

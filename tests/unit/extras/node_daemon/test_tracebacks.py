@@ -1,6 +1,6 @@
 """The node daemon logs unexpected exceptions."""
 
-from tests.unit.common.system.test_tracebacks import assert_crash_is_logged
+from tests.support.crash_log import assert_crash_is_logged
 
 CRASHING_NODE = """
 import asyncio

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import pytest
+
+from tests.support.fakes.survivor import fake_survivor
 from tests.support.samples.certificate_requests import make_csr
-from tests.support.servers.enrolment_ssh import run_ssh_service
-from tests.unit.enrolment import test_name_conflicts
-from tests.unit.enrolment.test_needed_certificates import fake_survivor
-from tests.unit.extras.ssh.test_service import assert_enrolls, request_certificate
-from thirdvote.common.certificates import cluster_certificates
+from tests.support.servers.enrolment_ssh import assert_enrolls, request_certificate, run_ssh_service
+from thirdvote.common.certificates import cluster_certificates, server_certificates
+
 
 # Fixtures are shared by assignment.
-data = test_name_conflicts.data
+@pytest.fixture
+def data(tmp_path):
+    server_certificates.ensure(tmp_path / "data")
+    return tmp_path / "data"
 
 
 async def test_window_needs_replace_for_a_taken_name(data):

@@ -17,7 +17,13 @@ import pytest
 from tests.support.loop_clock import advance_loop_clock
 from tests.support.samples.certificate_requests import make_csr
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
-from tests.support.servers.enrolment_ssh import FIXED_PASSWORD, create_ssh_service, run_ssh_service
+from tests.support.servers.enrolment_ssh import (
+    FIXED_PASSWORD,
+    assert_enrolls,
+    create_ssh_service,
+    request_certificate,
+    run_ssh_service,
+)
 from tests.support.timeouts import ManualTimeouts
 from thirdvote.common.certificates import (
     cluster_certificates,
@@ -37,20 +43,7 @@ from thirdvote.extras.ssh.connection import MAX_AUTH_ATTEMPTS, MAX_CHANNELS
 from thirdvote.extras.ssh.files import CA_PATH
 from thirdvote.extras.ssh.host_keys import HOST_KEYS_DIRECTORY, load_host_keys
 
-CRQ = "/tmp/qdevice-net-node.crq"
 DER_PREFIX = b"\x30\x82"
-
-
-async def request_certificate(connection, cluster, csr=None):
-    """Upload a certificate request, and return the result of the command that signs it."""
-    async with connection.start_sftp_client() as sftp, sftp.open(CRQ, "wb") as file:
-        await file.write(csr if csr is not None else make_csr(cluster))
-    return await connection.run(f"corosync-qnetd-certutil -s -c {CRQ} -n '{cluster}'")
-
-
-async def assert_enrolls(connection, cluster):
-    result = await request_certificate(connection, cluster)
-    assert result.exit_status == 0, result.stderr
 
 
 async def add_authorized_key(connection, key):

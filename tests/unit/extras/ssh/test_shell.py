@@ -8,6 +8,7 @@ from random import Random
 import pytest
 
 from tests.support.hypothesis_examples import scale_examples
+from tests.support.samples.ssh_copy_id import OPENSSH_9_2, OPENSSH_10
 from tests.support.shell import (
     create_fake_login,
     generate_script,
@@ -32,25 +33,6 @@ OPENSSH_8_4 = (
     ".ssh/authorized_keys || exit 1 ; } && cat >> .ssh/authorized_keys || exit 1 ; "
     "if type restorecon >/dev/null 2>&1 ; then "
     "restorecon -F .ssh .ssh/authorized_keys ; fi'"
-)
-OPENSSH_9_2 = (
-    'exec sh -c \'cd ; umask 077 ; mkdir -p ".ssh" && '
-    "{ [ -z `tail -1c .ssh/authorized_keys 2>/dev/null` ] || echo >> "
-    '".ssh/authorized_keys" || exit 1 ; } && cat >> ".ssh/authorized_keys" || exit 1 ; '
-    "if type restorecon >/dev/null 2>&1 ; then "
-    'restorecon -F ".ssh" ".ssh/authorized_keys" ; fi\''
-)
-OPENSSH_10 = (
-    'exec sh -c \'cd; umask 077; AUTH_KEY_FILE=".ssh/authorized_keys"; '
-    '[ -f /etc/openwrt_release ] && { [ "$LOGNAME" = "root" ] || '
-    '[ "$(id -u)" = "0" ]; } && AUTH_KEY_FILE=/etc/dropbear/authorized_keys; '
-    '[ "`uname -s`" = "Haiku" ] && '
-    "AUTH_KEY_FILE=config/settings/ssh/authorized_keys; "
-    'AUTH_KEY_DIR=`dirname "${AUTH_KEY_FILE}"`; mkdir -p "${AUTH_KEY_DIR}" && '
-    '{ [ -z "`tail -1c "${AUTH_KEY_FILE}" 2>/dev/null`" ] || echo >> "${AUTH_KEY_FILE}" || '
-    'exit 1; } && cat >> "${AUTH_KEY_FILE}" || '
-    'exit 1; if type restorecon >/dev/null 2>&1; then restorecon -F "${AUTH_KEY_DIR}" '
-    '"${AUTH_KEY_FILE}"; fi \''
 )
 
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ8mqnmVTMxYYDXMLFFSTGyyKTCTDJ2mBbC0yVrqaFRD root@node1"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.cli.test_main import assert_program_prints, assert_start_loads_little
+from tests.support.cli_checks import assert_program_prints, assert_start_loads_little
 
 
 @pytest.mark.parametrize(

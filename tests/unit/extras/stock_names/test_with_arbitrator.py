@@ -3,13 +3,13 @@
 import re
 from dataclasses import replace
 
-from tests.unit.arbitrator import test_process
-from tests.unit.arbitrator.test_process import serve_until
+from tests.support.servers import arbitrator_main
+from tests.support.servers.arbitrator_main import serve_until
 from thirdvote.extras.stock_names.stock_tool import run_query_tool
 
 # Fixtures are shared by assignment.
-_restored_process = test_process._restored_process
-settings = test_process.settings
+_restored_process = arbitrator_main.restored_process
+settings = arbitrator_main.settings
 
 
 def test_stock_tool_reports_external_port(settings, capfd):

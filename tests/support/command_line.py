@@ -1,4 +1,4 @@
-"""Helpers shared by the tests of the command line."""
+"""Run thirdvote's command line in the test's process."""
 
 from thirdvote.cli.main import main
 
