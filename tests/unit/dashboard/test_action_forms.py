@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
+from tests.support.admin_browser import AdminBrowser
 from tests.support.servers.dashboard import STATUS, create_dashboard
-from tests.unit.dashboard.test_settings_page import Admin
 from thirdvote.api.codec import to_json
 from thirdvote.api.shapes import RevokedCertificate, Window
 from thirdvote.dashboard.actions import audit
@@ -29,7 +29,7 @@ CERTIFICATE = RevokedCertificate(serial_number="1a", cluster="office", valid_unt
 
 @pytest.fixture
 def admin(tmp_path):
-    return Admin(tmp_path)
+    return AdminBrowser(tmp_path)
 
 
 @pytest.fixture

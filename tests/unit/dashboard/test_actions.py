@@ -8,66 +8,18 @@ split, and "attic" has lost node 2.
 from __future__ import annotations
 
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
 
 import pytest
-from starlette.testclient import TestClient
 
-from tests.support.ports import free_port
 from tests.support.samples.clusters import build_degraded_cluster
-from tests.support.servers.arbitrator_process import ArbitratorProcess, arbitrator_process, ring
-from tests.support.servers.dashboard import NOW, DashboardHarness, create_dashboard, log_in
+from tests.support.servers.arbitrator_process import ring
+from tests.support.servers.dashboard import NOW, log_in
+from tests.support.servers.dashboard_actions import run_action_harness
 from tests.support.waiting import poll_until
 from thirdvote.api import acts
 from thirdvote.api.shapes import OpenWindow, Release
 from thirdvote.dashboard.actions import parse_form
-from thirdvote.dashboard.app import make_app
-from thirdvote.dashboard.credentials import create_write_token
 from thirdvote.errors import UsageError
-
-
-@dataclass
-class ActionHarness:
-    """A real arbitrator, its dashboard, and a client that has the write token."""
-
-    arbitrator: ArbitratorProcess
-    dashboard: DashboardHarness
-    client: TestClient
-    token: str
-
-    @property
-    def live_state(self):
-        return self.dashboard.context.live_state
-
-    def call_api(self, method, path, body=None, status=200):
-        """Send an API request, check its status, and return the JSON body."""
-        response = self.client.request(
-            method, f"/api/v1{path}", json=body, headers={"Authorization": f"Bearer {self.token}"}
-        )
-        assert response.status_code == status, response.text
-        return response.json()
-
-    def last_log_message(self):
-        return str(self.dashboard.events[-1]["text"])
-
-
-@contextmanager
-def run_action_harness(directory, enroll_ssh):
-    """Start an arbitrator with enrolment over HTTPS, and a dashboard for it."""
-    options = ["--enroll-ssh", enroll_ssh, "--enroll-https", f"127.0.0.1:{free_port()}"]
-    with arbitrator_process(directory, *options) as arbitrator:
-        arbitrator.wait_for_log("enrolment: https listens")
-        dashboard = create_dashboard(arbitrator.data)
-        dashboard.context = replace(
-            dashboard.context,
-            settings=replace(dashboard.context.settings, control=str(arbitrator.control_path)),
-        )
-        yield ActionHarness(
-            arbitrator,
-            dashboard,
-            TestClient(make_app(dashboard.context)),
-            create_write_token(arbitrator.data),
-        )
 
 
 @pytest.fixture(scope="module")

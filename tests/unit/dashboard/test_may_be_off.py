@@ -2,9 +2,9 @@
 
 import pytest
 
+from tests.support.admin_browser import AdminBrowser
 from tests.support.samples.clusters import build_cluster, build_node
 from tests.support.servers.dashboard import NOW
-from tests.unit.dashboard.test_settings_page import Admin
 from thirdvote.api.shapes import Absent, KnownNode
 from thirdvote.common.explain.cluster_health import is_off_as_planned
 from thirdvote.dashboard.arbitrator_client import AsyncControlClient
@@ -26,7 +26,7 @@ def admin(tmp_path, monkeypatch):
         return {"may_be_off": [request["node"]] if request["allowed"] else []}
 
     monkeypatch.setattr(AsyncControlClient, "request", respond)
-    admin = Admin(tmp_path)
+    admin = AdminBrowser(tmp_path)
     live_state = admin.dashboard.context.live_state
     live_state.clusters.clear()
     cluster = build_cluster(

@@ -9,6 +9,7 @@ import apprise
 import pytest
 from starlette.testclient import TestClient
 
+from tests.support.admin_browser import SMTP_PASSWORD, SMTP_USER, AdminBrowser
 from tests.support.fakes.notification_servers import (
     FakeHeartbeatServer,
     FakeSmtpServer,
@@ -17,11 +18,9 @@ from tests.support.fakes.notification_servers import (
 from tests.support.html_text import extract_text_lines
 from tests.support.ports import free_port
 from tests.support.samples.tls_material import make_authority
-from tests.support.servers.dashboard import create_dashboard, log_in
 from thirdvote.api.shapes import Notified
 from thirdvote.common.certificates import files
 from thirdvote.core.settings import SAVED_HEARTBEAT_FILE
-from thirdvote.dashboard.app import make_app
 from thirdvote.dashboard.credentials import create_write_token
 from thirdvote.dashboard.notify.email_form import build_email_url
 from thirdvote.dashboard.notify.messages import MessageItem
@@ -33,47 +32,14 @@ from thirdvote.errors import UserError
 
 pytestmark = pytest.mark.usefixtures("in_process_sender")
 
-USER = "arbitrator@example.org"
-PASSWORD = "p#a%41 @&+"
 
 # Parts of the password as it is typed, in HTML and in a URL, and the token of the fake servers.
 SECRETS = ("p#a", "@&+", "@&amp;+", "p%23a", "secret-token")
 
 
-class Admin:
-    """A browser that is logged in to a dashboard."""
-
-    def __init__(self, directory, **settings):
-        self.dashboard = create_dashboard(directory, **settings)
-        self.app = make_app(self.dashboard.context)
-        self.browser = TestClient(self.app, headers={"Accept": "text/html"})
-        self.csrf = log_in(self.browser, self.dashboard)
-
-    def submit(self, form, **fields):
-        return self.browser.post("/settings", data={"csrf": self.csrf, "form": form, **fields})
-
-    def add_email(self, smtp, **overrides):
-        fields = {
-            "server": "127.0.0.1",
-            "port": str(smtp.port),
-            "encryption": "none",
-            "user": USER,
-            "password": PASSWORD,
-            "recipients": "admin+pve@example.org",
-        }
-        return self.submit("email", **fields | overrides)
-
-    def remove_first_target(self):
-        page = self.browser.get("/settings").text
-        return self.submit("remove-target", target=re.search('"target" value="(.+?)"', page)[1])
-
-    def target_urls(self):
-        return [target.url for target in load_targets(self.dashboard.context.settings)]
-
-
 @pytest.fixture
 def admin(tmp_path):
-    return Admin(tmp_path)
+    return AdminBrowser(tmp_path)
 
 
 def form_error(response):
@@ -88,12 +54,12 @@ def assert_no_secrets(*texts):
 
 
 def test_email_is_saved_after_successful_test(admin, tmp_path):
-    with FakeSmtpServer(login=(USER, PASSWORD)) as smtp:
+    with FakeSmtpServer(login=(SMTP_USER, SMTP_PASSWORD)) as smtp:
         response = admin.add_email(smtp)
         (mail,) = smtp.messages
 
     assert mail["subject"].startswith("[thirdvote]")
-    assert mail["from"] == f"thirdvote <{USER}>"
+    assert mail["from"] == f"thirdvote <{SMTP_USER}>"
     assert mail["to"] == "admin+pve@example.org"
     assert "http://testserver" in mail["text"]
     assert "The test email was sent" in response.text
@@ -104,11 +70,11 @@ def test_email_is_saved_after_successful_test(admin, tmp_path):
 
 
 def test_failure_keeps_all_fields_except_the_password(admin):
-    with FakeSmtpServer(login=(USER, "another")) as smtp:
+    with FakeSmtpServer(login=(SMTP_USER, "another")) as smtp:
         response = admin.add_email(smtp, sender="me@example.org", accept_any_certificate="on")
 
     assert "535 5.7.8 wrong password" in form_error(response)
-    for value in ("127.0.0.1", smtp.port, USER, "me@example.org", "admin+pve@example.org"):
+    for value in ("127.0.0.1", smtp.port, SMTP_USER, "me@example.org", "admin+pve@example.org"):
         assert f'value="{value}"' in response.text
     assert '<option value="none" selected>' in response.text
     assert '"accept_any_certificate" checked' in response.text
@@ -118,7 +84,7 @@ def test_failure_keeps_all_fields_except_the_password(admin):
 
 
 def test_second_attempt_reuses_the_password(admin):
-    with FakeSmtpServer(login=(USER, PASSWORD)) as smtp:
+    with FakeSmtpServer(login=(SMTP_USER, SMTP_PASSWORD)) as smtp:
         failed = admin.add_email(smtp, recipients="admin")
         saved = admin.add_email(smtp, password="")
         later = admin.add_email(smtp, password="", recipients="other@example.org")
@@ -130,7 +96,7 @@ def test_second_attempt_reuses_the_password(admin):
 
 
 def test_kept_password_is_not_sent_to_another_server(admin):
-    with FakeSmtpServer(login=(USER, PASSWORD)) as smtp:
+    with FakeSmtpServer(login=(SMTP_USER, SMTP_PASSWORD)) as smtp:
         admin.add_email(smtp, recipients="admin")
         response = admin.add_email(smtp, server="localhost", password="")
 
@@ -145,9 +111,9 @@ def test_kept_password_is_dropped_with_the_user_name(admin):
 
 
 def test_invisible_characters_from_copying_are_cleaned(admin):
-    with FakeSmtpServer(login=(USER, "aaaa bbbb cccc")) as smtp:
+    with FakeSmtpServer(login=(SMTP_USER, "aaaa bbbb cccc")) as smtp:
         response = admin.add_email(
-            smtp, user=f"\u200e{USER}", password="aaaa\xa0bbbb\u202fcccc\u200b"
+            smtp, user=f"\u200e{SMTP_USER}", password="aaaa\xa0bbbb\u202fcccc\u200b"
         )
     assert response.status_code == 200
 
@@ -165,21 +131,21 @@ def test_target_saved_during_its_test_is_a_success(admin):
 
 @pytest.mark.parametrize("password", ["a1b", "abcd  efgh", r"it's\Secret99", '"it\'s"'])
 def test_password_in_the_servers_reply_is_hidden(admin, password):
-    with FakeSmtpServer(login=(USER, "another")) as smtp:
+    with FakeSmtpServer(login=(SMTP_USER, "another")) as smtp:
         error = form_error(admin.add_email(smtp, password=password))
     assert "wrong password … here" in error
 
 
 @pytest.mark.parametrize("server", ["2001:db8::25", "[2001:db8::25]"])
 def test_mail_server_may_have_an_ipv6_address(server):
-    url = build_email_url({"server": server, "encryption": "ssl", "recipients": USER})
+    url = build_email_url({"server": server, "encryption": "ssl", "recipients": SMTP_USER})
     service = apprise.Apprise.instantiate(url)
     assert (service.smtp_host, service.port, service.secure_mode) == ("2001:db8::25", 465, "ssl")
 
 
 def test_untrusted_certificate_needs_the_checkbox(admin, tmp_path):
     certificate = make_authority(tmp_path / "authority").issue("mail.example.org")
-    with FakeSmtpServer(certificate=certificate, login=(USER, PASSWORD)) as smtp:
+    with FakeSmtpServer(certificate=certificate, login=(SMTP_USER, SMTP_PASSWORD)) as smtp:
         rejected = admin.add_email(smtp, encryption="starttls")
         accepted = admin.add_email(smtp, encryption="starttls", accept_any_certificate="on")
 
@@ -244,7 +210,7 @@ def test_unsafe_or_invalid_url_is_rejected(admin, url, message):
 
 def test_saved_target_is_added_to_those_from_settings(tmp_path):
     with FakeWebhookServer() as webhook:
-        admin = Admin(tmp_path, notify=webhook.url("configured"))
+        admin = AdminBrowser(tmp_path, notify=webhook.url("configured"))
         page = admin.submit("service", url=f" {webhook.url()} ").text
         duplicate = admin.submit("service", url=webhook.url("configured"))
 
@@ -326,7 +292,7 @@ def test_heartbeat_url_must_be_plain_http(admin, url):
 
 def test_secrets_appear_nowhere(admin):
     with (
-        FakeSmtpServer(login=(USER, PASSWORD)) as smtp,
+        FakeSmtpServer(login=(SMTP_USER, SMTP_PASSWORD)) as smtp,
         FakeWebhookServer() as webhook,
         FakeHeartbeatServer() as monitor,
     ):
@@ -337,7 +303,7 @@ def test_secrets_appear_nowhere(admin):
             admin.submit("heartbeat", url=f"http://127.0.0.1:{free_port()}/secret-token"),
         ]
         # All servers now fail, and their errors are displayed too.
-        smtp.login = (USER, "another")
+        smtp.login = (SMTP_USER, "another")
         webhook.is_failing = True
         test_form = {"csrf": admin.csrf, "next": "/settings"}
         responses.append(admin.browser.post("/act/test-notifications", data=test_form))
@@ -350,7 +316,7 @@ def test_secrets_appear_nowhere(admin):
 
 
 def test_password_after_semicolon_is_not_a_recipient(tmp_path):
-    admin = Admin(tmp_path, notify="mailto://h?to=a@example.org;user=bob;pass=secret-token")
+    admin = AdminBrowser(tmp_path, notify="mailto://h?to=a@example.org;user=bob;pass=secret-token")
     page = admin.browser.get("/settings").text
 
     assert "Email a@example.org" in extract_text_lines(page)
@@ -358,7 +324,7 @@ def test_password_after_semicolon_is_not_a_recipient(tmp_path):
 
 
 def test_reader_sees_neither_forms_nor_recipients(admin):
-    with FakeSmtpServer(login=(USER, PASSWORD)) as smtp:
+    with FakeSmtpServer(login=(SMTP_USER, SMTP_PASSWORD)) as smtp:
         admin.add_email(smtp)
 
     page = TestClient(admin.app).get("/settings").text
@@ -369,7 +335,7 @@ def test_reader_sees_neither_forms_nor_recipients(admin):
 
 
 def test_only_an_administrator_sees_a_shortened_topic(tmp_path):
-    admin = Admin(tmp_path, notify="ntfy://nas.example.org/k7qsecret-token")
+    admin = AdminBrowser(tmp_path, notify="ntfy://nas.example.org/k7qsecret-token")
     page = admin.browser.get("/settings").text
     readers_page = TestClient(admin.app).get("/settings").text
 
@@ -380,7 +346,7 @@ def test_only_an_administrator_sees_a_shortened_topic(tmp_path):
 
 
 def test_only_an_administrator_sees_why_a_target_fails(tmp_path):
-    admin = Admin(tmp_path, notify="json://h", heartbeat_url="https://kuma.example.org/x")
+    admin = AdminBrowser(tmp_path, notify="json://h", heartbeat_url="https://kuma.example.org/x")
     (target,) = load_targets(admin.dashboard.context.settings)
     outbox = Outbox(tmp_path)
     item = MessageItem(cluster="office", is_urgent=True, is_well=False, title="office: no quorum")
@@ -404,7 +370,7 @@ def test_failed_form_keeps_the_reply_out_of_the_events(admin):
 
 
 def test_api_gives_the_reply_only_to_an_administrator(tmp_path):
-    admin = Admin(tmp_path, notify="json://h")
+    admin = AdminBrowser(tmp_path, notify="json://h")
     (target,) = load_targets(admin.dashboard.context.settings)
     Outbox(tmp_path).record_sent(target, 0, time.time(), drop_reason="550 mx7 refuses")
     Outbox(tmp_path).record_failed_test(target, "550 mx7 refuses")
@@ -435,7 +401,7 @@ def test_changes_require_a_password_login(admin, tmp_path):
 
 def test_removed_target_loses_its_queue(tmp_path):
     """Otherwise, it would get the old messages if it were added again."""
-    admin = Admin(tmp_path, notify="json://127.0.0.1:1/kept")
+    admin = AdminBrowser(tmp_path, notify="json://127.0.0.1:1/kept")
     settings = admin.dashboard.context.settings
     add_target(settings, "json://127.0.0.1:1/removed")
     kept, removed = load_targets(settings)
@@ -465,7 +431,7 @@ def test_unknown_form_is_rejected(admin):
 
 
 def test_heartbeat_from_the_settings_cannot_be_removed(tmp_path):
-    admin = Admin(tmp_path, heartbeat_url="http://127.0.0.1:1/secret-token")
+    admin = AdminBrowser(tmp_path, heartbeat_url="http://127.0.0.1:1/secret-token")
     page = admin.browser.get("/settings").text
 
     assert "Nothing has been sent yet" in page

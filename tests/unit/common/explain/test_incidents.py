@@ -5,15 +5,13 @@ from random import Random
 import pytest
 
 from tests.support.hypothesis_examples import scale_examples
+from tests.support.incident_checks import BUILT_AT_S, NODE_NAMES, assert_nothing_is_rewritten
 from tests.support.samples.clusters import build_log_event
 from thirdvote.common.explain.incident_texts import format_entry
 from thirdvote.common.explain.incidents import IncidentKind, TimelineEntry, build_incidents
 from thirdvote.core.model.event_details import DisconnectKind, EventDetails, from_legacy_text
 from thirdvote.core.model.events import EventKind
 
-NAMES = {1: "pve1", 2: "pve2"}
-# When the incidents are built, in seconds since the first event.
-BUILT_AT_S = 300.0
 BOTH = (1, 2)
 
 
@@ -36,7 +34,7 @@ def quorum(at, node, quorate):
 
 
 def format_timeline(incident):
-    return [format_entry(entry, NAMES) for entry in incident.timeline]
+    return [format_entry(entry, NODE_NAMES) for entry in incident.timeline]
 
 
 @pytest.mark.parametrize(
@@ -48,7 +46,7 @@ def format_timeline(incident):
     ],
 )
 def test_failover_wording_depends_on_outage_length(seconds, line):
-    assert format_entry(TimelineEntry(0.0, IncidentKind.QUORATE, (1,), seconds), NAMES) == line
+    assert format_entry(TimelineEntry(0.0, IncidentKind.QUORATE, (1,), seconds), NODE_NAMES) == line
 
 
 @pytest.mark.parametrize(
@@ -56,7 +54,9 @@ def test_failover_wording_depends_on_outage_length(seconds, line):
 )
 def test_repetition_count_includes_first_occurrence(times, ordinal):
     entry = TimelineEntry(0.0, IncidentKind.RECURRED, (), count=times)
-    assert format_entry(entry, NAMES) == f"the same thing happened again, for the {ordinal} time"
+    assert (
+        format_entry(entry, NODE_NAMES) == f"the same thing happened again, for the {ordinal} time"
+    )
 
 
 def random_events(rng):
@@ -85,22 +85,6 @@ def random_events(rng):
                     for other in all_nodes:
                         yield ring(at, other, members=all_nodes, configured=all_nodes)
                         yield quorum(at, other, quorate=True)
-
-
-def assert_nothing_is_rewritten(events):
-    """Assert that timelines only grow over time, and return the incidents after each event."""
-    previous_lines = []
-    snapshots = []
-    for number, event in enumerate(events, 1):
-        until = events[number].at if number < len(events) else event.at + 600
-        snapshots.append(build_incidents(events[:number], event.at))
-        for now in (event.at, (event.at + until) / 2, until):
-            result = build_incidents(events[:number], now)
-            lines = [entry for incident in result for entry in incident.timeline]
-            assert lines[: len(previous_lines)] == previous_lines
-            assert [line.at for line in lines] == sorted(line.at for line in lines)
-            previous_lines = lines
-    return snapshots
 
 
 def test_timeline_is_append_only():
@@ -300,7 +284,7 @@ def test_node_restarted_without_daemon_is_not_shut_down():
     for count, now in enumerate((90.0, 190.0, 290.0), start=1):
         (incident,) = build_incidents([event for event in events if event.at < now], now)
         entries = [entry for entry in incident.timeline if entry.kind is not IncidentKind.QUORATE]
-        assert [format_entry(entry, NAMES) for entry in entries] == expected[:count]
+        assert [format_entry(entry, NODE_NAMES) for entry in entries] == expected[:count]
 
 
 @pytest.mark.parametrize(("was_killed", "seconds"), [(False, 51), (True, 21)])

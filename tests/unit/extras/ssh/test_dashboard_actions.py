@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.ports import free_port
-from tests.unit.dashboard.test_actions import run_action_harness
+from tests.support.servers.dashboard_actions import run_action_harness
 
 
 @pytest.fixture
