@@ -7,7 +7,7 @@ as `#` comments. Its `fix`, if any, is the argument list of a command that `doct
 from __future__ import annotations
 
 from thirdvote.common.explain import split_trailing_command
-from thirdvote.common.explain.steps import Steps, format_instructions
+from thirdvote.common.explain.steps import Steps, format_footer, format_instructions
 
 ON_ARBITRATOR_COMMENT = "   # on the arbitrator"
 
@@ -26,6 +26,7 @@ def advice_to_remedy(steps: Steps) -> tuple[str, ...]:
         if step.command:
             # Pasting the whole remedy must not do anything irreversible.
             lines.append(f"# `{step.command}`" if step.last_resort else step.command)
+    lines += [f"# {line}" for line in format_footer(steps)]
     return tuple(lines)
 
 

@@ -85,8 +85,7 @@ def advise_on_proxmox_split(quorate: str, cut_off: str, survivor: str) -> Steps:
         command="corosync-cfgtool -s",
         manual=manual.SPLIT,
     )
-    repair_network = replace(REPAIR_NETWORK_STEP, manual=None)
-    return check_network, *_advise_on_guests(cut_off, survivor), repair_network
+    return check_network, *_advise_on_guests(cut_off, survivor), REPAIR_NETWORK_STEP
 
 
 def _advise_on_guests(absent: str, survivor: str) -> Steps:

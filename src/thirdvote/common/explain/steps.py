@@ -10,10 +10,10 @@ Code that acts on advice reads the fields of a `Step`, never its wording. When y
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from enum import StrEnum
 
 from thirdvote.api.shapes import Step
+from thirdvote.core.model.node_names import join_words
 
 Steps = tuple[Step, ...]
 
@@ -35,12 +35,7 @@ def capitalize(text: str) -> str:
 
 def format_paragraph(steps: Steps) -> str:
     """Return all steps in one line, without an initial capital or a final full stop."""
-    clauses = []
-    for step, step_clauses in _list_clauses(steps):
-        clauses += step_clauses
-        if step.command:
-            clauses.append(f"run `{step.command}` on {_format_host(step)}")
-    return _join_clauses(clauses)
+    return _join_clauses([*map(_format_inline, steps), _format_reference(steps)])
 
 
 def format_short_paragraph(steps: Steps, max_length: int) -> str:
@@ -48,17 +43,17 @@ def format_short_paragraph(steps: Steps, max_length: int) -> str:
     paragraph = format_paragraph(steps)
     if len(paragraph) <= max_length:
         return paragraph
-    candidates = [steps[:count] for count in range(len(steps) - 1, 0, -1)]
+    candidates = [steps[:count] for count in range(len(steps), 0, -1)]
     candidates.append((Step(title=steps[0].title, caution=steps[0].caution),))
-    texts = (f"{format_paragraph(candidate)}. …" for candidate in candidates)
+    texts = (_join_clauses([*map(_format_inline, candidate), "…"]) for candidate in candidates)
     return next((text for text in texts if len(text) <= max_length), TOO_LONG_TEXT)
 
 
 def format_instructions(steps: Steps) -> list[str]:
     """Return one line for each step, without its command. Several steps are numbered."""
     lines = []
-    for number, (step, clauses) in enumerate(_list_clauses(steps), start=1):
-        line = f"{_join_clauses(clauses)}."
+    for number, step in enumerate(steps, start=1):
+        line = f"{_format_prose(step)}."
         if step.command:
             line += f" Run this on {_format_host(step)}:"
         lines.append(f"{number}. {capitalize(line)}" if len(steps) > 1 else line)
@@ -66,7 +61,7 @@ def format_instructions(steps: Steps) -> list[str]:
 
 
 def format_blocks(steps: Steps, label: str) -> list[str]:
-    """Return a block of lines for each step. The first block starts with `label`."""
+    """Return a block of lines for each step, and the footer. The first starts with `label`."""
     blocks = [
         f"{instruction}\n   {step.command}" if step.command else instruction
         for step, instruction in zip(steps, format_instructions(steps), strict=True)
@@ -74,24 +69,38 @@ def format_blocks(steps: Steps, label: str) -> list[str]:
     if blocks:
         separator = "\n" if len(blocks) > 1 else " "
         blocks[0] = f"{label}{separator}{blocks[0]}"
-    return blocks
+    return blocks + format_footer(steps)
 
 
-def _list_clauses(steps: Steps) -> Iterator[tuple[Step, list[str]]]:
-    for step in steps:
-        title = step.title
-        loss = ""
-        if step.last_resort is not None:
-            # Plain text has no red box, so each of these steps repeats when it applies.
-            title = f"{step.last_resort.case}: {title}"
-            if step.command:
-                loss = _join_clauses([step.last_resort.warning, step.last_resort.loss])
-        reference = f"see '{step.manual.heading}' in the manual" if step.manual else ""
-        yield step, list(filter(None, [title, loss, step.caution, step.text, reference]))
+def format_footer(steps: Steps) -> list[str]:
+    """Return the line that refers to the manual, if any. It is last, so it is dropped first."""
+    reference = _format_reference(steps)
+    return [f"{capitalize(reference)}."] if reference else []
+
+
+def _format_reference(steps: Steps) -> str:
+    headings = dict.fromkeys(f"'{step.manual.heading}'" for step in steps if step.manual)
+    return f"in the manual, see {join_words(list(headings))}" if headings else ""
+
+
+def _format_inline(step: Step) -> str:
+    command = f"run `{step.command}` on {_format_host(step)}" if step.command else ""
+    return _join_clauses([_format_prose(step), command])
+
+
+def _format_prose(step: Step) -> str:
+    clauses = [step.title]
+    if step.last_resort is not None:
+        # Plain text has no red box, so each of these steps repeats when it applies.
+        clauses = [f"{step.last_resort.case}: {step.title}"]
+        if step.command:
+            clauses += [step.last_resort.warning, step.last_resort.loss]
+    return _join_clauses([*clauses, step.caution, step.text])
 
 
 def _join_clauses(clauses: list[str]) -> str:
-    return ". ".join([*clauses[:1], *map(capitalize, clauses[1:])])
+    first, *others = clauses
+    return ". ".join([first, *(capitalize(clause) for clause in others if clause)])
 
 
 def _format_host(step: Step) -> str:

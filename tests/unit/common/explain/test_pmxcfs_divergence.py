@@ -246,7 +246,7 @@ def test_several_waiting_nodes_get_release_hint():
     )
     hint = assess_cluster(cluster).to_do
 
-    assert hint.endswith("Run `thirdvote release office` on the arbitrator")
+    assert "Run `thirdvote release office` on the arbitrator" in hint
     assert recommend_take_over(cluster) == ""
     assert "run `thirdvote-take-over` on node 3. " in advise_after_release(cluster, released=[1])
 

@@ -11,6 +11,7 @@ from tests.support.samples.clusters import (
     build_cluster,
     build_degraded_cluster,
     build_node,
+    build_node_names,
     build_split_cluster,
     build_stale_waiting_cluster,
 )
@@ -84,6 +85,27 @@ def test_short_notification_keeps_warnings(steps, monkeypatch):
     for max_length in range(50, 1500, 25):
         monkeypatch.setitem(MAX_LENGTHS, Form.SHORT, (200, max_length))
         check_warnings(steps, shorten([item], "", Form.SHORT).body)
+
+
+@pytest.mark.parametrize(
+    ("name", "form", "action"),
+    [
+        ("guard", Form.PLAIN, "Start proxmox-01"),
+        ("doubtful takeover", Form.PLAIN, "Run only that node"),
+        ("split with guests", Form.SHORT, "pvesr disable"),
+        ("failed with guests", Form.SHORT, "pvesr disable"),
+    ],
+)
+def test_short_notification_keeps_the_main_action(name, form, action):
+    condition = assess(replace(CLUSTERS[name], names=build_node_names("proxmox-01", "proxmox-02")))
+    item = MessageItem(
+        cluster="office",
+        is_urgent=True,
+        is_well=False,
+        title=f"office: {condition.sentence}",
+        lines=tuple(format_blocks(condition.steps, TO_DO_PREFIX)),
+    )
+    assert action in shorten([item], "https://192.168.178.20:5480", form).body
 
 
 def test_first_step_fits_an_mqtt_value(steps):
