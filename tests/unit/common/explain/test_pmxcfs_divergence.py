@@ -326,5 +326,8 @@ def test_old_guard_comes_with_the_takeover_command(has_command):
     times = replace(BOOT_GUARD_TIMEOUTS, boot_guard=False, take_over=has_command)
     cluster = replace(WAITING, times=times)
 
-    assert ("download that command" in assess_cluster(cluster).to_do) is not has_command
+    condition = assess_cluster(cluster)
+    actions = [step.action for step in condition.steps if step.action]
+    assert actions == (["take-over"] if has_command else ["take-over", "release"])
+    assert ("command is missing" in condition.to_do) is not has_command
     assert ("outdated" in recommend_boot_guard(cluster)) is has_command

@@ -91,6 +91,7 @@ def test_short_notification_keeps_warnings(steps, monkeypatch):
     ("name", "form", "action"),
     [
         ("guard", Form.PLAIN, "Start proxmox-01"),
+        ("no guard", Form.SHORT, "\n   thirdvote-take-over"),
         ("doubtful takeover", Form.PLAIN, "Run only that node"),
         ("split with guests", Form.SHORT, "pvesr disable"),
         ("failed with guests", Form.SHORT, "pvesr disable"),
