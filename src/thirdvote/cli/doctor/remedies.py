@@ -25,7 +25,8 @@ def advice_to_remedy(steps: Steps) -> tuple[str, ...]:
         lines.append(f"# {instruction}")
         if step.command:
             # Pasting the whole remedy must not do anything irreversible.
-            lines.append(f"# `{step.command}`" if step.last_resort else step.command)
+            is_irreversible = step.last_resort or step.action
+            lines.append(f"# `{step.command}`" if is_irreversible else step.command)
     lines += [f"# {line}" for line in format_footer(steps)]
     return tuple(lines)
 

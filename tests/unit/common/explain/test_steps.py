@@ -120,9 +120,10 @@ def test_one_last_resort_follows_the_safe_steps(steps):
     assert len({step.last_resort for step in rest}) <= 1
 
 
-def test_pasted_remedy_runs_no_last_resort(steps):
+def test_pasted_remedy_does_nothing_irreversible(steps):
     commands = [line for line in advice_to_remedy(steps) if not line.startswith("#")]
-    assert commands == [step.command for step in steps if step.command and not step.last_resort]
+    safe = [step.command for step in steps if step.command and not step.last_resort]
+    assert commands == [command for command in safe if command != "thirdvote-take-over"]
 
 
 @pytest.mark.parametrize("name", PACEMAKER_CLUSTERS)
