@@ -422,8 +422,9 @@ def _form_route(handlers: ActionHandlers, action: Action) -> Route:
 
 
 def _require_confirmations(form: Mapping[str, list[str]], expected: list[str]) -> None:
-    typed = {text.strip() for text in form.get("confirmation", [])}
-    if not typed.issuperset(expected):
+    # Compare words, because a browser displays several spaces in a name as one.
+    typed = [text.split() for text in form.get("confirmation", [])]
+    if any(text.split() not in typed for text in expected):
         raise UsageError(
             "nothing was changed, because the confirmation is missing or does not match",
             "type the name or number exactly as the form shows it",

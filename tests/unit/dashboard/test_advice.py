@@ -105,6 +105,14 @@ def test_release_needs_the_name_that_the_form_shows(tmp_path, released, names, r
     assert "is released.</strong> Before you start or reconnect" in " ".join(result.text.split())
 
 
+def test_name_is_typed_as_a_browser_displays_it(tmp_path, released):
+    cluster = build_waiting_cluster(names=build_node_names("old  server", "pve2"))
+    browser, dashboard = open_browser(tmp_path, cluster)
+    form = {"csrf": log_in(browser, dashboard), "cluster": "office", "node": "1"}
+    browser.post("/act/release", data=form | {"confirmation": "old server"})
+    assert released == [1]
+
+
 def test_only_the_arbitrators_commands_use_docker(tmp_path, monkeypatch):
     monkeypatch.setattr(step_commands, "format_host_command", lambda line, _: f"docker {line}")
     browser, dashboard = open_browser(tmp_path, build_waiting_cluster())
