@@ -135,6 +135,7 @@ _SAFETY_ORDER: Mapping[str, tuple[Callable[[str], float], str]] = {
     "sync-timeout": (int, str(DEFAULT_SYNC_TIMEOUT_MS)),
     "token": (int, str(DEFAULT_TOKEN_MS)),
     "wait-for-all": (("off", "on").index, "off"),
+    "ha-guests": (("off", "on").index, "off"),
     "dead-peer-coefficient": (float, str(_DEFAULT_SETTINGS.limits.dead_peer_coefficient)),
 }
 

@@ -5,7 +5,7 @@ The last change wins, and no vote moves sooner than promised.
 
 from dataclasses import replace
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from thirdvote.core.settings import ClusterSettings, Limits, Settings
@@ -25,6 +25,7 @@ VALUES = {
     "clusters.token.a.b": TIMES,
     "clusters.sync-timeout.a.b": TIMES,
     "clusters.wait-for-all.a.b": st.sampled_from(("on", "off")),
+    "clusters.ha-guests.a.b": st.sampled_from(("on", "off")),
 }
 LOCAL_VALUES = st.fixed_dictionaries({}, optional=VALUES)
 
@@ -66,11 +67,13 @@ def wait_scores(values):
         "sync-timeout": policy.sync_timeout_ms,
         "token": policy.token_ms or DEFAULT_TOKEN_MS,
         "wait-for-all": policy.wait_for_all,
+        "ha-guests": (False, None, True).index(policy.ha_guests),
         "dead-peer-coefficient": settings.limits.dead_peer_coefficient,
     }
 
 
 @given(LOCAL_VALUES, LOCAL_VALUES)
+@example({"clusters.ha-guests.a.b": "off"}, {"clusters.ha-guests.a.b": "on"})
 def test_first_merge_never_shortens_a_wait(group, local):
     before = wait_scores(group)
     after = wait_scores(merge_values(group, None, local))
