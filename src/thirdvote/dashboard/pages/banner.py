@@ -64,11 +64,10 @@ def headline(view: ClusterView) -> str:
 def second_line(view: ClusterView) -> str:
     """Return what the headline leaves out, or "" if all is well or as planned."""
     condition = view.condition
-    if view.cluster is None:
-        # Only the sentence has the reason. The API guarantees that it begins with the warning.
-        return condition.sentence.removeprefix(f"{condition.warning}: ")
     if condition.warning:
         return describe_situation(view)
+    if view.cluster is None:
+        return condition.sentence
     if condition.health is Health.GOOD:
         return ""
     has_failure = bool(condition.lost) or len(condition.partitions) > 1
