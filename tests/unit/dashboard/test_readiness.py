@@ -1,5 +1,6 @@
 """Tests for the answer to "Ready for a failure?", which is "Yes" only if there is evidence."""
 
+import re
 from dataclasses import replace
 
 import pytest
@@ -15,14 +16,16 @@ from tests.support.samples.clusters import (
     build_view,
 )
 from tests.support.samples.groups import HEALTHY_GROUP, with_third_arbitrator
-from tests.support.servers.dashboard import NOW, STATUS
+from tests.support.servers.dashboard import NOW, STATUS, create_dashboard, create_test_client
 from thirdvote.api.shapes import Notified
+from thirdvote.dashboard.app import make_app
 from thirdvote.dashboard.context import HeartbeatResult
 from thirdvote.dashboard.pages.readiness import (
     assess_readiness,
     check_group,
     check_heartbeat,
     check_notifications,
+    rate_readiness,
 )
 
 GUARDED = build_cluster(ha_guests="possible", times=BOOT_GUARD_TIMEOUTS)
@@ -69,6 +72,21 @@ FLAWS = {
 @pytest.mark.parametrize("flaw", FLAWS)
 def test_cluster_with_any_flaw_is_not_ready(flaw):
     assert assess(**FLAWS[flaw]).verdict.state != "good"
+
+
+def test_list_has_the_verdict_of_the_clusters_page(tmp_path):
+    dashboard = create_dashboard(tmp_path, GUARDED, replace(GUARDED, name="shop"))
+    browser = create_test_client(make_app(dashboard.context))
+    for path in ("/clusters/office", "/clusters/shop", "/"):
+        verdicts = re.findall(r'class="state pill \w+">([^<]+)', browser.get(path).text)
+        assert set(verdicts) == {"3 things to do"}
+
+
+def test_list_without_history_never_says_ready():
+    view = build_view(GUARDED)
+    assert rate_readiness(view, STATUS, [], history=None) is None
+    verdict = rate_readiness(view, STATUS, [check_notifications([])], history=None)
+    assert verdict == ("odd", "Things to do")
 
 
 def test_no_readiness_without_quorum_or_arbitrator():

@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from math import inf
 from typing import NamedTuple
 
-from thirdvote.api.shapes import ClusterView, Health
+from thirdvote.api.shapes import ClusterView
 from thirdvote.common.explain.cluster_health import list_nodes_by_id
 from thirdvote.common.explain.cluster_state import MAX_DAEMON_START_S, MAX_SHUTDOWN_S
 from thirdvote.dashboard.context import DashboardContext
@@ -70,8 +70,8 @@ class HistoryLoader:
             return replace(self._select(view, timeline, query or {}), is_readable=False)
         return self._select(view, timeline, query or {})
 
-    async def load_days(self, views: Sequence[ClusterView]) -> dict[str, tuple[Health | None, ...]]:
-        """Return the day bars by cluster name, leaving out those that are not ready in time.
+    async def load_available(self, views: Sequence[ClusterView]) -> dict[str, ClusterHistory]:
+        """Return the histories by cluster name, leaving out those that are not ready in time.
 
         The computation continues in the background, for a later refresh of the page.
         """
@@ -80,7 +80,7 @@ class HistoryLoader:
                 self._task = asyncio.create_task(self._fill_cache(views))
             await asyncio.wait({self._task}, timeout=DAY_BARS_TIMEOUT_S)
         return {
-            view.name: self._select(view, timeline, {}).days
+            view.name: self._select(view, timeline, {})
             for view in views
             if (timeline := self._get_cached(view)) is not None
         }

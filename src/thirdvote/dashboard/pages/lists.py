@@ -19,7 +19,8 @@ from thirdvote.core.model.node_names import format_count, names_by_id
 from thirdvote.dashboard.pages import banner
 from thirdvote.dashboard.pages.banner import State, describe_situation, rate_cluster
 from thirdvote.dashboard.pages.cluster import build_diagram
-from thirdvote.dashboard.pages.readiness import Verdict, rate_readiness
+from thirdvote.dashboard.pages.history_view import ClusterHistory
+from thirdvote.dashboard.pages.readiness import Check, Verdict, rate_readiness
 from thirdvote.dashboard.pages.svg import draw_small
 from thirdvote.dashboard.pages.text import (
     MAX_HEADLINE_NAME_LENGTH,
@@ -99,9 +100,16 @@ class Row(NamedTuple):
     diagram: Markup
     headline: str
     verdict: Verdict | None
+    # Empty if the history is not cached.
+    days: tuple[Health | None, ...]
 
 
-def build_row(view: ClusterView, status: Status | None) -> Row:
+def build_row(
+    view: ClusterView,
+    status: Status | None,
+    shared_checks: Sequence[Check],
+    history: ClusterHistory | None,
+) -> Row:
     """Describe a cluster for the list."""
     return Row(
         view.name,
@@ -109,7 +117,8 @@ def build_row(view: ClusterView, status: Status | None) -> Row:
         rate_cluster(view),
         draw_small(build_diagram(view)),
         capitalize(banner.headline(view), names_by_id(view.names)),
-        rate_readiness(view, status),
+        rate_readiness(view, status, shared_checks, history),
+        () if history is None else history.days,
     )
 
 

@@ -96,11 +96,25 @@ def assess_readiness(
     return Readiness(verdict, checks)
 
 
-def rate_readiness(view: ClusterView, status: Status | None) -> Verdict | None:
-    """Return only the verdict, which for a cluster in trouble is much faster."""
+def rate_readiness(
+    view: ClusterView,
+    status: Status | None,
+    shared_checks: Sequence[Check],
+    history: ClusterHistory | None,
+) -> Verdict | None:
+    """Return the verdict of the cluster's own page, as far as it is known, for the list.
+
+    `history` is None if it is not cached. The number of unmet checks is then unknown.
+    """
     if status is None or view.cluster is None or not has_quorum(view):
         return None
-    return _find_shortfall(view, status) or _summarize(_check_cluster(view, view.cluster, status))
+    # The checks are much slower for a cluster in trouble.
+    if shortfall := _find_shortfall(view, status):
+        return shortfall
+    checks = [*_check_cluster(view, view.cluster, status), *shared_checks]
+    if history is not None:
+        return _summarize([*checks, *check_last_failover(view, status, history)])
+    return Verdict(State.ODD, "Things to do") if _summarize(checks).state is State.ODD else None
 
 
 def is_safe_to_disturb(view: ClusterView, status: Status | None) -> bool:
