@@ -82,6 +82,11 @@ def test_list_has_the_verdict_of_the_clusters_page(tmp_path):
         assert set(verdicts) == {"3 things to do"}
 
 
+def test_failover_time_stays_on_the_line_of_its_unit(tmp_path):
+    browser = create_test_client(make_app(create_dashboard(tmp_path, GUARDED).context))
+    assert re.search(r"Quorum within [\d.]+\N{NO-BREAK SPACE}s", browser.get("/").text)
+
+
 def test_list_without_history_never_says_ready():
     view = build_view(GUARDED)
     assert rate_readiness(view, STATUS, [], history=None) is None

@@ -31,6 +31,11 @@ def duration(seconds: float | None) -> str:
     return f"{round(seconds, 1):g} s" if seconds < 10 else formatting.format_duration(seconds)
 
 
+def bind_units(text: str) -> str:
+    """Prevent a line break between a number and its unit of time."""
+    return re.sub(r"(?<=\d) (?=(s|min|h)\b)", "\N{NO-BREAK SPACE}", text)
+
+
 def milliseconds(seconds: float | None) -> str:
     """Format a round-trip time, which is None until it has been measured."""
     if seconds is None:
