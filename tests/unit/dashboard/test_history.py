@@ -222,6 +222,13 @@ async def test_release_and_takeover_are_listed(load, is_from_0_5):
     assert history.last_failover is None
 
 
+def test_status_page_names_takeover_but_not_failover(tmp_path):
+    script = EventScript(ago(9)).cut_power(ago(5), 1).start(ago(4), 1).cut_power(ago(3), 1)
+    script.add(ago(2), "operator", 2, action=OperatorAction.TAKE_OVER).start(ago(1), 1)
+    browser = make_browser(tmp_path, FakeHistoryStore(happened=script.events), JUST_CONNECTED)
+    assert re.findall(r'class="outcome.*?>(.*?)<', browser.get("/").text) == ["Takeover on node 2"]
+
+
 async def test_lanes_are_unknown_before_restart_after_crash(load, store, clock):
     """The whole site loses power, so no event records it. Round trips show when it still ran."""
     clock.time = lambda: ago(3)

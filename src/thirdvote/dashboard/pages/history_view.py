@@ -18,7 +18,7 @@ from thirdvote.common.explain.incident_texts import (
     format_entry,
     format_title,
 )
-from thirdvote.common.explain.incidents import IncidentKind, TimelineEntry
+from thirdvote.common.explain.incidents import INTERVENTIONS, IncidentKind, TimelineEntry
 from thirdvote.common.system.formatting import format_duration
 from thirdvote.core.model.node_names import (
     NodeNames,
@@ -49,6 +49,8 @@ class IncidentRow:
     health: Health
     title: str
     outcome: str
+    # Whether to show the outcome even where space is short, because the title understates it.
+    is_outcome_serious: bool
     length: str
     # Pairs of a Unix time and a sentence.
     steps: Sequence[tuple[float, str]]
@@ -183,13 +185,16 @@ class ClusterHistory:
 
     def _build_row(self, episode: Episode) -> IncidentRow:
         length_s = episode.length_s(self.now)
+        has_outage = bool(episode.find_outages(self.now))
+        has_intervention = any(entry.kind in INTERVENTIONS for entry in episode.entries)
         return IncidentRow(
             anchor=f"incident-{episode.since * 1_000:.0f}",
             began_at=episode.since,
             is_ongoing=episode.until == inf,
-            health=Health.BAD if episode.find_outages(self.now) else Health.ODD,
+            health=Health.BAD if has_outage else Health.ODD,
             title=self._capitalize(format_title(episode.cause, self.names)),
             outcome=self._capitalize(self._describe_outcome(episode)),
+            is_outcome_serious=has_outage or has_intervention,
             length=_format_length(length_s),
             steps=[
                 (entry.at, self._capitalize(format_entry(entry, self.names)) + ".")
