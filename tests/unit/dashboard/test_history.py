@@ -192,6 +192,14 @@ async def test_outage_lasts_while_returned_node_has_no_quorum(load):
     assert history.days[4:] == (Health.BAD,) * 3
 
 
+async def test_outage_does_not_count_as_the_last_failover(load):
+    script = EventScript(ago(9)).cut_power(ago(3), 2)
+    # Node 1 reports quorum a day late.
+    script.events.pop()
+    history = await load(script.add(ago(2), "quorum", 1, quorate=True).start(ago(1), 2).events)
+    assert history.last_failover is None
+
+
 async def test_outage_ends_if_survivor_gets_quorum_after_reboot(load):
     script = EventScript(ago(9)).cut_power(ago(3.5), 2)
     # Node 1 does not report quorum.

@@ -67,7 +67,8 @@ class Episode(Period):
         failover = None
         is_node_lost = False
         for entry in self.entries:
-            if entry.kind is IncidentKind.QUORATE and is_node_lost:
+            is_quick_return = entry.kind is IncidentKind.QUORATE and entry.seconds < MAX_FAILOVER_S
+            if is_quick_return and is_node_lost:
                 failover = entry
             if entry.kind is not IncidentKind.NO_QUORUM:
                 is_node_lost = entry.kind in _FAILOVER_CAUSES
