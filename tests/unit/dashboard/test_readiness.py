@@ -53,6 +53,7 @@ FLAWS = {
     "daemon stopped": {"cluster": build_cluster(build_node(1))},
     "node without vote": {"cluster": build_cluster(build_node(1), build_node(2, has_vote=False))},
     "hazard": {"cluster": build_stale_rejoined_cluster(times=BOOT_GUARD_TIMEOUTS)},
+    "replication off after takeover": {"cluster": replace(GUARDED, rejoined=(2,))},
     "no boot guard": {"cluster": replace(GUARDED, times=None)},
     "assumed timeout": {"cluster": with_bounds(assumed_token_ms=3_000)},
     "overlap": {"cluster": with_bounds(overlap_s=4.0)},

@@ -140,7 +140,8 @@ def _find_shortfall(view: ClusterView, status: Status) -> Verdict | None:
         return Verdict(State.OFF if rate_cluster(view) is State.OFF else State.ODD, "No spare vote")
     if condition.may_fail == 0:
         return Verdict(State.ODD, "Not ready")
-    if condition.health is not Health.GOOD:
+    # A healthy cluster can have steps left, such as enabling replication after a takeover.
+    if condition.health is not Health.GOOD or condition.steps:
         return Verdict(State.ODD, "Not fully ready")
     return None
 
