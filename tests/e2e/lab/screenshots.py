@@ -63,9 +63,11 @@ SCREENSHOTS = (
 
 async def capture_all(directory, screenshots=SCREENSHOTS):
     """Serve a dashboard with sample data, and save its screenshots in `directory`."""
-    # The join command installs the boot guard.
+    # The join command installs the boot guard. The history of office has nightly shutdowns.
     clusters = [
-        replace(cluster, times=BOOT_GUARD_TIMEOUTS)
+        replace(
+            cluster, times=BOOT_GUARD_TIMEOUTS, may_be_off=(2,) if cluster.name == "office" else ()
+        )
         for cluster in make_sample_clusters(datetime.now(UTC))
     ]
     with tempfile.TemporaryDirectory() as data_dir:
