@@ -24,9 +24,10 @@ def advice_to_remedy(steps: Steps) -> tuple[str, ...]:
     for step, instruction in zip(steps, format_instructions(steps), strict=True):
         lines.append(f"# {instruction}")
         if step.command:
-            # Pasting the whole remedy must not do anything irreversible.
-            is_irreversible = step.last_resort or step.action
-            lines.append(f"# `{step.command}`" if is_irreversible else step.command)
+            # Pasting the whole remedy must not start a takeover or a release. It may finish
+            # one, which loses nothing more, and so has no caution.
+            loses_data = step.last_resort or (step.action and step.caution)
+            lines.append(f"# `{step.command}`" if loses_data else step.command)
     lines += [f"# {line}" for line in format_footer(steps)]
     return tuple(lines)
 

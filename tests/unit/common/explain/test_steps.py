@@ -18,6 +18,7 @@ from tests.support.samples.clusters import (
 from thirdvote.api.shapes import Absent
 from thirdvote.cli.doctor.remedies import advice_to_remedy
 from thirdvote.common.explain.cluster_health import assess_cluster, assess_offline_cluster
+from thirdvote.common.explain.pmxcfs_divergence import DOUBTFUL_TAKEOVER_STEPS
 from thirdvote.common.explain.steps import TOO_LONG_TEXT, format_blocks, format_short_paragraph
 from thirdvote.dashboard.notify.messages import TO_DO_PREFIX, MessageItem
 from thirdvote.dashboard.notify.shortening import MAX_LENGTHS, Form, shorten
@@ -122,8 +123,8 @@ def test_one_last_resort_follows_the_safe_steps(steps):
 
 def test_pasted_remedy_does_nothing_irreversible(steps):
     commands = [line for line in advice_to_remedy(steps) if not line.startswith("#")]
-    safe = [step.command for step in steps if step.command and not step.last_resort]
-    assert commands == [command for command in safe if command != "thirdvote-take-over"]
+    safe = [step for step in steps if not step.last_resort and step not in DOUBTFUL_TAKEOVER_STEPS]
+    assert commands == [step.command for step in safe if step.command]
 
 
 @pytest.mark.parametrize("name", PACEMAKER_CLUSTERS)
