@@ -22,7 +22,9 @@ from thirdvote.common.explain.pmxcfs_divergence import DOUBTFUL_TAKEOVER_STEPS
 from thirdvote.common.explain.steps import TOO_LONG_TEXT, format_blocks, format_short_paragraph
 from thirdvote.dashboard.notify.messages import TO_DO_PREFIX, MessageItem
 from thirdvote.dashboard.notify.shortening import MAX_LENGTHS, Form, shorten
-from thirdvote.extras.mqtt.messages import MAX_STATE_LENGTH
+
+# The longest value that a sensor in Home Assistant can have.
+MAX_STATE_LENGTH = 255
 
 WAITING = build_stale_waiting_cluster()
 OFFLINE = Absent(name="office", nodes=(1, 2), last=(1,), needed_vote=True, ha_guests="possible")
