@@ -73,7 +73,7 @@ def test_mark_ends_the_warning():
     marked = assess_cluster(replace(build_degraded_cluster(), released=(2,), marked=True))
     assert marked.hazard is None
     assert marked.sentence == assess_cluster(build_degraded_cluster()).sentence
-    assert marked.to_do.startswith("you can start node 2 at any time. ")
+    assert marked.to_do.startswith("you can now start node 2. ")
 
 
 @pytest.mark.parametrize(
