@@ -27,7 +27,7 @@ from tests.support.ports import free_port
 from tests.support.servers.etcd import EtcdCluster, run_etcd
 from thirdvote.arbitrator.ledger_file import LedgerFile
 from thirdvote.arbitrator.ledger_writer import LedgerStore
-from thirdvote.common.backup import archive
+from thirdvote.backup import archive
 from thirdvote.core.settings import GROUP_STATE_FILE
 from thirdvote.core.settings.etcd_url import DEFAULT_HOLD_S
 from thirdvote.errors import UserError

@@ -14,9 +14,6 @@ import click
 from scripts.docs.metrics import list_metrics
 from thirdvote.api import acts, operations
 from thirdvote.cli.main import COMMANDS, thirdvote
-from thirdvote.common.explain.findings import FindingKind
-from thirdvote.common.explain.plan.failures import build_failure_table
-from thirdvote.common.explain.plan.quorum import uniform_setup
 from thirdvote.core.portable.quorum_device import DEFAULT_TIMEOUT_MS, RECOMMENDED_TIMEOUT_MS
 from thirdvote.core.settings import Limits, Settings
 from thirdvote.core.settings.options import (
@@ -26,6 +23,9 @@ from thirdvote.core.settings.options import (
     OPTIONS,
 )
 from thirdvote.core.voting.failover_bounds import estimate_failover_s
+from thirdvote.explain.findings import FindingKind
+from thirdvote.explain.plan.failures import build_failure_table
+from thirdvote.explain.plan.quorum import uniform_setup
 from thirdvote.types import Algorithm
 
 FAILURE_TABLE_NODE_COUNTS = range(2, 9)

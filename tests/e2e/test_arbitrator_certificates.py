@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.samples.certificate_requests import make_csr
 from tests.support.servers.arbitrator_process import ArbitratorProcess
-from thirdvote.common.certificates import (
+from thirdvote.certificates import (
     cluster_certificates,
     files,
     paths,

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from tests.support.samples.certificate_requests import make_csr
 from tests.support.servers.arbitrator_process import ArbitratorProcess
-from thirdvote.common.certificates import stock
+from thirdvote.certificates import stock
 
 pytestmark = pytest.mark.slow
 

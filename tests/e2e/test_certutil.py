@@ -24,7 +24,7 @@ from cryptography import x509
 from tests.e2e.lab.debian import shared_root
 from tests.support.ports import free_port
 from tests.support.samples.certificate_requests import make_csr
-from thirdvote.common.certificates import nss_read, stock, x509_utils
+from thirdvote.certificates import nss_read, stock, x509_utils
 from thirdvote.core.protocol.errors import ReplyCode
 
 PROGRAMS = (

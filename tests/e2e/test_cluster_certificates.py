@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from thirdvote.common.certificates import signing, x509_utils
+from thirdvote.certificates import signing, x509_utils
 from thirdvote.node_setup import certificates, journal
 from thirdvote.node_setup.host import CommandResult
 

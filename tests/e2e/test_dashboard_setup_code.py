@@ -13,7 +13,7 @@ from tests.support.ports import free_port
 from tests.support.samples.certificate_requests import make_csr
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S, arbitrator_process
 from tests.support.servers.dashboard import DASHBOARD_PASSWORD
-from thirdvote.common.certificates import cluster_certificates, server_certificates
+from thirdvote.certificates import cluster_certificates, server_certificates
 
 pytestmark = pytest.mark.slow
 

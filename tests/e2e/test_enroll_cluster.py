@@ -17,7 +17,7 @@ from tests.e2e.lab.bare import (
 )
 from tests.e2e.lab.ssh import PROGRAMS, SshUser, run_on
 from tests.support.fakes.pvecm import PvecmError
-from thirdvote.common.certificates import inventory
+from thirdvote.certificates import inventory
 
 MISSING = [
     name

@@ -34,7 +34,7 @@ from tests.support.servers.group_members import (
     wait_for_group,
     wait_until_leader,
 )
-from thirdvote.common.certificates import cluster_certificates, server_certificates
+from thirdvote.certificates import cluster_certificates, server_certificates
 from thirdvote.control_client import ControlClient
 from thirdvote.core.portable.join_url import parse
 from thirdvote.core.protocol.messages import InitReply

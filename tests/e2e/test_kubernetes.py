@@ -17,7 +17,7 @@ import yaml
 
 from tests.style.tree import ROOT
 from tests.support.servers.arbitrator_process import ArbitratorProcess
-from thirdvote.common.certificates import files, worker_client
+from thirdvote.certificates import files, worker_client
 from thirdvote.core.settings.options import GLOBAL_OPTIONS_BY_NAME
 from thirdvote.core.settings.sources import resolve
 from thirdvote.errors import UserError

@@ -20,9 +20,9 @@ from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.support.waiting import poll_until
 from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Cluster
-from thirdvote.common.explain import cluster_state
-from thirdvote.common.explain.cluster_health import assess_cluster, needs_attention
 from thirdvote.core.settings import RECONNECT_GRACE_S
+from thirdvote.explain import cluster_state
+from thirdvote.explain.cluster_health import assess_cluster, needs_attention
 
 pytestmark = pytest.mark.slow
 

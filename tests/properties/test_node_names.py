@@ -17,12 +17,12 @@ from tests.support.fakes.world import SAFE_SETTINGS, STOCK_SETTINGS, FakeClient,
 from tests.support.hypothesis_examples import scale_examples
 from thirdvote.api.codec import to_json
 from thirdvote.arbitrator.node_names import NodeNameRegistry, to_log_event
-from thirdvote.common.explain.reasons import format_reason
 from thirdvote.core.model.events import EventKind
 from thirdvote.core.model.node_names import SOURCE_ADMINISTRATOR
 from thirdvote.core.protocol.messages import NodeList
 from thirdvote.core.settings import ClusterSettings, Settings
 from thirdvote.core.voting.interface import ReportConfig
+from thirdvote.explain.reasons import format_reason
 from thirdvote.types import Algorithm, ClusterName, NodeId
 
 pytestmark = pytest.mark.slow

@@ -13,21 +13,21 @@ from hypothesis import strategies as st
 
 from tests.support.hypothesis_examples import scale_examples
 from tests.support.samples.voting_views import HIGHEST, LOWEST, prefer_node
-from thirdvote.common.explain.plan.failures import (
+from thirdvote.core.voting import ffsplit, lms, two_node_lms
+from thirdvote.core.voting.lms import VoteState
+from thirdvote.core.voting.view import NodeView, VotingView
+from thirdvote.explain.plan.failures import (
     build_failure_table,
     find_indispensable_nodes,
     iter_cases,
 )
-from thirdvote.common.explain.plan.quorum import (
+from thirdvote.explain.plan.quorum import (
     Device,
     QuorumSetup,
     apply_failure,
     healthy_state,
     quorate_partitions,
 )
-from thirdvote.core.voting import ffsplit, lms, two_node_lms
-from thirdvote.core.voting.lms import VoteState
-from thirdvote.core.voting.view import NodeView, VotingView
 from thirdvote.types import Algorithm, NodeId, RingId, Vote
 
 MAX_NODES = 5

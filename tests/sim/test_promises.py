@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from tests.support.hypothesis_examples import scale_examples
-from thirdvote.common.explain.plan.quorum import (
+from thirdvote.explain.plan.quorum import (
     Failure,
     apply_failure,
     model_cluster,

@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 from tests.style.tree import package_modules
-from thirdvote.common.certificates import x509_utils
+from thirdvote.certificates import x509_utils
 
 # These names do not exist in cryptography 38.
 NEWER_API = re.compile(

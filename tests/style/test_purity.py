@@ -12,7 +12,7 @@ PURE_PACKAGES = (
     "types",
     "core",
     "api",
-    "common.explain",
+    "explain",
     "common.qdevice",
     "extras.group.shared_values",
     "extras.group.file_operations",

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from tests.support.samples.certificate_requests import make_csr
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
-from thirdvote.common.certificates import paths
+from thirdvote.certificates import paths
 from thirdvote.enrolment import tokens
 
 RECEIPT = "a secret of the node"

@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.command_line import run_thirdvote
 from tests.support.samples.certificate_requests import make_csr
-from thirdvote.common.certificates import cluster_certificates, server_certificates
+from thirdvote.certificates import cluster_certificates, server_certificates
 from thirdvote.dashboard import credentials
 
 SECRET_FILES = (

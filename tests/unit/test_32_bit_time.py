@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 from tests.support.samples.certificate_requests import make_issued_certificate
 from thirdvote.arbitrator import certificate_watch
-from thirdvote.common.certificates import inventory
+from thirdvote.certificates import inventory
 from thirdvote.common.system import formatting
 
 EXPIRY = datetime(2125, 3, 1, tzinfo=UTC)

@@ -20,8 +20,8 @@ from thirdvote import client
 from thirdvote.api import acts, operations
 from thirdvote.api.operations import Operation
 from thirdvote.api.shapes import ClusterChanges, Event, Health, Level, RoundTrip, Status
+from thirdvote.certificates import server_certificates, signing
 from thirdvote.client import Client
-from thirdvote.common.certificates import server_certificates, signing
 from thirdvote.dashboard.change_feed import MAX_BUFFERED_EVENTS
 from thirdvote.dashboard.credentials import create_read_token, ensure_token
 from thirdvote.errors import NotFound, UserError

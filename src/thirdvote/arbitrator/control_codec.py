@@ -14,7 +14,6 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import Any
 
-from thirdvote.common.explain.reasons import format_reason
 from thirdvote.common.net.unix_socket import Request, UnixConnection
 from thirdvote.common.system.formatting import format_time
 from thirdvote.core.model.cluster import Peer
@@ -22,6 +21,7 @@ from thirdvote.core.model.node_names import NodeNames
 from thirdvote.core.model.reasons import Reason
 from thirdvote.core.voting.state_machine import VotingStateMachine
 from thirdvote.errors import UserError
+from thirdvote.explain.reasons import format_reason
 from thirdvote.types import ClusterName, format_cluster_name
 
 MAX_REQUESTER_LENGTH = 200

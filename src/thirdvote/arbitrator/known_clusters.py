@@ -11,10 +11,10 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 
-from thirdvote.common.certificates.worker_client import ServerCredentials
-from thirdvote.common.explain.cluster_state import STATE_EVENTS, LastKnownCluster
+from thirdvote.certificates.worker_client import ServerCredentials
 from thirdvote.core.model.cluster import KnownNode
 from thirdvote.core.model.events import EventKind, LogEvent
+from thirdvote.explain.cluster_state import STATE_EVENTS, LastKnownCluster
 from thirdvote.types import strip_port
 
 # The limit for all records together. It is twice the number of nodes that can be connected.

@@ -25,7 +25,6 @@ from functools import partial
 from typing import Any
 
 from thirdvote.arbitrator.rejected_peers import RejectedPeer
-from thirdvote.common.explain.reasons import format_reason, names_without_node, render_event
 from thirdvote.common.system.deployment import reload_settings_hint
 from thirdvote.common.system.formatting import format_time
 from thirdvote.core.model import cluster as models
@@ -48,6 +47,7 @@ from thirdvote.core.model.reasons import ReasonCode, convert_times
 from thirdvote.core.settings import Settings
 from thirdvote.core.voting.interface import EmitEvent
 from thirdvote.errors import UserError
+from thirdvote.explain.reasons import format_reason, names_without_node, render_event
 from thirdvote.types import format_cluster_name
 
 # The event that announces new names.

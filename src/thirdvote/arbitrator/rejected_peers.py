@@ -25,15 +25,15 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple, TypeVar
 
 from thirdvote.arbitrator.known_clusters import KnownClusters
-from thirdvote.common.explain.causes import advise_reenrolment
-from thirdvote.common.explain.cluster_state import STATE_EVENTS
-from thirdvote.common.explain.reasons import find_remedy
-from thirdvote.common.explain.rejections import ENROLMENT, VOTE
 from thirdvote.common.system.deployment import previous_data_hint
 from thirdvote.core.model import cluster as models
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.reasons import REJECTED_BY_PEER, Reason, ReasonCode, free_text_reason
 from thirdvote.core.portable.quoting import escape_unprintable
+from thirdvote.explain.causes import advise_reenrolment
+from thirdvote.explain.cluster_state import STATE_EVENTS
+from thirdvote.explain.reasons import find_remedy
+from thirdvote.explain.rejections import ENROLMENT, VOTE
 from thirdvote.types import LogLevel, strip_port, unmap_ipv4
 
 # This is many times the retry interval of any node.

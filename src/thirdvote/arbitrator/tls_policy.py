@@ -6,7 +6,7 @@ import ssl
 from dataclasses import dataclass, field
 
 from thirdvote.arbitrator.rollover import CaRollover, CertificateOffer
-from thirdvote.common.certificates.revocation_list import RevocationList
+from thirdvote.certificates.revocation_list import RevocationList
 from thirdvote.common.net.tls import PeerCertificate
 from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.core.portable.quoting import quoted

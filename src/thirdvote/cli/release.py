@@ -35,11 +35,6 @@ from thirdvote.cli.options import (
     suggest_cluster,
 )
 from thirdvote.cli.output import format_duration, format_name, format_until
-from thirdvote.common.explain.pmxcfs_divergence import (
-    LOST_CHANGES_WARNING,
-    advise_after_release,
-    recommend_take_over,
-)
 from thirdvote.common.system.formatting import format_datetime
 from thirdvote.control_client import ControlClient
 from thirdvote.core.model.node_names import NodeNames, authoritative_names, join_words
@@ -47,6 +42,11 @@ from thirdvote.core.model.reasons import HA_GUEST_REASONS
 from thirdvote.core.portable.grammar import is_or_are
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.errors import UsageError, UserError
+from thirdvote.explain.pmxcfs_divergence import (
+    LOST_CHANGES_WARNING,
+    advise_after_release,
+    recommend_take_over,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -21,9 +21,9 @@ from thirdvote.errors import UserError
 
 if TYPE_CHECKING:
     from thirdvote.api.group import Group
-    from thirdvote.common.explain import ProblemText
     from thirdvote.control_client import ControlClient
     from thirdvote.core.settings.sources import ResolvedSettings
+    from thirdvote.explain import ProblemText
 
 # Prints the status of a voting arbitrator, given additional advice and (label, text) rows.
 StatusPrinter = Callable[[Sequence["ProblemText"], Sequence[tuple[str, str]]], None]

@@ -29,8 +29,6 @@ from thirdvote.api import acts, shapes
 from thirdvote.api.codec import fields_of, from_json
 from thirdvote.api.operations import AnyOperation
 from thirdvote.common.children.child_process import EventReporter
-from thirdvote.common.explain.cluster_health import list_nodes_by_id
-from thirdvote.common.explain.pmxcfs_divergence import advise_after_release
 from thirdvote.core.model.node_names import (
     SOURCE_ADMINISTRATOR,
     NodeNames,
@@ -50,6 +48,8 @@ from thirdvote.dashboard.context import (
 from thirdvote.dashboard.enrolment_progress import EnrolmentProgress
 from thirdvote.dashboard.notify import service as notifications
 from thirdvote.errors import NotFound, UsageError, UserError
+from thirdvote.explain.cluster_health import list_nodes_by_id
+from thirdvote.explain.pmxcfs_divergence import advise_after_release
 
 
 class ActionHandlers:

@@ -41,8 +41,6 @@ from thirdvote.api.shapes import (
     Status,
 )
 from thirdvote.common.children.child_process import EventReporter
-from thirdvote.common.explain.plan.plan_json import plan_to_json
-from thirdvote.common.explain.plan.quorum import model_cluster, validate_setup
 from thirdvote.common.system.formatting import format_iso_ms
 from thirdvote.common.system.log import report_exception
 from thirdvote.core.model.node_names import names_by_id
@@ -52,6 +50,8 @@ from thirdvote.dashboard.context import DashboardContext, get_principal
 from thirdvote.dashboard.notify.outbox import load_delivery_states
 from thirdvote.dashboard.store_file import EventQuery
 from thirdvote.errors import NotFound, TransientError, UsageError, UserError
+from thirdvote.explain.plan.plan_json import plan_to_json
+from thirdvote.explain.plan.quorum import model_cluster, validate_setup
 
 T = TypeVar("T")
 

@@ -7,8 +7,8 @@ import re
 import ssl
 from pathlib import Path
 
-from thirdvote.common.certificates import paths
-from thirdvote.common.certificates.files import MAX_FILE_BYTES
+from thirdvote.certificates import paths
+from thirdvote.certificates.files import MAX_FILE_BYTES
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.common.children.dashboard_settings import DashboardSettings
 from thirdvote.common.storage.private_file import memfd_path

@@ -26,7 +26,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from thirdvote.common.certificates import files
+from thirdvote.certificates import files
 from thirdvote.common.system.deployment import format_host_command
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings.text import decode_text_file

@@ -11,7 +11,7 @@ import socket
 import ssl
 from pathlib import Path
 
-from thirdvote.common.certificates import paths
+from thirdvote.certificates import paths
 from thirdvote.common.children.dashboard_settings import open_dashboard_socket
 from thirdvote.common.net.accept_queue import AcceptQueue
 from thirdvote.common.net.tcp import format_listen_address

@@ -20,14 +20,14 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
 from thirdvote.api.shapes import Absent, Cluster, ClusterView, Event, Group, NodeName, Status
-from thirdvote.common.explain.cluster_health import (
+from thirdvote.common.system.formatting import format_iso
+from thirdvote.core.model.events import EventKind
+from thirdvote.core.model.reasons import ReasonCode
+from thirdvote.explain.cluster_health import (
     assess_cluster,
     assess_offline_cluster,
     list_nodes_by_id,
 )
-from thirdvote.common.system.formatting import format_iso
-from thirdvote.core.model.events import EventKind
-from thirdvote.core.model.reasons import ReasonCode
 
 # The status is polled every 5 s, and this allows for one slow response. It cannot be much longer:
 # if a group's leader hangs, another arbitrator may start voting after 5 s.

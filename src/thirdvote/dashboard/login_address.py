@@ -11,7 +11,7 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
-from thirdvote.common.certificates import files
+from thirdvote.certificates import files
 from thirdvote.core.portable.parsing import is_loopback, split_host_port
 from thirdvote.core.settings import Settings
 from thirdvote.errors import UserError

@@ -14,7 +14,6 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 
 from thirdvote.api.shapes import Event, ProblemKind
-from thirdvote.common.explain.cluster_state import JOIN_GRACE_S
 from thirdvote.common.system.formatting import format_iso_ms
 from thirdvote.common.system.log import report_exception
 from thirdvote.common.system.tasks import wait_with_timeout
@@ -24,6 +23,7 @@ from thirdvote.dashboard.event_reader import EventReader
 from thirdvote.dashboard.live_state import LiveState
 from thirdvote.dashboard.store import Store
 from thirdvote.errors import UserError
+from thirdvote.explain.cluster_state import JOIN_GRACE_S
 
 # The delay between snapshots of all clusters is the longer of this interval and this multiple of
 # the time that the last one took.

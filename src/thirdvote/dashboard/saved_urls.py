@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from thirdvote.common.certificates import files
+from thirdvote.certificates import files
 from thirdvote.core.settings import Settings
 from thirdvote.core.settings.text import decode_text_file
 

@@ -13,7 +13,7 @@ import secrets
 from collections.abc import Callable
 from datetime import datetime
 
-from thirdvote.common.certificates import inventory, paths
+from thirdvote.certificates import inventory, paths
 from thirdvote.common.system.log import STDERR_FD, LineWriter, get_formatter
 from thirdvote.core.model.events import LogEvent
 from thirdvote.core.settings import Settings

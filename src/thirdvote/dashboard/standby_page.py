@@ -13,7 +13,6 @@ from starlette.types import Receive, Scope, Send
 
 from thirdvote.api.codec import to_json
 from thirdvote.api.group import ArbitratorState, Group
-from thirdvote.common.explain.leader import describe_leader
 from thirdvote.common.system.formatting import format_datetime
 from thirdvote.dashboard import badge
 from thirdvote.dashboard.api import problem_response
@@ -21,6 +20,7 @@ from thirdvote.dashboard.auth_middleware import BADGE_PREFIX, STATIC_PREFIX, wit
 from thirdvote.dashboard.live_state import LiveState
 from thirdvote.dashboard.pages.manual import HELP_PREFIX, manual_response
 from thirdvote.dashboard.pages.rendering import render_public, static_response
+from thirdvote.explain.leader import describe_leader
 
 STANDBY_STATUS = HTTPStatus.SERVICE_UNAVAILABLE
 

@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from thirdvote.common.explain.steps import Steps
 from thirdvote.common.system.deployment import DEFAULT_CONTAINER_NAME, format_host_command
+from thirdvote.explain.steps import Steps
 
 
 def adapt_commands(steps: Steps) -> Steps:

@@ -24,7 +24,6 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from thirdvote.api.shapes import Cluster, Event, EventPage, NodeName, RoundTrip
-from thirdvote.common.explain.incidents import Incident, build_incidents, merge_recurrences
 from thirdvote.common.storage.database import ManagedDatabase
 from thirdvote.common.storage.private_file import open_private
 from thirdvote.core.model.events import LogEvent, event_from_json
@@ -42,6 +41,7 @@ from thirdvote.dashboard.store_file import (
     to_api_event,
 )
 from thirdvote.errors import UserError
+from thirdvote.explain.incidents import Incident, build_incidents, merge_recurrences
 
 T = TypeVar("T")
 

@@ -23,15 +23,15 @@ from operator import itemgetter
 from pathlib import Path
 
 from thirdvote.api.shapes import Cluster, Event, EventPage, Gap, Level, NodeName, RoundTrip
-from thirdvote.common.explain.cluster_health import configured_nodes
-from thirdvote.common.explain.incidents import INCIDENT_EVENTS
-from thirdvote.common.explain.reasons import render_event
 from thirdvote.common.history import history_file
 from thirdvote.common.history.history_file import COLUMNS, HistoryFile, row_to_event
 from thirdvote.common.system.formatting import format_iso_ms, format_time
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.node_names import names_by_id
 from thirdvote.errors import UserError
+from thirdvote.explain.cluster_health import configured_nodes
+from thirdvote.explain.incidents import INCIDENT_EVENTS
+from thirdvote.explain.reasons import render_event
 from thirdvote.types import LogLevel
 
 DAY_S = 86_400.0

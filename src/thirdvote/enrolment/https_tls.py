@@ -7,7 +7,7 @@ import ssl
 from collections.abc import Iterable
 from pathlib import Path
 
-from thirdvote.common.certificates import paths, revocation_list, rollover
+from thirdvote.certificates import paths, revocation_list, rollover
 from thirdvote.common.net.tls import PeerCertificate, get_peer_certificate
 from thirdvote.errors import UserError, describe_error
 

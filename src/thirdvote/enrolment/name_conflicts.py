@@ -17,8 +17,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from thirdvote.common.certificates import inventory, paths, server_certificates
-from thirdvote.common.certificates.inventory import IssuedCertificate
+from thirdvote.certificates import inventory, paths, server_certificates
+from thirdvote.certificates.inventory import IssuedCertificate
 from thirdvote.common.system.formatting import get_zone_suffix
 from thirdvote.control_client import ControlClient
 from thirdvote.core.model.node_names import join_words

@@ -29,8 +29,6 @@ from pathlib import Path
 from typing import Any
 
 from thirdvote.api.codec import from_json
-from thirdvote.common.explain.cluster_health import assess_cluster
-from thirdvote.common.explain.pmxcfs_divergence import find_stale_nodes
 from thirdvote.common.http.http_connection import HttpError, SimpleResponse
 from thirdvote.common.system.formatting import format_duration, format_iso
 from thirdvote.control_client import ConnectionLost, ControlClient, TimedOut
@@ -41,6 +39,8 @@ from thirdvote.core.portable.grammar import is_or_are
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.enrolment.join_requests import parse_json_object
 from thirdvote.errors import UserError
+from thirdvote.explain.cluster_health import assess_cluster
+from thirdvote.explain.pmxcfs_divergence import find_stale_nodes
 from thirdvote.types import ClusterName, format_cluster_name
 
 STEPS = ("check", "confirm", "done")

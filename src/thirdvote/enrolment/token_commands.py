@@ -12,8 +12,7 @@ from base64 import b64encode
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from thirdvote.common.certificates import paths, signing, x509_utils
-from thirdvote.common.explain import node_commands
+from thirdvote.certificates import paths, signing, x509_utils
 from thirdvote.common.net.unix_socket import Request as ControlRequest
 from thirdvote.common.system.deployment import setting_hint
 from thirdvote.common.system.formatting import format_datetime, format_iso
@@ -30,6 +29,7 @@ from thirdvote.enrolment.tokens import (
 )
 from thirdvote.enrolment.window_manager import WindowManager, parse_cluster_name
 from thirdvote.errors import UserError
+from thirdvote.explain import node_commands
 
 # The route that returns the setup script.
 JOIN_PATH = "/join"

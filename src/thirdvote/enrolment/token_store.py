@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from threading import RLock
 
-from thirdvote.common.certificates import files, server_certificates
+from thirdvote.certificates import files, server_certificates
 from thirdvote.common.storage.database import stat_signature
 from thirdvote.core.settings import TOKENS_FILE
 from thirdvote.enrolment import tokens

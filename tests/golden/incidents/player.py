@@ -47,8 +47,8 @@ from thirdvote.arbitrator.rejected_peers import (
     RejectionTracker,
     summarize_unauthenticated,
 )
-from thirdvote.common.certificates import expiry, inventory, server_certificates
-from thirdvote.common.certificates.expiry_warning import CertificateWarning
+from thirdvote.certificates import expiry, inventory, server_certificates
+from thirdvote.certificates.expiry_warning import CertificateWarning
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.common.children.dashboard_settings import DashboardSettings
 from thirdvote.core.model import event_details

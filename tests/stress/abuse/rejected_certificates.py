@@ -17,7 +17,7 @@ from tests.stress.abuse.insiders import send_init
 from tests.stress.abuse.machine import Fault, Setup
 from tests.support.samples.tls_material import VALID_DAYS, make_authority
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
-from thirdvote.common.certificates.revocation_list import (
+from thirdvote.certificates.revocation_list import (
     FILE,
     RevocationEntry,
     RevocationList,

@@ -20,8 +20,8 @@ from tests.stress.fuzz.engine import Target
 from tests.stress.fuzz.error_checks import check_error
 from tests.stress.fuzz.mutate import mutate
 from tests.support.samples.certificate_requests import NOW, make_x509_name
-from thirdvote.common.certificates import nss_format, nss_read, nss_write, signing
-from thirdvote.common.certificates.signing import InvalidCsrError
+from thirdvote.certificates import nss_format, nss_read, nss_write, signing
+from thirdvote.certificates.signing import InvalidCsrError
 from thirdvote.errors import UserError
 
 NAME = "office"

@@ -32,7 +32,7 @@ from tests.stress.fuzz.records import Record, Scenario, parse, scenario_mutator,
 from tests.support.ports import free_port
 from tests.support.samples.certificate_requests import make_csr
 from tests.support.servers.enrolment_https import extract_join_url
-from thirdvote.common.certificates import cluster_certificates, server_certificates, signing
+from thirdvote.certificates import cluster_certificates, server_certificates, signing
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.common.children.enrolment_settings import EnrolmentSettings
 from thirdvote.common.children.enrolment_sockets import open_socket

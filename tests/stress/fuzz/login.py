@@ -24,7 +24,7 @@ from tests.stress.fuzz.loop import Loop
 from tests.stress.fuzz.mutate import dictionary_mutator
 from tests.stress.fuzz.records import Record, Scenario, parse, scenario_mutator, write
 from tests.support.samples.ssh_copy_id import OPENSSH_9_2, OPENSSH_10
-from thirdvote.common.certificates import signing
+from thirdvote.certificates import signing
 from thirdvote.core.protocol.stock_text import parse_request
 from thirdvote.extras.ssh.connection import SshConnection
 from thirdvote.extras.ssh.files import (

@@ -1,12 +1,12 @@
 """Fakes of the services to which the dashboard forwards its forms."""
 
 from tests.support.servers.dashboard import NOW
-from thirdvote.common.explain.node_commands import (
+from thirdvote.errors import UserError
+from thirdvote.explain.node_commands import (
     ADDRESS_PLACEHOLDER,
     join_command,
     join_command_without_curl,
 )
-from thirdvote.errors import UserError
 
 
 class FakeContainerEnrolment:

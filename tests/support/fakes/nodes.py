@@ -24,7 +24,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.x509.oid import NameOID
 
 from tests.support.fakes.node_stream import NodeStream
-from thirdvote.common.certificates import cluster_certificates, paths, signing, x509_utils
+from thirdvote.certificates import cluster_certificates, paths, signing, x509_utils
 from thirdvote.common.net.tls import create_client_context
 from thirdvote.core.protocol import client_session
 from thirdvote.core.protocol.client_rules import DisconnectCause

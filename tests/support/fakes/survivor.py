@@ -2,7 +2,7 @@
 
 from contextlib import contextmanager
 
-from thirdvote.common.certificates import arbitrator_client
+from thirdvote.certificates import arbitrator_client
 
 
 def fake_survivor(monkeypatch, serial_number=""):

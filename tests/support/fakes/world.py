@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from thirdvote.common.explain.reasons import format_reason
 from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.core.protocol.codec import Frame, FrameReader, decode, encode
 from thirdvote.core.protocol.messages import (
@@ -43,6 +42,7 @@ from thirdvote.core.voting.interface import (
     TimerExpired,
 )
 from thirdvote.core.voting.state_machine import VotingStateMachine
+from thirdvote.explain.reasons import format_reason
 from thirdvote.types import (
     Algorithm,
     ClusterName,

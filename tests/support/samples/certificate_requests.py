@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.x509.oid import NameOID
 
-from thirdvote.common.certificates.inventory import IssuedCertificate
+from thirdvote.certificates.inventory import IssuedCertificate
 
 NOW = datetime(2026, 11, 24, 12, tzinfo=UTC)
 

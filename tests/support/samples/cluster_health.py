@@ -4,7 +4,7 @@ from hypothesis import strategies as st
 
 from tests.support.samples.clusters import build_cluster, build_node
 from thirdvote.api.shapes import Absent
-from thirdvote.common.explain.findings import FindingKind
+from thirdvote.explain.findings import FindingKind
 
 TIMESTAMP = "2026-01-31T12:00:00.000+00:00"
 WAITING_TEXT = "until 12:03:07 for another node"

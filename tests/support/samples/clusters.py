@@ -16,9 +16,9 @@ from thirdvote.api.shapes import (
     Refused,
     Strangers,
 )
-from thirdvote.common.explain.cluster_health import assess_cluster
 from thirdvote.core.model.event_details import NO_DETAILS
 from thirdvote.core.model.events import LogEvent
+from thirdvote.explain.cluster_health import assess_cluster
 from thirdvote.types import LogLevel
 
 ADVICE = (

@@ -22,7 +22,7 @@ from thirdvote.cli.doctor.observations import (
     ProbeStage,
     SystemdUnit,
 )
-from thirdvote.common.explain.findings import Finding
+from thirdvote.explain.findings import Finding
 from thirdvote.node_setup.host import LocalHost
 from thirdvote.node_setup.running_cluster import MemberReport, QuorumStatus
 

@@ -14,8 +14,8 @@ from tests.support.samples.groups import (
     with_unreachable_etcd,
 )
 from thirdvote.api.codec import to_json
-from thirdvote.common.explain.arbitrator_health import DROPPED_TEXT
-from thirdvote.common.explain.findings import FindingKind
+from thirdvote.explain.arbitrator_health import DROPPED_TEXT
+from thirdvote.explain.findings import FindingKind
 
 HEALTHY_STATUS: dict[str, Any] = STATUS | {"connections": 4, "clusters": 1}
 

@@ -24,13 +24,13 @@ from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from thirdvote.api.shapes import Event, EventPage, Gap, Ledger, Level, NodeName, RoundTrip, Status
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.common.children.dashboard_settings import DashboardSettings
-from thirdvote.common.explain.incidents import build_incidents
 from thirdvote.core.model.events import LogEvent
 from thirdvote.dashboard import listener
 from thirdvote.dashboard.context import DashboardContext
 from thirdvote.dashboard.event_counters import EventCounters
 from thirdvote.dashboard.live_state import LiveState
 from thirdvote.dashboard.store_file import ClusterRecord, ReadCursor
+from thirdvote.explain.incidents import build_incidents
 
 
 def stored_clusters(file):

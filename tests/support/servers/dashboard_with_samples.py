@@ -15,13 +15,13 @@ from tests.support.samples.histories import EventScript, build_week
 from tests.support.servers.dashboard import FakeHistoryStore, create_dashboard, serve_dashboard
 from thirdvote.api.shapes import Bounds, Event, Holder, Level, RoundTrip
 from thirdvote.arbitrator.node_names import NodeNameRegistry
-from thirdvote.common.explain.node_commands import join_command, join_command_without_curl
 from thirdvote.core.model.event_details import DisconnectKind, from_legacy_text
 from thirdvote.core.model.node_names import SOURCE_CLUSTER
 from thirdvote.core.settings import Settings
 from thirdvote.dashboard.context import HeartbeatResult
 from thirdvote.dashboard.notify.outbox import Outbox
 from thirdvote.dashboard.notify.targets import load_targets
+from thirdvote.explain.node_commands import join_command, join_command_without_curl
 
 FOUR_NODE_IDS = (1, 2, 3, 4)
 NODE_NAMES = {node: f"pve{node}" for node in FOUR_NODE_IDS}

@@ -14,7 +14,7 @@ from typing import Any
 from tests.support.ports import free_port
 from tests.support.samples.certificate_requests import NOW
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
-from thirdvote.common.certificates import inventory, paths, server_certificates
+from thirdvote.certificates import inventory, paths, server_certificates
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.common.children.enrolment_settings import EnrolmentSettings
 from thirdvote.common.children.enrolment_sockets import open_socket

@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import Any
 
 from tests.support.ports import free_port
-from thirdvote.common.certificates import server_certificates
+from thirdvote.certificates import server_certificates
 from thirdvote.common.children.child_process import EventReporter, encode_settings
 from thirdvote.common.children.enrolment_settings import EnrolmentSettings
 from thirdvote.control_client import ControlClient

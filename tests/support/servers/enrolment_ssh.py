@@ -13,7 +13,7 @@ import asyncssh
 from tests.support.ports import free_port
 from tests.support.samples.certificate_requests import make_csr
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
-from thirdvote.common.certificates import server_certificates
+from thirdvote.certificates import server_certificates
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.common.children.enrolment_settings import EnrolmentSettings
 from thirdvote.common.children.enrolment_sockets import open_socket

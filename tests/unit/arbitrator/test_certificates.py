@@ -7,7 +7,7 @@ import pytest
 from thirdvote.arbitrator import certificates
 from thirdvote.arbitrator.certificate_watch import LoadedCertificates
 from thirdvote.arbitrator.certificates import CertificatePreloader, read_file_state
-from thirdvote.common.certificates import inventory, paths, revocation_list
+from thirdvote.certificates import inventory, paths, revocation_list
 from thirdvote.core.settings import Settings
 
 

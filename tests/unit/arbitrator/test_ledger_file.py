@@ -40,7 +40,7 @@ from thirdvote.arbitrator.ledger_file import (
     record_to_row,
     write_generation,
 )
-from thirdvote.common.backup.archive import LOST_LEDGER_GENERATION
+from thirdvote.backup.archive import LOST_LEDGER_GENERATION
 from thirdvote.core.voting.interface import ClusterRecord, HolderRecord, RecordedPolicy
 from thirdvote.types import Algorithm, ClusterName, Lease, NodeId
 

@@ -26,8 +26,8 @@ from thirdvote.arbitrator.rejected_peers import (
     MAX_PEERS_PER_CLUSTER,
     RejectionTracker,
 )
-from thirdvote.common.certificates.revocation_list import RevocationList
-from thirdvote.common.certificates.worker_client import ServerCredentials
+from thirdvote.certificates.revocation_list import RevocationList
+from thirdvote.certificates.worker_client import ServerCredentials
 from thirdvote.common.net.tls import create_server_context
 from thirdvote.core.model.event_details import EventDetails
 from thirdvote.core.model.events import EventKind, LogEvent

@@ -20,8 +20,8 @@ from tests.support.samples.certificate_requests import make_csr
 from tests.support.samples.corosync_confs import PROXMOX, with_nodes
 from tests.support.servers.enrolment_https import run_https_service
 from tests.support.setup_jobs import create_joined_cluster
+from thirdvote.certificates import inventory, paths, server_certificates, x509_utils
 from thirdvote.cli.setup import LocalEnrolment, run_task
-from thirdvote.common.certificates import inventory, paths, server_certificates, x509_utils
 from thirdvote.core.portable.join_url import JoinUrl, Token
 from thirdvote.errors import UsageError, UserError
 from thirdvote.node_setup import node_files, runner, steps

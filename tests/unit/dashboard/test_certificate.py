@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import (
 from tests.support.loop_clock import wait_until
 from tests.support.samples.certificate_requests import NOW
 from tests.support.servers.dashboard import create_dashboard
-from thirdvote.common.certificates import signing
+from thirdvote.certificates import signing
 from thirdvote.common.children.dashboard_settings import DashboardSettings
 from thirdvote.dashboard.certificate import TlsContextLoader, reload_periodically
 from thirdvote.errors import UserError

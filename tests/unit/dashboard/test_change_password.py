@@ -4,7 +4,7 @@ import pytest
 from starlette.testclient import TestClient
 
 from tests.support.servers.dashboard import DASHBOARD_PASSWORD, create_dashboard, log_in
-from thirdvote.common.certificates import files
+from thirdvote.certificates import files
 from thirdvote.dashboard import credentials
 from thirdvote.dashboard.app import make_app
 from thirdvote.dashboard.login import AUTH_BURST

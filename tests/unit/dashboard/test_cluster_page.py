@@ -21,7 +21,6 @@ from thirdvote.api.shapes import (
     ClusterView,
     Partition,
 )
-from thirdvote.common.explain.cluster_health import assess_offline_cluster
 from thirdvote.dashboard.pages.banner import headline
 from thirdvote.dashboard.pages.cluster import (
     ClusterDiagram,
@@ -31,6 +30,7 @@ from thirdvote.dashboard.pages.cluster import (
 )
 from thirdvote.dashboard.pages.node_rows import build_node_rows
 from thirdvote.dashboard.pages.svg import draw
+from thirdvote.explain.cluster_health import assess_offline_cluster
 
 NOW = datetime(2026, 1, 31, 12, tzinfo=UTC)
 OFFLINE_VIEW = ClusterView(

@@ -8,9 +8,9 @@ from starlette.testclient import TestClient
 from tests.support.fakes.dashboard_services import FakeContainerEnrolment
 from tests.support.samples.clusters import build_cluster, build_node
 from tests.support.servers.dashboard import NOW, create_dashboard, log_in
-from thirdvote.common.explain.node_commands import ADDRESS_PLACEHOLDER
 from thirdvote.dashboard.app import make_app
 from thirdvote.dashboard.context import DashboardContext
+from thirdvote.explain.node_commands import ADDRESS_PLACEHOLDER
 
 CONNECTED = 'id="connected" role="status"'
 

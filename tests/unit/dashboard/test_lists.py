@@ -15,7 +15,6 @@ from tests.support.samples.clusters import (
     build_view,
 )
 from thirdvote.api.shapes import Absent, Certificate, ClusterView, Ending, Event, Health, Level
-from thirdvote.common.explain.cluster_health import assess_offline_cluster
 from thirdvote.dashboard.pages.certificate_list import (
     certificate_rows,
     certificates_headline,
@@ -30,6 +29,7 @@ from thirdvote.dashboard.pages.lists import (
     parse_cluster_filter,
 )
 from thirdvote.dashboard.store_file import EventQuery
+from thirdvote.explain.cluster_health import assess_offline_cluster
 
 AT = "2026-01-31T12:00:00+00:00"
 

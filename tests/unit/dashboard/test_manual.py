@@ -11,8 +11,8 @@ from tests.style.tree import PACKAGE, ROOT
 from tests.support.html_text import extract_text_lines
 from tests.support.servers.dashboard import create_dashboard
 from thirdvote.api.shapes import ManualSection
-from thirdvote.common.explain import manual
 from thirdvote.dashboard.app import make_app
+from thirdvote.explain import manual
 
 ORIGIN = "https://example.com"
 PAGES = sorted(path.stem for path in (ROOT / "docs").glob("*.md"))

@@ -6,11 +6,11 @@ from tests.support.admin_browser import AdminBrowser
 from tests.support.samples.clusters import build_cluster, build_node
 from tests.support.servers.dashboard import NOW
 from thirdvote.api.shapes import Absent, KnownNode
-from thirdvote.common.explain.cluster_health import is_off_as_planned
 from thirdvote.dashboard.arbitrator_client import AsyncControlClient
 from thirdvote.dashboard.badge import draw_cluster
 from thirdvote.dashboard.credentials import create_write_token
 from thirdvote.errors import UserError
+from thirdvote.explain.cluster_health import is_off_as_planned
 
 SHUT_DOWN = KnownNode(node=2, ending="stopped", stopped_cleanly=True)
 PAGE = "/clusters/office"

@@ -19,7 +19,7 @@ from tests.support.html_text import extract_text_lines
 from tests.support.ports import free_port
 from tests.support.samples.tls_material import make_authority
 from thirdvote.api.shapes import Notified
-from thirdvote.common.certificates import files
+from thirdvote.certificates import files
 from thirdvote.core.settings import SAVED_HEARTBEAT_FILE
 from thirdvote.dashboard.credentials import create_write_token
 from thirdvote.dashboard.notify.email_form import build_email_url

@@ -17,7 +17,7 @@ from starlette.routing import Router
 from tests.support.samples.certificate_requests import make_csr
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.support.servers.dashboard import DASHBOARD_PASSWORD, create_dashboard, create_test_client
-from thirdvote.common.certificates import cluster_certificates, server_certificates
+from thirdvote.certificates import cluster_certificates, server_certificates
 from thirdvote.dashboard import credentials, setup_code
 from thirdvote.dashboard.arbitrator_client import ArbitratorClient
 from thirdvote.dashboard.auth import Authenticator

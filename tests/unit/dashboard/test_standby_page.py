@@ -22,7 +22,7 @@ from tests.support.servers.dashboard import create_dashboard
 from tests.support.waiting import poll_until
 from thirdvote.api.codec import from_json, to_json
 from thirdvote.api.group import Group
-from thirdvote.common.certificates import server_certificates
+from thirdvote.certificates import server_certificates
 from thirdvote.common.children.child_process import build_environment, encode_settings
 from thirdvote.common.children.dashboard_settings import DashboardSettings
 from thirdvote.dashboard import listener

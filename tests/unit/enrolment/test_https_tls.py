@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from thirdvote.common.certificates import paths, server_certificates
+from thirdvote.certificates import paths, server_certificates
 from thirdvote.enrolment.https_tls import TlsContextLoader
 from thirdvote.errors import UserError
 

@@ -11,7 +11,7 @@ from tests.support.enrolment_client import post_json, post_receipt, request_cert
 from tests.support.fakes.control_socket import fake_control_socket
 from tests.support.samples.certificate_requests import make_csr
 from tests.support.servers.enrolment_https import run_https_service
-from thirdvote.common.certificates import (
+from thirdvote.certificates import (
     cluster_certificates,
     inventory,
     paths,

@@ -17,7 +17,7 @@ from tests.support.loop_clock import wait_until
 from tests.support.ports import free_port
 from tests.support.samples.certificate_requests import make_csr
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
-from thirdvote.common.certificates import cluster_certificates, revocation_list, server_certificates
+from thirdvote.certificates import cluster_certificates, revocation_list, server_certificates
 from thirdvote.common.children import enrolment_settings as settings_module
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.common.children.enrolment_settings import (

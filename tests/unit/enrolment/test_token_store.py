@@ -12,7 +12,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.support.samples.certificate_requests import make_csr
-from thirdvote.common.certificates import (
+from thirdvote.certificates import (
     cluster_certificates,
     files,
     paths,

@@ -18,7 +18,7 @@ from tests.support.ports import free_port
 from tests.support.samples.certificate_requests import make_csr
 from tests.support.servers.enrolment_https import extract_join_url, run_https_service
 from tests.support.servers.enrolment_process import enrolment_process
-from thirdvote.common.certificates import files, inventory, paths
+from thirdvote.certificates import files, inventory, paths
 from thirdvote.common.children.enrolment_settings import EnrolmentSettings
 from thirdvote.core.portable import join_url
 from thirdvote.core.portable.quoting import format_command

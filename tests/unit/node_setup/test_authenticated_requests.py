@@ -19,14 +19,14 @@ from tests.support.samples.tls_material import Authority, make_authority
 from tests.support.servers.enrolment_https import run_https_service
 from thirdvote.api.codec import to_json
 from thirdvote.api.shapes import ClusterTimes
-from thirdvote.cli.renew import find_clusters_needing_old_ca
-from thirdvote.common.certificates import (
+from thirdvote.certificates import (
     cluster_certificates,
     paths,
     revocation_list,
     rollover,
     x509_utils,
 )
+from thirdvote.cli.renew import find_clusters_needing_old_ca
 from thirdvote.control_client import ControlClient
 from thirdvote.enrolment.name_conflicts import describe_name_holder
 from thirdvote.errors import UserError

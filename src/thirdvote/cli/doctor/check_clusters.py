@@ -18,14 +18,6 @@ from thirdvote.cli.doctor.observations import (
     StockCluster,
 )
 from thirdvote.cli.doctor.remedies import advice_to_remedy, hint_to_remedy
-from thirdvote.common.explain.cluster_health import assess_cluster, needs_attention
-from thirdvote.common.explain.failover_estimates import (
-    describe_contradicting_settings,
-    describe_outdated_timeouts,
-)
-from thirdvote.common.explain.findings import Finding, FindingKind
-from thirdvote.common.explain.pmxcfs_divergence import REJOINED_TEXT, remind_of_replication
-from thirdvote.common.explain.proxies import describe_proxy_risk, get_proxy_remedy
 from thirdvote.core.model.node_names import NodeNames, format_node, join_words, names_by_id
 from thirdvote.core.model.reasons import SERVER_CERTIFICATE_REJECTED
 from thirdvote.core.portable.bootstrap_command import TUNE_HINT
@@ -33,6 +25,14 @@ from thirdvote.core.portable.parsing import is_loopback
 from thirdvote.core.portable.quorum_device import ARBITRATOR, Dependency
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings.options import specific_address
+from thirdvote.explain.cluster_health import assess_cluster, needs_attention
+from thirdvote.explain.failover_estimates import (
+    describe_contradicting_settings,
+    describe_outdated_timeouts,
+)
+from thirdvote.explain.findings import Finding, FindingKind
+from thirdvote.explain.pmxcfs_divergence import REJOINED_TEXT, remind_of_replication
+from thirdvote.explain.proxies import describe_proxy_risk, get_proxy_remedy
 from thirdvote.types import format_cluster_name, strip_port
 
 # Far above the latency of any network on which one-second heartbeats work.

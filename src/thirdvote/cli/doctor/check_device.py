@@ -21,9 +21,9 @@ from enum import Enum, auto
 
 from thirdvote.cli.doctor.observations import CONNECTED, DaemonFacts, NodeFacts, SystemdUnit
 from thirdvote.cli.doctor.remedies import ON_ARBITRATOR_COMMENT
-from thirdvote.common.explain.findings import Finding, FindingKind
 from thirdvote.core.model.node_names import format_node
 from thirdvote.core.portable.quorum_device import VOTE_PORT
+from thirdvote.explain.findings import Finding, FindingKind
 from thirdvote.node_setup.host import NODE_DAEMON_UNIT, QDEVICE_UNIT
 
 DEVICE_UNITS = (QDEVICE_UNIT, NODE_DAEMON_UNIT)

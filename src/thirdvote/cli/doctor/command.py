@@ -107,7 +107,7 @@ def _print_quick_result(summary: str, *, as_json: bool) -> None:
         output.line(summary)
         return
     # Imported late, because the plain quick check must start fast.
-    from thirdvote.common.explain.findings import Finding, FindingKind, Severity
+    from thirdvote.explain.findings import Finding, FindingKind, Severity
 
     finding = Finding(FindingKind.ARBITRATOR_ANSWERS, "this host", summary)
     output.print_json({"worst": Severity.OK.word, "findings": [finding.as_json()], "fixed": []})

@@ -23,7 +23,7 @@ from thirdvote.node_setup.sbd import SbdConfig
 
 # `thirdvote status` imports this module on nodes, where it has no use for this import.
 if TYPE_CHECKING:
-    from thirdvote.common.explain.arbitrator_health import ArbitratorProblem
+    from thirdvote.explain.arbitrator_health import ArbitratorProblem
 
 # The value of `DaemonFacts.state` while the daemon is connected to the arbitrator.
 CONNECTED = "Connected"

@@ -6,8 +6,8 @@ as `#` comments. Its `fix`, if any, is the argument list of a command that `doct
 
 from __future__ import annotations
 
-from thirdvote.common.explain import split_trailing_command
-from thirdvote.common.explain.steps import Steps, format_footer, format_instructions
+from thirdvote.explain import split_trailing_command
+from thirdvote.explain.steps import Steps, format_footer, format_instructions
 
 ON_ARBITRATOR_COMMENT = "   # on the arbitrator"
 

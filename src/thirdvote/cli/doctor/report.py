@@ -15,7 +15,7 @@ from thirdvote.cli.doctor.runner import (
     run_repairs,
 )
 from thirdvote.cli.output import format_count
-from thirdvote.common.explain.findings import Finding, Severity, worst_severity
+from thirdvote.explain.findings import Finding, Severity, worst_severity
 from thirdvote.node_setup.host import SshMultiplexer, shared_connections
 
 EXIT_CODES = {Severity.OK: 0, Severity.NOTE: 0, Severity.WARNING: 1, Severity.FAILURE: 2}

@@ -24,12 +24,12 @@ from thirdvote.cli.doctor import check_node, collect_arbitrator, collect_node
 from thirdvote.cli.doctor.checks import Observations
 from thirdvote.cli.doctor.observations import ArbitratorFacts, ControlSocketState, NodeFacts
 from thirdvote.cli.doctor.remote import RemoteHost
-from thirdvote.common.explain.findings import Finding
 from thirdvote.common.storage.data_lock import format_command_for_running
 from thirdvote.core.portable.quorum_device import Dependency
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings import Settings
 from thirdvote.errors import UserError
+from thirdvote.explain.findings import Finding
 from thirdvote.node_setup import cluster as conf_cluster
 from thirdvote.node_setup import dependencies, running_cluster
 from thirdvote.node_setup.cluster import ConfiguredNode, parse_nodes

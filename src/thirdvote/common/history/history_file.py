@@ -22,13 +22,13 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from thirdvote.common.explain.cluster_state import LastKnownCluster
 from thirdvote.common.history.replay import replay_events
 from thirdvote.common.storage.database import CorruptDatabaseError, DatabaseFile, NewerSchemaError
 from thirdvote.common.system.formatting import format_iso_ms
 from thirdvote.core.model import event_details
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.errors import UserError
+from thirdvote.explain.cluster_state import LastKnownCluster
 from thirdvote.types import LogLevel
 
 # `number` is the position within the bucket, `time` is a Unix time, `cluster` is the printable form

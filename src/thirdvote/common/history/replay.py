@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from thirdvote.common.explain.cluster_state import LastKnownCluster
 from thirdvote.core.model.events import EventKind, LogEvent
+from thirdvote.explain.cluster_state import LastKnownCluster
 from thirdvote.types import strip_port
 
 

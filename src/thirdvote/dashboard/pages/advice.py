@@ -7,12 +7,12 @@ from dataclasses import dataclass
 from starlette.requests import Request
 
 from thirdvote.api.shapes import ClusterView, ManualSection, Step
-from thirdvote.common.explain.cluster_advice import advise_early_release, has_releasable_holder
-from thirdvote.common.explain.steps import StepAction, Steps
 from thirdvote.core.model.node_names import authoritative_names, format_node, get_node_confirmation
 from thirdvote.dashboard.context import DashboardContext, get_principal
 from thirdvote.dashboard.step_commands import adapt_commands
 from thirdvote.errors import UserError
+from thirdvote.explain.cluster_advice import advise_early_release, has_releasable_holder
+from thirdvote.explain.steps import StepAction, Steps
 
 
 @dataclass(frozen=True, slots=True)

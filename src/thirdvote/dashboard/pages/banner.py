@@ -9,12 +9,12 @@ from collections.abc import Iterable
 from enum import StrEnum
 
 from thirdvote.api.shapes import Cluster, ClusterView, Health, ProblemKind
-from thirdvote.common.explain.cluster_health import describe_failures, describe_online_nodes
-from thirdvote.common.explain.plan import plans
-from thirdvote.common.explain.pmxcfs_divergence import find_awaited_holders
 from thirdvote.core.model.node_names import names_by_id
 from thirdvote.core.portable.grammar import has_or_have, is_or_are
 from thirdvote.dashboard.pages.cluster import describe_next_failure
+from thirdvote.explain.cluster_health import describe_failures, describe_online_nodes
+from thirdvote.explain.plan import plans
+from thirdvote.explain.pmxcfs_divergence import find_awaited_holders
 from thirdvote.types import NodeId
 
 

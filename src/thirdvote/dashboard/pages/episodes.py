@@ -13,8 +13,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from math import inf
 
-from thirdvote.common.explain.incident_texts import MAX_FAILOVER_S
-from thirdvote.common.explain.incidents import (
+from thirdvote.explain.incident_texts import MAX_FAILOVER_S
+from thirdvote.explain.incidents import (
     CAUSES,
     INTERVENTIONS,
     LOSSES,

@@ -12,14 +12,14 @@ from math import inf
 from typing import NamedTuple
 
 from thirdvote.api.shapes import ClusterView
-from thirdvote.common.explain.cluster_health import list_nodes_by_id
-from thirdvote.common.explain.cluster_state import MAX_DAEMON_START_S, MAX_SHUTDOWN_S
 from thirdvote.dashboard.context import DashboardContext
 from thirdvote.dashboard.pages.history_view import ClusterHistory, find_connect_times
 from thirdvote.dashboard.pages.timeline import MAX_WAIT_AFTER_START_S, Timeline, build_timeline
 from thirdvote.dashboard.pages.window import parse_window
 from thirdvote.dashboard.store_file import DAY_S, ClusterRecord, parse_timestamp
 from thirdvote.errors import UserError
+from thirdvote.explain.cluster_health import list_nodes_by_id
+from thirdvote.explain.cluster_state import MAX_DAEMON_START_S, MAX_SHUTDOWN_S
 
 # Old events are deleted this often.
 CACHE_TTL_S = 3_600.0

@@ -12,13 +12,6 @@ from functools import cached_property
 from math import inf
 
 from thirdvote.api.shapes import ClusterView, Health
-from thirdvote.common.explain.cluster_health import list_nodes_by_id
-from thirdvote.common.explain.incident_texts import (
-    IMMEDIATE_THRESHOLD_S,
-    format_entry,
-    format_title,
-)
-from thirdvote.common.explain.incidents import INTERVENTIONS, IncidentKind, TimelineEntry
 from thirdvote.common.system.formatting import format_duration
 from thirdvote.core.model.node_names import (
     NodeNames,
@@ -31,6 +24,13 @@ from thirdvote.dashboard.pages.episodes import Episode, Period
 from thirdvote.dashboard.pages.timeline import Lane, LaneState, LastSeen, Span, Timeline
 from thirdvote.dashboard.pages.window import TimeWindow
 from thirdvote.dashboard.store_file import DAY_S, HistoryGap
+from thirdvote.explain.cluster_health import list_nodes_by_id
+from thirdvote.explain.incident_texts import (
+    IMMEDIATE_THRESHOLD_S,
+    format_entry,
+    format_title,
+)
+from thirdvote.explain.incidents import INTERVENTIONS, IncidentKind, TimelineEntry
 
 # The number of bars in the cluster list. Each covers 24 hours, and the last one ends now.
 DAY_BARS = 7

@@ -13,15 +13,6 @@ from typing import NamedTuple
 
 from thirdvote.api.group import RUNNING
 from thirdvote.api.shapes import Cluster, ClusterView, Health, Notified, Status
-from thirdvote.common.explain.failover_estimates import advise_on_timeouts
-from thirdvote.common.explain.plan.failures import find_indispensable_nodes, needs_arbitrator
-from thirdvote.common.explain.plan.quorum import model_cluster
-from thirdvote.common.explain.pmxcfs_divergence import (
-    has_boot_guard,
-    has_take_over_command,
-    is_proxmox,
-)
-from thirdvote.common.explain.proxies import describe_proxy_risk
 from thirdvote.common.system.formatting import format_iso
 from thirdvote.core.model.node_names import format_count
 from thirdvote.dashboard.context import HeartbeatResult
@@ -29,6 +20,15 @@ from thirdvote.dashboard.pages.banner import State, format_nodes, has_quorum, ra
 from thirdvote.dashboard.pages.cluster import failover_time_suffix
 from thirdvote.dashboard.pages.history_view import ClusterHistory
 from thirdvote.dashboard.pages.text import duration
+from thirdvote.explain.failover_estimates import advise_on_timeouts
+from thirdvote.explain.plan.failures import find_indispensable_nodes, needs_arbitrator
+from thirdvote.explain.plan.quorum import model_cluster
+from thirdvote.explain.pmxcfs_divergence import (
+    has_boot_guard,
+    has_take_over_command,
+    is_proxmox,
+)
+from thirdvote.explain.proxies import describe_proxy_risk
 
 GUESTS_TEXT = "its HA guests need 2 to 3 minutes to restart. Others stay down"
 

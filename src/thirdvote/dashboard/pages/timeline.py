@@ -19,7 +19,11 @@ from math import inf
 from operator import attrgetter
 from typing import NamedTuple
 
-from thirdvote.common.explain.incidents import (
+from thirdvote.core.model.event_details import DisconnectKind
+from thirdvote.core.model.events import EventKind, LogEvent
+from thirdvote.dashboard.pages.episodes import Episode, Period, find_episodes, find_shutdowns
+from thirdvote.dashboard.store_file import ClusterRecord, HistoryGap
+from thirdvote.explain.incidents import (
     INCIDENT_EVENTS,
     RESTART_EVENTS,
     SETTLE_TIME_S,
@@ -27,10 +31,6 @@ from thirdvote.common.explain.incidents import (
     TimelineEntry,
     build_incidents,
 )
-from thirdvote.core.model.event_details import DisconnectKind
-from thirdvote.core.model.events import EventKind, LogEvent
-from thirdvote.dashboard.pages.episodes import Episode, Period, find_episodes, find_shutdowns
-from thirdvote.dashboard.store_file import ClusterRecord, HistoryGap
 from thirdvote.types import strip_port
 
 # After a shutdown of all nodes, the first to start may have to wait for another one. A longer wait

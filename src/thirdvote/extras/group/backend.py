@@ -15,9 +15,9 @@ from thirdvote.core.settings import GROUP_KEY_FILE, Settings
 
 if TYPE_CHECKING:
     from thirdvote.api.group import Group
-    from thirdvote.common.explain import ProblemText
     from thirdvote.control_client import ControlClient
     from thirdvote.core.settings.sources import ResolvedSettings
+    from thirdvote.explain import ProblemText
 
 
 class EtcdGroup(GroupBackend):

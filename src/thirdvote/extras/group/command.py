@@ -24,17 +24,17 @@ from thirdvote.cli.options import (
 )
 from thirdvote.cli.output import format_count, join_words
 from thirdvote.common.children.child_process import build_argv, build_environment
-from thirdvote.common.explain.arbitrator_health import (
-    COMPACT_HINT,
-    MEMBER_HINT,
-    format_arbitrator_name,
-)
 from thirdvote.common.system.formatting import format_datetime
 from thirdvote.control_client import ControlClient
 from thirdvote.core.portable.quoting import quoted
 from thirdvote.core.settings.etcd_url import is_etcd, loopback_hosts, parse_etcd_url
 from thirdvote.core.settings.options import ENVIRONMENT_PREFIX
 from thirdvote.errors import UsageError, UserError
+from thirdvote.explain.arbitrator_health import (
+    COMPACT_HINT,
+    MEMBER_HINT,
+    format_arbitrator_name,
+)
 
 
 @click.group(cls=CommandGroup)

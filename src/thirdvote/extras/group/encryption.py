@@ -24,7 +24,7 @@ from pathlib import Path
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from thirdvote.common.certificates import files
+from thirdvote.certificates import files
 
 KEY_BYTES = 32
 NONCE_BYTES = 12

@@ -11,7 +11,7 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from thirdvote.common.certificates.files import exists
+from thirdvote.certificates.files import exists
 from thirdvote.core.settings import GROUP_KEY_FILE, SYSTEM_DATA_DIRECTORY
 from thirdvote.core.settings.etcd_url import EtcdUrl
 from thirdvote.errors import UserError

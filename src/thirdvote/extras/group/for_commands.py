@@ -16,15 +16,15 @@ from typing import TYPE_CHECKING, Any
 
 from thirdvote.cli import output
 from thirdvote.cli.options import POLL_INTERVAL_S, fetch_status
-from thirdvote.common.explain.leader import describe_etcd_members, describe_leader
 from thirdvote.common.system.formatting import format_datetime
 from thirdvote.control_client import ControlClient, NotRunning
 from thirdvote.core.settings import GROUP_FILE
 from thirdvote.errors import UserError
+from thirdvote.explain.leader import describe_etcd_members, describe_leader
 
 if TYPE_CHECKING:
     from thirdvote.api.shapes import Arbitrator, Group
-    from thirdvote.common.explain import ProblemText
+    from thirdvote.explain import ProblemText
 
 # The text and style for each state of an arbitrator.
 STATE_LABELS = {
@@ -183,7 +183,7 @@ def _describe_etcd(group_json: dict[str, Any]) -> str:
 
 def advice_for_group(group_json: dict[str, Any]) -> list[ProblemText]:
     """Return the recommendation about the arbitrators' addresses, if there is one."""
-    from thirdvote.common.explain.arbitrator_health import advise_on_addresses
+    from thirdvote.explain.arbitrator_health import advise_on_addresses
 
     advice = advise_on_addresses(_parse_group(group_json))
     return [] if advice is None else [advice]

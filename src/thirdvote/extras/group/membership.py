@@ -24,7 +24,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from thirdvote.common.certificates import files
+from thirdvote.certificates import files
 from thirdvote.common.storage.private_file import open_private
 from thirdvote.core.settings import ETCD_DIRECTORY, GROUP_FILE, GROUP_ID_FILE, GROUP_KEY_FILE
 from thirdvote.core.settings.etcd_url import FILE_OPTIONS, parse_etcd_url, replace_file_paths

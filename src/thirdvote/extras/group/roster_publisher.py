@@ -12,7 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from thirdvote import __version__
-from thirdvote.common.certificates import paths
+from thirdvote.certificates import paths
 from thirdvote.common.children.dashboard_settings import DashboardSettings, has_notification_targets
 from thirdvote.common.net.tcp import format_listen_address
 from thirdvote.common.system.deployment import has_isolated_network

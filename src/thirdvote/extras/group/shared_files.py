@@ -37,8 +37,8 @@ from dataclasses import asdict, dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
 
-from thirdvote.common.backup import archive
-from thirdvote.common.certificates import files, paths, revocation_list
+from thirdvote.backup import archive
+from thirdvote.certificates import files, paths, revocation_list
 from thirdvote.common.storage.private_file import make_private_directory, open_private
 from thirdvote.common.system.deployment import format_repair_command
 from thirdvote.core.portable.quoting import format_command

@@ -25,7 +25,7 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from thirdvote.common.certificates import files
+from thirdvote.certificates import files
 from thirdvote.common.system.formatting import format_datetime, format_iso
 from thirdvote.core.settings import (
     GROUP_ID_FILE,

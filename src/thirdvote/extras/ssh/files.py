@@ -18,7 +18,7 @@ from __future__ import annotations
 import errno
 from dataclasses import dataclass
 
-from thirdvote.common.certificates.paths import STOCK_DIRECTORY
+from thirdvote.certificates.paths import STOCK_DIRECTORY
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.errors import ThirdvoteError
 

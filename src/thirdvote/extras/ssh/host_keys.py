@@ -6,7 +6,7 @@ from pathlib import Path
 
 import asyncssh
 
-from thirdvote.common.certificates import files
+from thirdvote.certificates import files
 from thirdvote.common.system.deployment import format_host_command
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.errors import UserError

@@ -72,8 +72,8 @@ def run_qnetd(arguments: Sequence[str], start: ServeFunction) -> int:
 
 def _load_qnetd_settings(parsed: QnetdArguments) -> Settings:
     """Load the settings: the stock defaults, then our file and variables, then the command line."""
+    from thirdvote.certificates.paths import STOCK_DIRECTORY
     from thirdvote.cli.settings import load
-    from thirdvote.common.certificates.paths import STOCK_DIRECTORY
     from thirdvote.core.settings import OFF, QNETD_SOCKET, Settings
     from thirdvote.types import TlsSupport
 

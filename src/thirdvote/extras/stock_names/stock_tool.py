@@ -15,8 +15,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from thirdvote.certificates.paths import STOCK_DIRECTORY
 from thirdvote.cli import output
-from thirdvote.common.certificates.paths import STOCK_DIRECTORY
 from thirdvote.common.qdevice.advanced import AdvancedSettings
 from thirdvote.common.system.deployment import runs_on_host
 from thirdvote.core.settings import MAX_SOCKET_PATH_BYTES, QNETD_SOCKET
@@ -201,7 +201,7 @@ def run_certutil(arguments: Sequence[str], directory: Path = STOCK_DIRECTORY) ->
 
 def _initialize(directory: Path, *, group_writable: bool) -> int:
     # Imported late here and in `_sign`, because the query tools do not need `cryptography`.
-    from thirdvote.common.certificates import nss_read, stock
+    from thirdvote.certificates import nss_read, stock
 
     if nss_read.exists(directory):
         return _fail(
@@ -213,7 +213,7 @@ def _initialize(directory: Path, *, group_writable: bool) -> int:
 
 
 def _sign(directory: Path, request_path: str, cluster_name: str) -> int:
-    from thirdvote.common.certificates import files, nss_read, stock
+    from thirdvote.certificates import files, nss_read, stock
 
     if not request_path or not files.exists(Path(request_path)):
         return _fail(f"Can't open certificate file {request_path}", EXIT_MISSING_ARGUMENT)

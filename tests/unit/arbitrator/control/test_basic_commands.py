@@ -10,12 +10,12 @@ from tests.support.fakes.node_pair import connect_fake_pairs
 from tests.support.loop_clock import advance_loop_clock
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.unit.arbitrator.control.helpers import join, pluck, run_control_server
-from thirdvote.common.explain.rejections import UNKNOWN_MACHINE_HINT
 from thirdvote.core.model.event_details import EventDetails
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.core.settings import Limits
 from thirdvote.errors import UserError
+from thirdvote.explain.rejections import UNKNOWN_MACHINE_HINT
 from thirdvote.types import (
     LogLevel,
 )

@@ -18,7 +18,7 @@ from tests.unit.arbitrator.control.helpers import (
     pluck,
     stub_holders,
 )
-from thirdvote.common.certificates.arbitrator_client import invalidate_node_names
+from thirdvote.certificates.arbitrator_client import invalidate_node_names
 from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.core.settings import ClusterSettings, Settings
 from thirdvote.core.voting.interface import (

@@ -12,6 +12,7 @@ from tests.support.fakes.node_hosts import script_that_prints
 from tests.support.ports import free_port
 from tests.support.samples.doctor_facts import CONF, FakeRootHost
 from tests.support.samples.quorumtool_output import MEMBERS_WITH_DEVICE, QUORUM_HEADER
+from thirdvote.certificates import nss_write, signing
 from thirdvote.cli.doctor import collect_node
 from thirdvote.cli.doctor.collect_node import collect
 from thirdvote.cli.doctor.observations import DaemonFacts, DatabaseFacts, ProbeStage, SystemdUnit
@@ -21,7 +22,6 @@ from thirdvote.cli.doctor.probe import (
     summarize_certificate,
 )
 from thirdvote.cli.doctor.remote import EXIT_TIMEOUT
-from thirdvote.common.certificates import nss_write, signing
 from thirdvote.errors import UserError
 from thirdvote.node_setup.node_files import BOOT_GUARDS, TAKE_OVER
 

@@ -17,10 +17,10 @@ from tests.support.samples.doctor_facts import (
 from thirdvote.cli.doctor import collect_arbitrator, collect_node
 from thirdvote.cli.doctor.observations import ControlSocketState, NodeFacts, SystemdUnit
 from thirdvote.cli.doctor.runner import DoctorOptions, FixResult, examine, run_repairs
-from thirdvote.common.explain.findings import Finding, FindingKind
 from thirdvote.core.portable.quorum_device import Dependency
 from thirdvote.core.settings import Settings
 from thirdvote.errors import UserError
+from thirdvote.explain.findings import Finding, FindingKind
 from thirdvote.node_setup import dependencies
 from thirdvote.node_setup.host import LocalHost, SshMultiplexer
 

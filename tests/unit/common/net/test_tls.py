@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from tests.support.samples.tls_material import VALID_DAYS, make_authority
-from thirdvote.common.certificates.x509_utils import (
+from thirdvote.certificates.x509_utils import (
     certificate_pem,
     key_pem,
     valid_from,

@@ -5,12 +5,6 @@ import json
 import pytest
 
 from tests.support.fakes.world import format_plain_reason
-from thirdvote.common.explain.reasons import (
-    find_remedy,
-    format_reason,
-    format_with_remedy,
-    render_event,
-)
 from thirdvote.core.model.event_details import EventDetails
 from thirdvote.core.model.events import LogEvent
 from thirdvote.core.model.reasons import (
@@ -22,6 +16,12 @@ from thirdvote.core.model.reasons import (
     from_json,
     is_equivalent,
     make_reason,
+)
+from thirdvote.explain.reasons import (
+    find_remedy,
+    format_reason,
+    format_with_remedy,
+    render_event,
 )
 from thirdvote.types import LogLevel, NodeId
 

@@ -24,9 +24,8 @@ from tests.support.crash_injection import run_until_crash
 from tests.support.etcd_model import run_operation
 from tests.support.hypothesis_examples import scale_examples
 from tests.support.samples.certificate_requests import make_csr
-from thirdvote.cli import rotate_keys
-from thirdvote.common.backup import archive, restore
-from thirdvote.common.certificates import (
+from thirdvote.backup import archive, restore
+from thirdvote.certificates import (
     arbitrator_client,
     cluster_certificates,
     inventory,
@@ -39,6 +38,7 @@ from thirdvote.common.certificates import (
     unknown_certificates,
     x509_utils,
 )
+from thirdvote.cli import rotate_keys
 from thirdvote.core.portable.join_url import JoinUrl, Token
 from thirdvote.core.settings import TOKENS_FILE
 from thirdvote.dashboard import credentials

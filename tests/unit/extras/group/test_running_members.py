@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.loop_clock import wait_until
 from tests.unit.extras.group.fake_etcd import GROUP, URL
-from thirdvote.common.certificates import paths
+from thirdvote.certificates import paths
 from thirdvote.core.settings import GROUP_STATE_FILE, Settings
 from thirdvote.errors import NotFound, UserError
 from thirdvote.extras.group import (

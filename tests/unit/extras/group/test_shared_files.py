@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.loop_clock import wait_until
 from tests.support.servers.etcd import needs_etcd, run_etcd
-from thirdvote.common.certificates import files, revocation_list
+from thirdvote.certificates import files, revocation_list
 from thirdvote.core.portable.join_url import JoinUrl, Token
 from thirdvote.core.settings import GROUP_STATE_FILE, Settings
 from thirdvote.errors import UserError

@@ -23,10 +23,10 @@ from tests.support.samples.clusters import (
 )
 from tests.support.servers.dashboard import NOW, STATUS, create_dashboard
 from thirdvote.api.shapes import Absent, Certificates, ClusterView, OwnCertificate
-from thirdvote.common.explain.cluster_health import assess_cluster, assess_offline_cluster
-from thirdvote.common.explain.incidents import Incident, IncidentKind, TimelineEntry
 from thirdvote.core.settings.invalid_setting import WrongSetting
 from thirdvote.errors import UserError
+from thirdvote.explain.cluster_health import assess_cluster, assess_offline_cluster
+from thirdvote.explain.incidents import Incident, IncidentKind, TimelineEntry
 from thirdvote.extras.mqtt import publisher
 from thirdvote.extras.mqtt.messages import (
     ARBITRATOR_ID,

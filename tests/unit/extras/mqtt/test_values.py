@@ -15,13 +15,13 @@ from tests.support.samples.cluster_health import (
 from tests.support.samples.problems import STATUS_BY_FINDING
 from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Cluster, ClusterView, Status
-from thirdvote.common.explain.arbitrator_health import find_problems
-from thirdvote.common.explain.cluster_health import (
+from thirdvote.explain.arbitrator_health import find_problems
+from thirdvote.explain.cluster_health import (
     assess_cluster,
     assess_offline_cluster,
     needs_attention,
 )
-from thirdvote.common.explain.steps import format_short_paragraph
+from thirdvote.explain.steps import format_short_paragraph
 from thirdvote.extras.mqtt.messages import (
     MAX_STATE_LENGTH,
     build_arbitrator_state,

@@ -14,7 +14,7 @@ from tests.support.ports import free_port
 from tests.support.samples.tls_material import make_authority
 from tests.support.servers.arbitrator import run_arbitrator
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
-from thirdvote.common.certificates import signing, x509_utils
+from thirdvote.certificates import signing, x509_utils
 from thirdvote.common.net.tls import (
     SERVER_CERTIFICATE_NAME,
     create_client_context,

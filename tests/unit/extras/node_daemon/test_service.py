@@ -23,8 +23,8 @@ import pytest
 from tests.support.samples.tls_material import make_authority
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.support.shared_libraries import find_shared_library
+from thirdvote.certificates.paths import NODE_AUTHORITY, NODE_CERTIFICATE, NODE_KEY
 from thirdvote.cli.output import EXIT_USAGE
-from thirdvote.common.certificates.paths import NODE_AUTHORITY, NODE_CERTIFICATE, NODE_KEY
 from thirdvote.common.qdevice.advanced import AdvancedSettings
 from thirdvote.common.qdevice.settings import DeviceSettings
 from thirdvote.common.system.log import FORMATTERS, LEVELS, EventLog

@@ -7,7 +7,7 @@ import pytest
 from tests.support.fakes.survivor import fake_survivor
 from tests.support.samples.certificate_requests import make_csr
 from tests.support.servers.enrolment_ssh import assert_enrolls, request_certificate, run_ssh_service
-from thirdvote.common.certificates import cluster_certificates, server_certificates
+from thirdvote.certificates import cluster_certificates, server_certificates
 
 
 # Fixtures are shared by assignment.

@@ -25,7 +25,7 @@ from tests.support.servers.enrolment_ssh import (
     run_ssh_service,
 )
 from tests.support.timeouts import ManualTimeouts
-from thirdvote.common.certificates import (
+from thirdvote.certificates import (
     cluster_certificates,
     inventory,
     paths,

@@ -1,0 +1,253 @@
+"""Certificate-related requests to the running arbitrator, and helpers for the responses.
+
+These functions find out which certificates the connected nodes present, notify the arbitrator
+when certificates have changed, and work out which nodes a revocation would leave without quorum.
+Requests go through the control socket, and raise `UserError` if they fail.
+
+The *inventory* is the database of the certificates that clusters have. The arbitrator sees which
+of them are in use, and `fetch_and_record_certificates` copies that into the inventory.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+from thirdvote.certificates import inventory, paths
+from thirdvote.certificates.inventory import CertificateUse, IssuedCertificate
+from thirdvote.control_client import ControlClient, NotRunning
+from thirdvote.core.model.node_names import SOURCE_CLUSTER, format_node
+from thirdvote.core.portable.fault_tolerance import count_reported_votes
+from thirdvote.core.settings import CONTROL_SOCKET
+from thirdvote.errors import UserError
+
+# The arbitrator reads certificates in a child process, which takes seconds on a small board.
+TIMEOUT_S = 90.0
+
+# How many nodes the inventory lists for one certificate. A typical cluster has two or three.
+MAX_NODES = 40
+
+# A node's certificate, as the `certificates` request describes it. "node" is the node's ID.
+# "subject" and "authority" are the common names of the certificate and of the CA that signed it.
+PeerCertificateJson = Mapping[str, Any]
+
+# A cluster, as the `snapshot` request describes it. Each entry in "nodes" has two lists that the
+# node reported: "config_list" has the nodes in its corosync.conf, and "membership_list" those in
+# its partition. The key "node" always holds a node ID.
+ClusterJson = Mapping[str, Any]
+
+
+def format_node_label(certificate: PeerCertificateJson) -> str:
+    """Return the display name of the node that presented a certificate."""
+    node_id = certificate["node"]
+    return format_node(node_id, {node_id: certificate.get("node_name") or ""})
+
+
+def default_control_socket(data_dir: Path) -> Path:
+    """Return the default path of the control socket."""
+    return data_dir / CONTROL_SOCKET
+
+
+def reload_certificates(control_socket: Path) -> int | None:
+    """Make the arbitrator reload its certificates and the revocation list.
+
+    Returns:
+        The number of connections that it closed as a result, or None if it is not running.
+    """
+    try:
+        with ControlClient(control_socket, TIMEOUT_S) as client:
+            closed_count = client.request({"command": "reload-certificates"})["ended"]
+    except NotRunning:
+        return None
+    return int(closed_count)
+
+
+def invalidate_node_names(control_socket: Path, cluster: str) -> None:
+    """Notify the arbitrator that a cluster's reported node names may be stale. Ignores errors."""
+    with suppress(UserError), ControlClient(control_socket, TIMEOUT_S) as client:
+        client.request(
+            {"command": "name-nodes", "cluster": cluster, "source": SOURCE_CLUSTER, "names": []}
+        )
+
+
+def disconnect_revoked(control_socket: Path, cluster: str | None) -> int | None:
+    """Close the connections that use newly revoked certificates.
+
+    Pass `cluster` if all of its certificates were revoked, and None for individual ones. The
+    result is that of `reload_certificates`.
+    """
+    try:
+        closed_count = reload_certificates(control_socket)
+        # Stop expecting a cluster that had no connected node. It may have been removed while the
+        # arbitrator was not running.
+        if closed_count == 0 and cluster is not None:
+            with ControlClient(control_socket, TIMEOUT_S) as client:
+                client.request({"command": "forget-names", "cluster": cluster, "removed": True})
+        return closed_count
+    except UserError as error:
+        message = (
+            "the list refuses them from the next start on, "
+            f"but the running arbitrator could not read it: {error}"
+        )
+        first_step = f"{error.hint}; then " if error.hint else ""
+        raise UserError(message, f"{first_step}run the command again") from None
+
+
+def query_dependent_nodes(
+    control_socket: Path,
+    cluster: str,
+    serial_numbers: Collection[str] | None = None,
+    kept_serial: str = "",
+) -> list[str] | None:
+    """Return the names of a cluster's nodes that would lose quorum without the arbitrator's vote.
+
+    If `serial_numbers` is given, consider only nodes that present one of those certificates.
+    Nodes that present the certificate `kept_serial` are left out. Returns None if the arbitrator is
+    not running.
+    """
+    try:
+        with ControlClient(control_socket, TIMEOUT_S) as client:
+            response = client.request({"command": "snapshot", "cluster": cluster})
+            clusters = response["snapshot"]["clusters"]
+            node_ids = None
+            if serial_numbers is not None or kept_serial:
+                response = client.request({"command": "certificates", "cluster": cluster})
+                node_ids = [
+                    int(certificate["node"])
+                    for certificate in response["certificates"]
+                    if certificate["serial_number"] != kept_serial
+                    and (serial_numbers is None or certificate["serial_number"] in serial_numbers)
+                ]
+    except NotRunning:
+        return None
+    return [name for snapshot in clusters for name in find_dependent_nodes(snapshot, node_ids)]
+
+
+def find_dependent_nodes(cluster: ClusterJson, node_ids: Iterable[int] | None = None) -> list[str]:
+    """Return the names of the nodes that have the vote and would be inquorate without it.
+
+    If `node_ids` is given, consider only those nodes.
+    """
+    selected = None if node_ids is None else frozenset(node_ids)
+    configured = {entry["node"] for node in cluster["nodes"] for entry in node["config_list"]}
+    # "times" holds the timeouts that the cluster has reported, along with its nodes' votes.
+    reported_timeouts = cluster.get("times") or {}
+    reported_votes = reported_timeouts.get("votes", ())
+    vote_count = count_reported_votes(configured, str(cluster["algorithm"]), reported_votes)
+    names = {entry["node"]: entry["name"] for entry in cluster.get("names", ())}
+
+    dependent = []
+    for node in cluster["nodes"]:
+        if not node["has_vote"]:
+            continue
+        if selected is not None and node["node"] not in selected:
+            continue
+        members = configured.intersection(entry["node"] for entry in node["membership_list"])
+        if not vote_count.are_quorate(members, with_device=False):
+            dependent.append(format_node(node["node"], names))
+    return dependent
+
+
+def format_quorum_warning(cluster: str, nodes: Sequence[str]) -> str:
+    """Format the warning that the named nodes, at least one, would lose quorum."""
+    if len(nodes) == 1:
+        opening = f"{nodes[0]} of {cluster} has"
+    else:
+        opening = f"{', '.join(nodes[:-1])} and {nodes[-1]} of {cluster} have"
+    return f"{opening} quorum only with the arbitrator's vote now, and would lose it"
+
+
+def fetch_and_record_certificates(
+    data_dir: Path, control_socket: Path
+) -> list[PeerCertificateJson] | None:
+    """Fetch the certificates of all connected nodes, and record them in the inventory.
+
+    The certificates of nodes that have left are recorded too, but not returned. Returns None if
+    the arbitrator is not running.
+    """
+    try:
+        with ControlClient(control_socket, TIMEOUT_S) as client:
+            response = client.request({"command": "certificates", "departed": True})
+    except NotRunning:
+        return None
+    record_certificates(data_dir, response["certificates"], departed=response.get("departed", ()))
+    return list(response["certificates"])
+
+
+def record_certificates(
+    data_dir: Path,
+    connected: Sequence[PeerCertificateJson],
+    now: datetime | None = None,
+    departed: Sequence[PeerCertificateJson] = (),
+) -> None:
+    """Record in the inventory which nodes use which certificates, adding any that it lacks.
+
+    The certificates in `departed` are no longer in use, so they are added but not marked as used.
+    """
+    if not connected and not departed:
+        return
+    now = now or datetime.now(UTC)
+    pki_dir = paths.pki_layout(data_dir).path
+    peers_by_serial = {peer["serial_number"]: peer for peer in (*departed, *connected)}
+    nodes_by_serial: dict[str, list[str]] = {}
+    for peer in connected:
+        nodes_by_serial.setdefault(peer["serial_number"], []).append(str(peer["node"]))
+
+    recorded_serials = {certificate.serial_number for certificate in inventory.load(pki_dir)}
+    new_entries = [
+        _to_inventory_entry(peer)
+        for serial, peer in peers_by_serial.items()
+        if serial not in recorded_serials
+    ]
+    if new_entries:
+        inventory.add(pki_dir, new_entries, now)
+
+    uses = [
+        CertificateUse(serial, now, ", ".join(nodes[:MAX_NODES]))
+        for serial, nodes in nodes_by_serial.items()
+    ]
+    inventory.record_uses(pki_dir, uses)
+
+
+def _to_inventory_entry(peer: PeerCertificateJson) -> IssuedCertificate:
+    return IssuedCertificate(
+        serial_number=str(peer["serial_number"]),
+        authority=str(peer["authority"]),
+        cluster=str(peer["cluster"]),
+        subject=f"CN={peer['subject']}",
+        fingerprint_sha256=str(peer["fingerprint_sha256"]),
+        way="seen",
+        asked_by="",
+        signed_at=None,
+        valid_from=datetime.fromisoformat(peer["valid_from"]),
+        valid_until=datetime.fromisoformat(peer["valid_until"]),
+    )
+
+
+def find_clusters_on_old_ca(
+    issued: Iterable[IssuedCertificate],
+    connected: Iterable[PeerCertificateJson],
+    old_ca_names: Collection[str],
+    new_ca_name: str,
+    now: datetime,
+) -> dict[str, str]:
+    """Return the clusters that could not connect if the rollover ended now, with the reasons.
+
+    During a rollover (the replacement of a CA), certificates from the old CAs are still accepted.
+    A cluster depends on that if it has none from the new CA, or a node still presents an old one.
+    """
+    usable = inventory.filter_usable(issued, now)
+    migrated = {entry.cluster for entry in usable if entry.authority == new_ca_name}
+    reasons = {
+        entry.cluster: "has no certificate of the new CA"
+        for entry in usable
+        if entry.authority in old_ca_names and entry.cluster not in migrated
+    }
+    for peer in connected:
+        if peer["authority"] in old_ca_names:
+            reason = f"{format_node_label(peer)} still shows a certificate of the old CA"
+            reasons[str(peer["cluster"])] = reason
+    return dict(sorted(reasons.items()))

@@ -1,0 +1,94 @@
+"""The functions that the arbitrator runs in a child process to prepare its certificates.
+
+`worker_client` refers to them by name, in "module:function" strings.
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from math import inf
+from pathlib import Path
+
+from thirdvote.certificates import (
+    arbitrator_client,
+    expiry,
+    files,
+    inventory,
+    paths,
+    rollover,
+    server_certificates,
+    stock,
+)
+from thirdvote.certificates.worker_client import ServerCredentials
+from thirdvote.errors import UserError
+from thirdvote.types import ClusterName, format_cluster_name
+
+
+def prepare_data(data_dir: Path) -> ServerCredentials:
+    """Create, check or renew the certificates in a data directory, and describe them."""
+    pki = paths.pki_layout(data_dir)
+    old_serial = _read_server_serial(data_dir) if files.exists(pki.server_certificate) else None
+    created = server_certificates.ensure(data_dir)
+    now = datetime.now(UTC)
+    return ServerCredentials(
+        paths=paths.server_paths(data_dir),
+        created=created,
+        renewed=not created and old_serial != _read_server_serial(data_dir),
+        warnings=tuple(expiry.collect_warnings(data_dir)),
+        certificate_details={
+            info.role.replace(" ", "_"): info.as_json()
+            for info in server_certificates.describe_certificates(data_dir)
+        },
+        previous_cas=rollover.load_previous_cas(pki, now),
+        stranded_clusters=frozenset(rollover.find_stranded_clusters(pki, now)),
+        was_replaced=rollover.was_replaced(pki),
+        last_use_by_cluster=_read_last_uses(pki.path, now),
+        is_ca_unused=_is_ca_unused(pki),
+    )
+
+
+def prepare_stock(nss_dir: Path, runtime_dir: Path, nickname: str) -> ServerCredentials:
+    """Extract the server's certificates from an NSS database."""
+    server_paths = stock.extract_server(nss_dir, runtime_dir, nickname)
+    warnings = tuple(stock.collect_warnings(nss_dir, nickname))
+    return ServerCredentials(server_paths, created=False, warnings=warnings)
+
+
+def record_uses(data_dir: Path, control_socket: Path) -> None:
+    """Record in the inventory which certificates the connected nodes use."""
+    arbitrator_client.fetch_and_record_certificates(data_dir, control_socket)
+
+
+def _read_server_serial(data_dir: Path) -> str:
+    certificates = server_certificates.describe_certificates(data_dir)
+    return next(info.serial_number for info in certificates if info.role == "server")
+
+
+def _is_ca_unused(pki: paths.PkiLayout) -> bool:
+    """Return whether the inventory proves that no cluster has ever been issued a certificate."""
+    # A new CA starts with a complete inventory, whatever was unknown about the previous CA.
+    if rollover.was_replaced(pki) or not files.exists(inventory.database_path(pki.path)):
+        return False
+    try:
+        if inventory.load_raw(pki.path):
+            return False
+        # The inventory of a restored or imported CA may lack certificates.
+        return inventory.is_complete(pki.path, rollover.read_ca_fingerprint(pki))
+    except UserError:
+        return False
+
+
+def _read_last_uses(pki_dir: Path, now: datetime) -> dict[str, float]:
+    """Return when each cluster last used a valid certificate: a Unix time, or `-inf` for never."""
+    try:
+        usable = inventory.filter_usable(inventory.load(pki_dir), now)
+    except UserError:
+        # One of the warnings reports an unreadable inventory.
+        return {}
+    uses = []
+    for entry in usable:
+        cluster = format_cluster_name(ClusterName(entry.cluster.encode()))
+        used_at = entry.last_used.timestamp() if entry.last_used else -inf
+        uses.append((cluster, used_at))
+    # After sorting, each cluster's latest use overwrites its earlier ones.
+    return dict(sorted(uses))

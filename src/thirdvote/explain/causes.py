@@ -1,0 +1,31 @@
+"""A summary of each reason why a node may not be connected to the arbitrator.
+
+`cluster_state.py` determines the possible causes. `node_advice.py` has the steps for them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from thirdvote.core.portable.quoting import format_command
+from thirdvote.explain.cluster_state import OutageCause
+
+# A description of the most likely cause.
+CAUSE_SUMMARIES: Mapping[OutageCause, str] = {
+    OutageCause.SHUT_DOWN: "it was shut down, or its daemon was stopped",
+    OutageCause.LOST: "it is down, or has lost its network connection",
+    OutageCause.UNSEEN: "it is down, or Corosync or the network has failed",
+    OutageCause.CRASHED: "it crashed, or its Corosync did",
+    OutageCause.NO_COROSYNC: "its Corosync has stopped, or its network was down",
+    OutageCause.NO_DAEMON: "it is running, but is not connected to the arbitrator",
+    OutageCause.HANGS: "it is running, but its daemon, corosync-qdevice, does not answer",
+    OutageCause.CUT_OFF: "it is running, but is not connected to the arbitrator",
+}
+
+
+def advise_reenrolment(cluster: str) -> str:
+    """Return the advice for a cluster that needs a new certificate."""
+    command = format_command("thirdvote", "enroll", "open", "--cluster", cluster, "--replace")
+    return (
+        f"run `{command}` on the arbitrator, and paste the printed command on a node of the cluster"
+    )

@@ -1,0 +1,251 @@
+"""Choose the steps for the worst problem of a connected cluster.
+
+`cluster_health` finds the cluster's problems, and shows this advice as `Condition.steps`. The
+advice for a cluster with no connected node is in `offline_texts`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+
+from thirdvote.api.shapes import Cluster, ClusterProblem, LastResort, ProblemKind, Step
+from thirdvote.core.model.node_names import format_node, names_by_id
+from thirdvote.core.model.reasons import HA_GUEST_REASONS, ReasonCode
+from thirdvote.core.portable.bootstrap_command import TUNE_HINT
+from thirdvote.core.portable.fault_tolerance import recommend_device
+from thirdvote.core.portable.quoting import format_command
+from thirdvote.explain import node_advice, pmxcfs_divergence
+from thirdvote.explain.cluster_state import (
+    JOIN_GRACE_S,
+    OutageCause,
+    find_stopping_nodes,
+    rank_causes_in_cluster,
+)
+from thirdvote.explain.plan import plans
+from thirdvote.explain.plan.quorum import QuorumSetup
+from thirdvote.explain.steps import StepAction, Steps
+from thirdvote.types import Algorithm, NodeId
+
+# For a cluster that has grown. The new node has no certificate, and does not need one.
+REMOVE_DEVICE_STEP = Step(
+    title="remove the quorum device",
+    text="the cluster does not need an arbitrator. While this arbitrator is down, the cluster "
+    "survives the loss of one node fewer than without an arbitrator. Open enrolment, add ` remove` "
+    "to the end of the printed command, and paste it on a node",
+    command="thirdvote enroll open",
+)
+
+# For a device with so many votes that all nodes together have no quorum without it.
+REDUCE_VOTES_STEPS = (
+    Step(
+        title="give the arbitrator only one vote",
+        text="set quorum.device.votes: 1 in corosync.conf, and raise config_version",
+    ),
+    Step(title="reload the configuration", host="a node", command="corosync-cfgtool -R"),
+)
+
+REPAIR_LEDGER_STEP = Step(
+    title="ask the arbitrator how to repair its ledger", command="thirdvote status"
+)
+
+SELF_RECOVERY_STEP = Step(title="wait", text="the cluster recovers by itself")
+
+# For a node that was connected a moment ago, or has just started.
+RETRY_STEP = Step(title="wait a few seconds, then check again", text="nodes connect by themselves")
+
+
+def advise(cluster: Cluster, setup: QuorumSetup, problems: Sequence[ClusterProblem]) -> Steps:
+    """Return the steps for the most important thing to do about a cluster, if any.
+
+    `problems` has the worst one first.
+    """
+    worst = problems[0].kind if problems else None
+    if next_step := pmxcfs_divergence.advise_next_step(
+        cluster, is_split=worst is ProblemKind.SPLIT
+    ):
+        return next_step
+    if worst is ProblemKind.SPLIT and (steps := _advise_on_proxmox_split(cluster, problems)):
+        return steps
+    if cluster.waiting_until is not None:
+        return (SELF_RECOVERY_STEP,)
+
+    needs_vote = worst in (ProblemKind.QUORUM, ProblemKind.VOTE)
+    if needs_vote and any(node.why == ReasonCode.LEDGER_FAILS for node in cluster.nodes):
+        return (REPAIR_LEDGER_STEP,)
+    is_device_unneeded = (
+        setup.algorithm is Algorithm.FFSPLIT and recommend_device(setup.vote_count.nodes) is None
+    )
+    if worst is ProblemKind.DEVICE and is_device_unneeded:
+        return (REMOVE_DEVICE_STEP,)
+    if worst is ProblemKind.QUORUM and not has_releasable_holder(cluster):
+        return _advise_without_quorum(cluster, setup, problems)
+    if worst is ProblemKind.LOST and (steps := _advise_on_proxmox_failover(cluster, problems)):
+        return steps
+
+    if problems:
+        return _advise_on_problem(problems[0], cluster)
+    return _advise_on_warnings(cluster)
+
+
+def _advise_on_warnings(cluster: Cluster) -> Steps:
+    if cluster.refused:
+        return node_advice.advise_on_rejection(cluster.refused[0])
+    if cluster.dependencies:
+        return (
+            Step(title="make the arbitrator independent", text=cluster.dependencies[0].remedy),
+            Step(title="repeat the check", text=TUNE_HINT),
+        )
+    return ()
+
+
+def advise_early_release(cluster: Cluster) -> Steps:
+    """Return the optional steps that shorten a wait which would end by itself, if there are any."""
+    if cluster.waiting_until is None or not has_releasable_holder(cluster):
+        return ()
+    waits_for_guests = any(holder.why in HA_GUEST_REASONS for holder in cluster.holders)
+    if waits_for_guests or pmxcfs_divergence.has_take_over_command(cluster):
+        return ()
+    return _advise_release(cluster, "only if you cannot wait")
+
+
+def _advise_release(cluster: Cluster, case: str) -> Steps:
+    """Return the steps that release lost nodes which may still have quorum."""
+    lost = _format_lost_holders(cluster)
+    last_resort = LastResort(
+        case=case,
+        warning=pmxcfs_divergence.RELEASE_WARNING,
+        loss="if a released node is still running, both sides may write to shared storage, and "
+        "data is lost",
+    )
+    return (
+        Step(title=f"disconnect {lost} from power", last_resort=last_resort),
+        Step(
+            title=f"release {lost}",
+            command=format_command("thirdvote", "release", cluster.name),
+            action=StepAction.RELEASE,
+            last_resort=last_resort,
+        ),
+    )
+
+
+def has_releasable_holder(cluster: Cluster) -> bool:
+    """Return whether the vote waits for a lost node, which an administrator can declare off."""
+    return any(not holder.connected for holder in cluster.holders)
+
+
+def _advise_without_quorum(
+    cluster: Cluster, setup: QuorumSetup, problems: Sequence[ClusterProblem]
+) -> Steps:
+    """Return the advice for an inquorate cluster whose vote is not waiting for a lost node."""
+    lost = _find_lost_nodes(problems)
+    if not lost:
+        # The first problem is the missing quorum itself, so look for its cause in the next one.
+        if len(problems) > 1:
+            return _advise_on_problem(problems[1], cluster)
+        return node_advice.advise_on_missing_vote(cluster.name)
+
+    names = names_by_id(cluster.names)
+    survivors = setup.all_nodes.difference(lost)
+    if setup.vote_count.can_survive(survivors):
+        return (_start_step(plans.format_nodes(lost, names)),)
+    # If starting a single node would restore quorum, offer the choice.
+    sufficient = [node for node in lost if setup.vote_count.can_survive(survivors | {node})]
+    nodes = (
+        plans.format_nodes(sufficient, names, "or")
+        if sufficient
+        else plans.format_nodes(lost, names)
+    )
+    reason = "the remaining nodes have too few votes, even with the arbitrator's vote"
+    return (_start_step(nodes, reason),)
+
+
+def _start_step(nodes: str, reason: str = "") -> Step:
+    return Step(title=f"start {nodes}, or repair the network there", text=reason)
+
+
+def advise_on_device_votes(setup: QuorumSetup) -> Steps:
+    """Return the advice for a healthy cluster that would lose quorum without the arbitrator."""
+    if recommend_device(setup.vote_count.nodes) is None:
+        return (REMOVE_DEVICE_STEP,)
+    return REDUCE_VOTES_STEPS
+
+
+def _advise_on_proxmox_split(cluster: Cluster, problems: Sequence[ClusterProblem]) -> Steps:
+    voting = [node.node for node in cluster.nodes if node.has_vote]
+    others = {node.node for node in cluster.nodes if not node.has_vote}
+    if not voting or not others or cluster.ha_guests == "none":
+        return ()
+    return node_advice.advise_on_proxmox_split(
+        quorate=_format_nodes(cluster, voting),
+        cut_off=_format_nodes(cluster, others.union(_find_lost_nodes(problems))),
+        survivor=_format_nodes(cluster, [min(voting)]),
+    )
+
+
+def _advise_on_proxmox_failover(cluster: Cluster, problems: Sequence[ClusterProblem]) -> Steps:
+    """Return the steps for all failed nodes together, because each may have unreplicated data."""
+    lost = _find_lost_nodes(problems)
+    causes = {node: rank_causes_in_cluster(cluster, node, is_reachable=False)[0] for node in lost}
+    failed = [node for node in lost if causes[node] is not OutageCause.SHUT_DOWN]
+    if not failed or cluster.ha_guests == "none":
+        return ()
+    return node_advice.advise_on_failover(
+        cause=causes[failed[0]] if len(failed) == 1 else OutageCause.LOST,
+        failed=_format_nodes(cluster, failed),
+        survivor=pmxcfs_divergence.format_surviving_node(cluster, lost),
+    )
+
+
+def _advise_on_problem(problem: ClusterProblem, cluster: Cluster) -> Steps:
+    if problem.kind is ProblemKind.QUORUM:
+        lost = _format_lost_holders(cluster)
+        return _start_step(lost), *_advise_release(cluster, f"only if {lost} cannot start")
+    if problem.kind is ProblemKind.SPLIT:
+        caution = "do not restart the nodes that have quorum"
+        return (replace(node_advice.REPAIR_NETWORK_STEP, caution=caution),)
+    node_id = problem.node
+    if node_id is None:
+        return node_advice.advise_on_missing_vote(cluster.name)
+
+    node_name = format_node(node_id, names_by_id(cluster.names))
+    is_reachable = problem.kind is ProblemKind.DEVICE
+    if is_reachable:
+        about_to_connect = {
+            node.node
+            for node in cluster.unconnected
+            if node.reached and node.reached_s < JOIN_GRACE_S
+        }
+        if node_id in about_to_connect:
+            return (RETRY_STEP,)
+        if node_id in find_stopping_nodes(cluster):
+            start_daemon = Step(
+                title=f"unless {node_name} is shutting down, start its daemon",
+                host=node_name,
+                command="systemctl start corosync-qdevice",
+            )
+            return (start_daemon,)
+
+    causes = rank_causes_in_cluster(cluster, node_id, is_reachable=is_reachable)
+    if is_reachable:
+        return node_advice.advise_on_running_node(causes, node_name)
+    if causes[0] is OutageCause.SHUT_DOWN and cluster.ha_guests != "none":
+        return node_advice.advise_on_stopped_proxmox_node(node_name)
+    return node_advice.advise_on_unreachable_node(causes[0], node_name)
+
+
+def _find_lost_nodes(problems: Sequence[ClusterProblem]) -> list[NodeId]:
+    return [
+        NodeId(problem.node)
+        for problem in problems
+        if problem.kind is ProblemKind.LOST and problem.node is not None
+    ]
+
+
+def _format_lost_holders(cluster: Cluster) -> str:
+    lost = [holder.node for holder in cluster.holders if not holder.connected]
+    return _format_nodes(cluster, lost)
+
+
+def _format_nodes(cluster: Cluster, node_ids: Iterable[int]) -> str:
+    return plans.format_nodes([NodeId(node_id) for node_id in node_ids], names_by_id(cluster.names))

@@ -1,0 +1,131 @@
+"""Explain what a cluster's estimated failover times are based on, and how to update them.
+
+The estimates depend on Corosync's token timeout, which the stock daemon does not send. The
+arbitrator uses the timeouts that the cluster has reported (`Cluster.times`), or assumes a value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from thirdvote.api.shapes import Cluster, ClusterTimes, Condition
+from thirdvote.core.model.node_names import join_words
+from thirdvote.core.portable.bootstrap_command import TUNE_HINT
+from thirdvote.core.portable.quorum_device import can_lose_several_nodes
+from thirdvote.explain.cluster_health import configured_nodes
+from thirdvote.explain.pmxcfs_divergence import recommend_boot_guard
+
+
+def needs_several_losses(cluster: Cluster) -> bool:
+    """Return whether the estimate is for the loss of several nodes at once.
+
+    In a larger cluster, the remaining nodes rarely need the vote after a single loss.
+    """
+    return can_lose_several_nodes(len(configured_nodes(cluster)), cluster.algorithm)
+
+
+def format_assumption(cluster: Cluster) -> str:
+    """Return the assumption to append to an estimate, such as " with `token: 3000`".
+
+    It is empty if the arbitrator knows the cluster's token timeout.
+    """
+    token_ms = cluster.bounds.assumed_token_ms
+    if token_ms is None:
+        return ""
+    if cluster.times is None:
+        return f" with `token: {token_ms}`"
+    return f" with a token timeout of {token_ms} ms"
+
+
+def advise_on_timeouts(cluster: Cluster) -> str:
+    """Return what to do if the cluster's timeouts are unknown, outdated or contradicted, or ""."""
+    if caveat := describe_outdated_timeouts(cluster):
+        return (
+            f"{caveat}, so failover may take longer than shown. To report them again, {TUNE_HINT}"
+        )
+    if caveat := describe_contradicting_settings(cluster):
+        return (
+            f"{caveat}. The setting applies until you remove it from the settings file. To find "
+            f"out whether it is still needed, {TUNE_HINT}"
+        )
+    if assumption := format_assumption(cluster):
+        return (
+            f"these times apply{assumption}. To get the times for the cluster's own token "
+            f"timeout, {TUNE_HINT}"
+        )
+    return ""
+
+
+def advise_on_boot_guard(cluster: Cluster, condition: Condition) -> str:
+    """Return the recommendation to install the boot guard, or "".
+
+    It replaces `advise_on_timeouts`, which recommends the same command.
+    """
+    # During an outage, it would distract from the next step, and `tune` needs all nodes.
+    if condition.problems or condition.warning:
+        return ""
+    recommendation = recommend_boot_guard(cluster)
+    if not recommendation or not advise_on_timeouts(cluster):
+        return recommendation
+    caveat = (
+        describe_outdated_timeouts(cluster)
+        or describe_contradicting_settings(cluster)
+        or f"the times shown apply{format_assumption(cluster)}"
+    )
+    return f"{recommendation}. This also reports the cluster's timeouts: {caveat}"
+
+
+def describe_outdated_timeouts(cluster: Cluster) -> str:
+    """Return a warning if corosync.conf has changed since the timeouts were reported, or ""."""
+    times = cluster.times
+    if times is None or not times.outdated:
+        return ""
+    return (
+        "corosync.conf was changed after the cluster reported its "
+        f"timeouts{_format_report_date(times)}"
+    )
+
+
+def describe_contradicting_settings(cluster: Cluster) -> str:
+    """Describe the arbitrator's settings that differ from the cluster's report, or return ""."""
+    times = cluster.times
+    if times is None or not times.contradicting_settings:
+        return ""
+    reported_values = {
+        "token": times.token_ms,
+        "timeout": times.timeout_ms,
+        "sync-timeout": times.sync_timeout_ms,
+        "wait-for-all": str(times.wait_for_all).lower(),
+    }
+    settings = times.contradicting_settings
+    names = [setting.partition(" ")[0] for setting in settings]
+    reported = [f"{name} = {reported_values[name]}" for name in names]
+    return (
+        f"the arbitrator's settings for this cluster have {_format_settings(settings)}, but the "
+        f"cluster reported {_format_settings(reported)}{_format_report_date(times)}"
+    )
+
+
+def describe_timeout_source(cluster: Cluster) -> str:
+    """Say when the cluster reported its token timeout, which may have changed unnoticed since.
+
+    Returns "" if `advise_on_timeouts` has more to say, or if the nodes keep the value up to date.
+    """
+    times = cluster.times
+    if times is None or advise_on_timeouts(cluster):
+        return ""
+    # Daemons that hold a lease send their token timeout themselves.
+    if all(node.lease_ms is not None for node in cluster.nodes):
+        return ""
+    return (
+        "these times apply to the token timeout that the cluster "
+        f"reported{_format_report_date(times)}: {times.token_ms} ms"
+    )
+
+
+def _format_settings(settings: Iterable[str]) -> str:
+    return join_words(f"`{setting}`" for setting in settings)
+
+
+def _format_report_date(times: ClusterTimes) -> str:
+    return f" on {times.told_on}" if times.told_on else ""

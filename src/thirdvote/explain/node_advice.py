@@ -1,0 +1,191 @@
+"""The steps for nodes that have failed, are cut off, or are not connected to the arbitrator.
+
+The functions take the nodes' names as they are displayed. A node that seems to have failed may
+still be running, and the steps have to be safe in that case too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from thirdvote.api.shapes import Refused, Step
+from thirdvote.core.portable.quoting import format_command
+from thirdvote.explain import manual
+from thirdvote.explain.cluster_state import OutageCause
+from thirdvote.explain.steps import Steps
+
+RESTART_DAEMON_COMMAND = "systemctl restart corosync-qdevice"
+
+REPAIR_NETWORK_STEP = Step(title="repair the network between the nodes", manual=manual.SPLIT)
+
+
+def advise_on_missing_vote(cluster: str) -> Steps:
+    """Return the advice for nodes that get no vote, if there is none that is more specific."""
+    command = format_command("thirdvote", "clusters", cluster)
+    return (Step(title="find out why the vote is missing", command=command),)
+
+
+def fallback_step(cluster: str, last: str, others: str) -> Step:
+    """Return the step for an offline cluster whose `last` running nodes cannot start."""
+    return Step(
+        title=f"only if {last} cannot start, start {others} instead",
+        text="the arbitrator then shows the next step",
+        command=format_command("thirdvote", "clusters", cluster),
+    )
+
+
+def advise_on_rejection(rejection: Refused) -> Steps:
+    """Return the arbitrator's remedy for a rejected node, if it has one."""
+    if not rejection.remedy:
+        return ()
+    return (Step(title=f"check the machine at {rejection.address}", text=rejection.remedy),)
+
+
+def advise_on_unreachable_node(cause: OutageCause, node: str) -> Steps:
+    """Return the steps for a node that no other node can reach, by the most likely cause."""
+    return _first_check_step(cause, node), _corosync_step(cause, node)
+
+
+def advise_on_stopped_proxmox_node(node: str) -> Steps:
+    """Return the steps for a Proxmox VE node that was shut down.
+
+    We cannot tell a shutdown from a reboot, and by default HA does not move the guests of a node
+    that reboots, even if it never returns.
+    """
+    start, check_corosync = advise_on_unreachable_node(OutageCause.SHUT_DOWN, node)
+    caution = f"if {node} was rebooted and does not come back, its HA guests stay down"
+    return replace(start, caution=caution, manual=manual.FROZEN_GUESTS), check_corosync
+
+
+def advise_on_failover(cause: OutageCause, failed: str, survivor: str) -> Steps:
+    """Return the steps for failed Proxmox VE nodes, while `survivor` has quorum."""
+    caution = (
+        f"if you use ZFS replication, do not let {failed} rejoin yet, or newer data there can be "
+        "overwritten. If a node is off, unplug its power cable"
+    )
+    return (
+        replace(_first_check_step(cause, failed), caution=caution, manual=manual.FAILED_NODE),
+        *_advise_on_guests(failed, survivor),
+        replace(
+            _corosync_step(cause, failed),
+            title=f"start {failed}, or repair the network",
+            text="a node rejoins automatically. If it stays offline, its Corosync may have stopped",
+        ),
+    )
+
+
+def advise_on_proxmox_split(quorate: str, cut_off: str, survivor: str) -> Steps:
+    """Return the steps for a split Proxmox VE cluster. `survivor` is one of the `quorate` nodes."""
+    check_network = Step(
+        title="check the network between the nodes",
+        caution=f"do not restart {quorate}: {cut_off} cannot take over automatically. If you use "
+        f"ZFS replication, repair nothing yet, or newer data on {cut_off} can be overwritten",
+        host=survivor,
+        command="corosync-cfgtool -s",
+        manual=manual.SPLIT,
+    )
+    return check_network, *_advise_on_guests(cut_off, survivor), REPAIR_NETWORK_STEP
+
+
+def _advise_on_guests(absent: str, survivor: str) -> Steps:
+    # HA guests restart from their last replication, so any newer data is only on the absent nodes.
+    return (
+        Step(
+            title="check the guests",
+            text="HA guests usually fail over after two to three minutes. Other guests do not. "
+            f"Before you move one, disconnect {absent} from power, or the guest could run twice",
+            host=survivor,
+            command="ha-manager status",
+            manual=manual.NON_HA_GUESTS,
+        ),
+        Step(
+            title="protect data that was not replicated",
+            text=f"replication or a migration back will overwrite the newer disks on {absent}. To "
+            "keep them, list the jobs, and disable those of the moved guests with `pvesr disable "
+            "JOB`",
+            host=survivor,
+            command="pvesr list",
+            manual=manual.BEFORE_REJOIN,
+        ),
+    )
+
+
+def _first_check_step(cause: OutageCause, node: str) -> Step:
+    match cause:
+        case OutageCause.SHUT_DOWN:
+            return Step(
+                title=f"start {node} again when you need it",
+                text=f"if {node} is already running, check its network cable",
+            )
+        case OutageCause.CRASHED:
+            return Step(title=f"check whether {node} is running")
+        case OutageCause.NO_COROSYNC:
+            return Step(
+                title=f"check Corosync on {node}",
+                text="if you cannot log in, check its power and network",
+                host=node,
+                command="systemctl status corosync",
+            )
+        case _:
+            return Step(title=f"check the power and network of {node}")
+
+
+def _corosync_step(cause: OutageCause, node: str) -> Step:
+    if cause is OutageCause.NO_COROSYNC:
+        command = "systemctl start corosync corosync-qdevice"
+        return Step(title="if Corosync has stopped, start it", host=node, command=command)
+    command = "systemctl status corosync"
+    return Step(title=f"if {node} is running, check Corosync", host=node, command=command)
+
+
+def advise_on_running_node(causes: Sequence[OutageCause], node: str) -> Steps:
+    """Return a step for each reason why a running node may not be connected, likeliest first."""
+    check_daemon = Step(
+        title=f"check the quorum device on {node}",
+        host=node,
+        command="corosync-qdevice-tool -s",
+        manual=manual.MISSING_VOTE,
+    )
+    fixes = [_connection_step(cause, node) for cause in causes]
+    if causes[0] is OutageCause.CUT_OFF:
+        # The connection broke while the node kept running, so start with the network.
+        return network_step(node), check_daemon, *fixes[1:]
+    return check_daemon, *fixes
+
+
+def network_step(nodes: str) -> Step:
+    """Return the step that checks the way from some nodes to the arbitrator."""
+    # This names no port number, because a setting or a port forwarding can change it.
+    return Step(
+        title=f"check the network between {nodes} and the arbitrator",
+        text="check cables, switches, any VPN or Internet connection, and whether the "
+        "arbitrator's port is open",
+    )
+
+
+def _connection_step(cause: OutageCause, node: str) -> Step:
+    """Return how to recognise a cause in the output of `corosync-qdevice-tool -s`, and fix it."""
+    match cause:
+        case OutageCause.CUT_OFF:
+            step = network_step(node)
+            return replace(step, title=f"if the state is not `Connected`, {step.title}")
+        case OutageCause.OTHER_ARBITRATOR:
+            return Step(
+                title="if the state is `Connected`, look for a second arbitrator",
+                text="if this problem remains, another arbitrator has this address and its "
+                "certificates: stop one of them",
+            )
+        case OutageCause.NO_CERTIFICATE:
+            return Step(
+                title=f"if {node} is new or reinstalled, give it a certificate",
+                text=f"open enrolment, and paste the printed command on {node}",
+                command="thirdvote enroll open",
+            )
+        case _:
+            return Step(
+                title="if the daemon does not answer, restart it",
+                text="this also starts Corosync",
+                host=node,
+                command=RESTART_DAEMON_COMMAND,
+            )

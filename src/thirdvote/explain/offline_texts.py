@@ -1,0 +1,229 @@
+"""Describe an offline cluster, which has no connected node, and say what to do about it.
+
+There is one text for each `OfflineState`. In the public API, an offline cluster is called `Absent`,
+and `Absent.last` are the nodes that had the vote last. This module does no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sized
+from dataclasses import replace
+from typing import NamedTuple
+
+from thirdvote.api.shapes import Absent, LastResort, Step
+from thirdvote.core.model.event_details import DisconnectKind
+from thirdvote.core.model.node_names import join_words, names_by_id
+from thirdvote.core.portable.grammar import is_or_are
+from thirdvote.core.portable.quoting import format_command
+from thirdvote.explain import manual, node_advice, pmxcfs_divergence
+from thirdvote.explain.cluster_state import (
+    OfflineState,
+    may_be_running,
+    rank_node_causes,
+    was_running,
+)
+from thirdvote.explain.plan import plans
+from thirdvote.explain.steps import Steps
+from thirdvote.types import NodeId
+
+NO_NODES_TEXT = (
+    "no node is connected. The arbitrator cannot tell whether the nodes are down or only "
+    "disconnected"
+)
+STOPPED_TEXT = "no node is connected, because the last one was shut down, or its daemon was stopped"
+RECONNECTING_TEXT = "no node has connected again yet, because the arbitrator has just started"
+
+# For a cluster that seems to be shut down, in case only its daemons were stopped.
+RESTART_DAEMONS_STEP = Step(
+    title="if the nodes are already running, restart their daemons",
+    text="also check their network connection to the arbitrator",
+    host="each node",
+    command=node_advice.RESTART_DAEMON_COMMAND,
+)
+
+
+class Description(NamedTuple):
+    """The sentence about an offline cluster, and the advice."""
+
+    sentence: str
+    steps: Steps = ()
+
+
+def describe_offline_cluster(cluster: Absent, state: OfflineState) -> Description:
+    """Return the sentence and the advice for an offline cluster.
+
+    A danger to the guests of a Proxmox VE cluster takes precedence over the usual advice.
+    """
+    sentence, steps = _describe_state(cluster, state)
+    takeover_steps = pmxcfs_divergence.advise_on_unfinished_takeover(cluster)
+    if cluster.may_run_twice:
+        return Description(sentence, (*takeover_steps, pmxcfs_divergence.GUEST_RUNS_TWICE_STEP))
+
+    if start_order := pmxcfs_divergence.advise_start_order(cluster):
+        if state is OfflineState.NO_QUORUM:
+            return Description(sentence, _advise_on_node_check(cluster) + start_order)
+        if state is OfflineState.OFF:
+            first, *others = start_order
+            first = replace(first, title=f"when you need the cluster, {first.title}")
+            steps = (first, *others, RESTART_DAEMONS_STEP, _revoke_step(cluster))
+            return Description(sentence, steps)
+    return Description(sentence, takeover_steps + steps)
+
+
+def _describe_state(cluster: Absent, state: OfflineState) -> Description:
+    match state:
+        case OfflineState.REFUSED:
+            return _describe_rejection(cluster)
+        case OfflineState.AWAITED:
+            return Description(RECONNECTING_TEXT)
+        case OfflineState.MOVED:
+            return _describe_lost_address(cluster)
+        case OfflineState.RUNS:
+            return _describe_running_cluster(cluster)
+        case OfflineState.OFF:
+            return _describe_stopped_cluster(cluster)
+        case OfflineState.NO_QUORUM:
+            return _describe_inquorate_cluster(cluster)
+        case OfflineState.AWAY:
+            return Description(NO_NODES_TEXT, _advise_on_unknown_cause(cluster))
+
+
+def _advise_on_unknown_cause(cluster: Absent) -> Steps:
+    """Return the steps for a cluster that may be off, unreachable or gone."""
+    return (
+        Step(title="if the nodes are down, start them"),
+        *_advise_on_connection(cluster),
+        replace(
+            _new_address_step(cluster, "if the arbitrator's address has changed"),
+            caution="if the old address is configured, first correct `enroll-address` in the "
+            "settings",
+        ),
+        _revoke_step(cluster),
+    )
+
+
+def _new_address_step(cluster: Absent, case: str) -> Step:
+    return Step(
+        title=f"{case}, move the nodes to the new address",
+        text="open enrolment, and paste the printed command on a node",
+        command=f"thirdvote enroll open --cluster {format_command(cluster.name)} --replace",
+        manual=manual.ADDRESS_CHANGE,
+    )
+
+
+def _revoke_step(cluster: Absent) -> Step:
+    return Step(
+        title="revoke its certificates",
+        command=format_command("thirdvote", "ca", "revoke", cluster.name),
+        last_resort=LastResort(
+            case="only if the cluster was renamed, or no longer uses this arbitrator",
+            warning="a revocation cannot be undone",
+            loss="nodes with these certificates get no vote until you connect the cluster again",
+        ),
+    )
+
+
+def _describe_rejection(cluster: Absent) -> Description:
+    rejection = cluster.refused
+    assert rejection is not None
+    return Description(
+        f"no node has the arbitrator's vote. {rejection.address} is refused: {rejection.text}",
+        node_advice.advise_on_rejection(rejection)
+        or node_advice.advise_on_missing_vote(cluster.name),
+    )
+
+
+def _describe_lost_address(cluster: Absent) -> Description:
+    if cluster.own_addresses:
+        current_address = f"Its address is {join_words(cluster.own_addresses, 'or')}"
+        restore_address = Step(
+            title=f"give the arbitrator's host the address {cluster.lost_address} again",
+            text="you can usually do this in the router. If the address belongs to a VPN, "
+            "reconnect the VPN",
+        )
+        steps: Steps = (restore_address, _new_address_step(cluster, "if this is not possible"))
+    else:
+        current_address = "It has no address in any network"
+        # A host drops an address from DHCP when it loses its link, or when the router stays off.
+        check_link = Step(
+            title="check the network cable of the arbitrator's host, the switch and the router",
+            text=f"the nodes reconnect as soon as the host has the address {cluster.lost_address} "
+            "again",
+        )
+        steps = (check_link,)
+    return Description(
+        f"the nodes were connected to {cluster.lost_address}, which this host no longer has. "
+        f"{current_address}",
+        steps,
+    )
+
+
+def _describe_running_cluster(cluster: Absent) -> Description:
+    running = [node.node for node in cluster.unconnected if was_running(node)]
+    return Description(
+        f"no node is connected, but {_format_nodes(cluster, running)} {was_or_were(running)} "
+        "running when the last connection ended. So the cluster may be running without the "
+        "arbitrator's vote",
+        (*_advise_on_connection(cluster), _revoke_step(cluster)),
+    )
+
+
+def _describe_stopped_cluster(cluster: Absent) -> Description:
+    order = ""
+    if cluster.needed_vote:
+        last = _format_nodes(cluster, cluster.last)
+        order = f"first start {last}, which {was_or_were(cluster.last)} shut down last"
+    start = Step(title="start the cluster's nodes when you need them", caution=order)
+    return Description(STOPPED_TEXT, (start, RESTART_DAEMONS_STEP, _revoke_step(cluster)))
+
+
+def _describe_inquorate_cluster(cluster: Absent) -> Description:
+    last = _format_nodes(cluster, cluster.last)
+    other_nodes = set(cluster.nodes) - set(cluster.last)
+    others = _format_nodes(cluster, other_nodes, "or") if other_nodes else "another node"
+    start_order = Step(title=f"start {last}"), node_advice.fallback_step(cluster.name, last, others)
+    return Description(
+        f"the cluster has no quorum, because {last} {is_or_are(cluster.last)} offline, and no "
+        "other node was running",
+        _advise_on_node_check(cluster) + start_order,
+    )
+
+
+def _advise_on_node_check(cluster: Absent) -> Steps:
+    """Return what to check on a node, if anything, before any node is started."""
+    return _advise_on_running_node(cluster) or _advise_on_last_node(cluster)
+
+
+def _advise_on_connection(cluster: Absent) -> Steps:
+    """Return what to check if nodes are running but do not connect."""
+    check_network = replace(node_advice.network_step("the nodes"), manual=manual.MISSING_VOTE)
+    return _advise_on_running_node(cluster) or (check_network,)
+
+
+def _advise_on_running_node(cluster: Absent) -> Steps:
+    """Return what to check on the first node that may still be running, if there is one."""
+    for node in cluster.unconnected:
+        if may_be_running(node):
+            causes = rank_node_causes(node, is_reachable=True)
+            return node_advice.advise_on_running_node(causes, _format_nodes(cluster, [node.node]))
+    return ()
+
+
+def _advise_on_last_node(cluster: Absent) -> Steps:
+    """Return what to check on a node that had the vote last and was not stopped cleanly, if any."""
+    for node in cluster.unconnected:
+        if node.node in cluster.last and node.ending != DisconnectKind.STOPPED:
+            cause = rank_node_causes(node, is_reachable=False)[0]
+            node_name = _format_nodes(cluster, [node.node])
+            return node_advice.advise_on_unreachable_node(cause, node_name)
+    return ()
+
+
+def _format_nodes(cluster: Absent, node_ids: Iterable[int], conjunction: str = "and") -> str:
+    nodes = [NodeId(node_id) for node_id in node_ids]
+    return plans.format_nodes(nodes, names_by_id(cluster.names), conjunction)
+
+
+def was_or_were(subjects: Sized) -> str:
+    """Return the verb that agrees with the number of subjects."""
+    return "was" if len(subjects) == 1 else "were"

@@ -1,0 +1,70 @@
+"""Tests for the caveats that accompany an estimate of the failover time."""
+
+from dataclasses import replace
+
+from tests.support.samples.clusters import build_cluster
+from thirdvote.api.shapes import ClusterTimes
+from thirdvote.common.system.deployment import rewrite_settings_for_host
+from thirdvote.explain.failover_estimates import (
+    advise_on_timeouts,
+    describe_timeout_source,
+    format_assumption,
+)
+
+
+def test_forecast_names_the_token_timeout_that_is_assumed():
+    cluster = build_cluster()
+    assumed = replace(cluster, bounds=replace(cluster.bounds, assumed_token_ms=3_000))
+    assert format_assumption(assumed) == " with `token: 3000`"
+    assert "thirdvote tune" in advise_on_timeouts(assumed)
+
+
+def test_known_token_timeout_needs_no_caveat():
+    assert format_assumption(build_cluster()) == ""
+    assert advise_on_timeouts(build_cluster()) == ""
+
+
+REPORTED_TIMEOUTS = ClusterTimes(
+    token_ms=3_000,
+    timeout_ms=2_500,
+    sync_timeout_ms=30_000,
+    wait_for_all=False,
+    told_on="2026-12-22",
+)
+
+
+def test_forecast_gives_date_of_reported_timeouts():
+    cluster = build_cluster(times=REPORTED_TIMEOUTS)
+
+    assert format_assumption(cluster) == ""
+    assert advise_on_timeouts(cluster) == ""
+    assert describe_timeout_source(cluster) == (
+        "these times apply to the token timeout that the cluster reported on 2026-12-22: 3000 ms"
+    )
+    assert describe_timeout_source(build_cluster()) == ""
+
+
+def test_forecast_warns_after_configuration_change():
+    bounds = replace(build_cluster().bounds, assumed_token_ms=3_000)
+    changed = build_cluster(times=replace(REPORTED_TIMEOUTS, outdated=True), bounds=bounds)
+
+    assert format_assumption(changed) == " with a token timeout of 3000 ms"
+    assert advise_on_timeouts(changed).startswith(
+        "corosync.conf was changed after the cluster reported its timeouts on 2026-12-22"
+    )
+    assert describe_timeout_source(changed) == ""
+
+
+def test_setting_that_the_cluster_contradicts_is_named():
+    advice = advise_on_timeouts(
+        build_cluster(times=replace(REPORTED_TIMEOUTS, contradicting_settings=("token = 10000",)))
+    )
+    assert "have `token = 10000`, but the cluster reported `token = 3000` on 2026-12-22" in advice
+
+
+def test_advice_on_contradicted_setting_names_its_file(monkeypatch):
+    """The advice is recognized by its wording, so a rewording could lose the file's name."""
+    monkeypatch.setenv("container", "oci")
+    timeouts = replace(REPORTED_TIMEOUTS, contradicting_settings=("token = 10000",))
+    advice = rewrite_settings_for_host(advise_on_timeouts(build_cluster(times=timeouts)))
+    assert "from the file that `THIRDVOTE_CONFIG` names" in advice

@@ -1,0 +1,298 @@
+"""Incidents built from hand-written and random events. tests/unit/sim has the simulated ones."""
+
+from random import Random
+
+import pytest
+
+from tests.support.hypothesis_examples import scale_examples
+from tests.support.incident_checks import BUILT_AT_S, NODE_NAMES, assert_nothing_is_rewritten
+from tests.support.samples.clusters import build_log_event
+from thirdvote.core.model.event_details import DisconnectKind, EventDetails, from_legacy_text
+from thirdvote.core.model.events import EventKind
+from thirdvote.explain.incident_texts import format_entry
+from thirdvote.explain.incidents import IncidentKind, TimelineEntry, build_incidents
+
+BOTH = (1, 2)
+
+
+def joined(at, node):
+    return build_log_event(at, EventKind.JOINED, node)
+
+
+def left(at, node, kind=DisconnectKind.SILENT, silent_s=0.0):
+    details = EventDetails(disconnect_kind=kind, silent_s=silent_s)
+    return build_log_event(at, EventKind.LEFT, node, details)
+
+
+def ring(at, node, members, configured=BOTH):
+    details = EventDetails(members=members, configured=configured)
+    return build_log_event(at, EventKind.CHANGED, node, details)
+
+
+def quorum(at, node, quorate):
+    return build_log_event(at, EventKind.QUORUM, node, EventDetails(quorate=quorate))
+
+
+def format_timeline(incident):
+    return [format_entry(entry, NODE_NAMES) for entry in incident.timeline]
+
+
+@pytest.mark.parametrize(
+    ("seconds", "line"),
+    [
+        (1.0, "pve1 kept quorum"),
+        (9.0, "pve1 regained quorum after 9 s"),
+        (600.0, "pve1 regained quorum after 10 min"),
+    ],
+)
+def test_failover_wording_depends_on_outage_length(seconds, line):
+    assert format_entry(TimelineEntry(0.0, IncidentKind.QUORATE, (1,), seconds), NODE_NAMES) == line
+
+
+@pytest.mark.parametrize(
+    ("times", "ordinal"), [(2, "2nd"), (3, "3rd"), (11, "11th"), (21, "21st"), (112, "112th")]
+)
+def test_repetition_count_includes_first_occurrence(times, ordinal):
+    entry = TimelineEntry(0.0, IncidentKind.RECURRED, (), count=times)
+    assert (
+        format_entry(entry, NODE_NAMES) == f"the same thing happened again, for the {ordinal} time"
+    )
+
+
+def random_events(rng):
+    """Yield random, partly contradictory events in which the cluster often fully reconnects."""
+    at = 0.0
+    all_nodes = (1, 2, 3)[: rng.randint(2, 3)]
+    yield build_log_event(at, EventKind.STARTED)
+    for _ in range(rng.randint(1, 12)):
+        for node in rng.sample(all_nodes, rng.randint(1, len(all_nodes))):
+            at += rng.choice((0.0, 0.01, 1.0, 8.0, 40.0, 300.0))
+            match rng.randrange(10):
+                case 0:
+                    kind = rng.choice((EventKind.STARTED, EventKind.STOPPED, EventKind.REMOVED))
+                    yield build_log_event(at, kind)
+                case 1 | 2 | 3:
+                    silent_s = rng.choice((0.0, 15.0, 50.0))
+                    yield left(at, node, rng.choice([*DisconnectKind]), silent_s)
+                case 4:
+                    yield quorum(at, node, quorate=rng.random() < 0.5)
+                case 5 | 6:
+                    members = tuple(
+                        other for other in all_nodes if other == node or rng.random() < 0.5
+                    )
+                    yield ring(at, node, members, configured=all_nodes)
+                case _:
+                    for other in all_nodes:
+                        yield ring(at, other, members=all_nodes, configured=all_nodes)
+                        yield quorum(at, other, quorate=True)
+
+
+def test_timeline_is_append_only():
+    for seed in range(scale_examples(300)):
+        assert_nothing_is_rewritten([*random_events(Random(seed))])
+
+
+@pytest.mark.parametrize(("offline_s", "entry_count"), [(1.0, 0), (8.0, 2)])
+def test_brief_reconnection_is_not_an_incident(offline_s, entry_count):
+    """Nodes reconnect like this after a clean restart of the arbitrator."""
+    events = [
+        *(ring(0.0, node, members=BOTH) for node in BOTH),
+        *(left(10.0, node) for node in BOTH),
+        *(ring(10.0 + offline_s, node, members=BOTH) for node in BOTH),
+    ]
+
+    incidents = build_incidents(events, 600.0)
+
+    assert sum(len(incident.timeline) for incident in incidents) == entry_count
+
+
+def test_incident_ends_if_quorum_is_reported_before_ring():
+    """A node that runs heuristics reports its quorum before its new ring."""
+    events = [
+        *(ring(0.0, node, members=BOTH) for node in BOTH),
+        *(quorum(0.0, node, quorate=True) for node in BOTH),
+        *(left(10.0, node) for node in BOTH),
+    ]
+    for node in BOTH:
+        events += [joined(60.0, node), quorum(60.0, node, quorate=True), ring(60.0, node, BOTH)]
+
+    (incident,) = build_incidents(events, 600.0)
+
+    assert incident.ended == 60.0
+
+
+@pytest.mark.parametrize("removed_at", [10.5, 13.0])
+def test_deliberate_removal_is_not_an_incident(removed_at):
+    """The last connection may close after the cluster has announced its removal."""
+    events = [
+        *(ring(0.0, node, members=BOTH) for node in BOTH),
+        left(11.0, node=1),
+        left(13.0, node=2),
+        build_log_event(removed_at, EventKind.REMOVED),
+    ]
+    events.sort(key=lambda event: event.at)
+
+    assert build_incidents(events, 600.0) == ()
+
+
+def test_version_0_1_events_are_parsed_from_text():
+    texts = [
+        (0, "changed", 1, "reports nodes 1, 2 in ring 1.5"),
+        (0, "changed", 2, "reports nodes 1, 2 in ring 1.5"),
+        (10, "changed", 1, "reports node 1 in ring 1.9"),
+        (20, "left", 2, "is gone: silent for 14.8 s, an echo comes every 8 s"),
+        (90, "joined", 2, "is connected with ffsplit, heartbeat 8000 ms, TLS"),
+        (91, "changed", 2, "reports nodes 1, 2 in ring 1.d"),
+        (91, "changed", 1, "reports nodes 1, 2 in ring 1.d"),
+    ]
+    events = [
+        build_log_event(at, event, node, from_legacy_text(event, text))
+        for at, event, node, text in texts
+    ]
+
+    (incident,) = build_incidents(events, 1_000)
+
+    assert format_timeline(incident) == [
+        "pve2 lost power or its network connection",
+        "pve2 is back",
+    ]
+    assert incident.began == pytest.approx(20 - 14.8)
+    assert incident.ended == 91
+
+
+HEALTHY_UNDER_FIRST_LEADER = [
+    build_log_event(0.0, EventKind.STARTED),
+    joined(5.0, node=1),
+    ring(5.0, node=1, members=BOTH),
+    joined(5.0, node=2),
+    ring(5.0, node=2, members=BOTH),
+    *(quorum(5.0, node, quorate=True) for node in BOTH),
+]
+# Another arbitrator takes over, 8 s after the first leader went silent.
+NEW_LEADER = build_log_event(
+    112.0, EventKind.STARTED, fact=EventDetails(arbitrator="two", silent_s=8.0)
+)
+
+
+@pytest.mark.parametrize(
+    ("reconnect_s", "expected"),
+    [(4.0, "regained quorum after 12 s"), (35.0, "regained quorum after 43 s")],
+)
+def test_outage_starting_with_leader_loss_is_reported(reconnect_s, expected):
+    """The old leader's last events show a healthy cluster.
+
+    The new leader learns more only when the surviving node reconnects.
+    """
+    reconnected_at = NEW_LEADER.at + reconnect_s
+    events = [
+        *HEALTHY_UNDER_FIRST_LEADER,
+        NEW_LEADER,
+        joined(reconnected_at, node=1),
+        ring(reconnected_at, node=1, members=(1,)),
+        quorum(reconnected_at, node=1, quorate=False),
+        quorum(reconnected_at, node=1, quorate=True),
+    ]
+
+    (incident,) = build_incidents(events, BUILT_AT_S)
+
+    assert format_timeline(incident) == [
+        "pve2 went offline for an unknown reason",
+        f"pve1 {expected}",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("quorum_reports", "lines"),
+    [
+        ((False, True), ["the cluster lost quorum", "pve1 regained quorum after 11 s"]),
+        ((None, True), ["the cluster lost quorum", "pve1 regained quorum after 11 s"]),
+        ((True,), []),
+    ],
+    ids=["quorum lost", "quorum lost, as stored by version 0.4", "quorum kept"],
+)
+def test_outage_without_leader_is_reported(quorum_reports, lines):
+    """The cluster is split, so one node needs the vote.
+
+    With `thirdvote node`, it keeps quorum while there is no leader.
+    """
+    events = [
+        *HEALTHY_UNDER_FIRST_LEADER,
+        *(ring(20.0, node, members=(node,)) for node in BOTH),
+        quorum(20.0, node=1, quorate=True),
+        quorum(20.0, node=2, quorate=False),
+        NEW_LEADER,
+        *(joined(115.0, node) for node in BOTH),
+        *(ring(115.0, node, members=(node,)) for node in BOTH),
+        quorum(115.0, node=2, quorate=False),
+        *(quorum(115.0, node=1, quorate=quorate) for quorate in quorum_reports),
+    ]
+
+    (incident,) = build_incidents(events, BUILT_AT_S)
+
+    assert format_timeline(incident) == ["pve1 and pve2 lost contact", "pve1 kept quorum", *lines]
+
+
+def restart_events(quorate_after_s, was_killed=False):
+    """Return the events of a 30 s arbitrator outage, after which node 1 connects alone."""
+    clean_stop = [] if was_killed else [build_log_event(100.0, EventKind.STOPPED)]
+    return [
+        *clean_stop,
+        build_log_event(130.0, EventKind.STARTED),
+        joined(131.0, node=1),
+        ring(131.0, node=1, members=(1,)),
+        quorum(131.0, node=1, quorate=False),
+        quorum(131.0 + quorate_after_s, node=1, quorate=True),
+    ]
+
+
+HEALTHY_EVENTS = [
+    build_log_event(0.0, EventKind.STARTED),
+    *(joined(1.0, node) for node in BOTH),
+    *(ring(1.0, node, members=BOTH) for node in BOTH),
+    *(quorum(1.0, node, quorate=True) for node in BOTH),
+]
+
+
+def test_outage_during_arbitrator_downtime_is_reported():
+    """Node 2 had been shut down, so node 1 needed the vote."""
+    events = [
+        *HEALTHY_EVENTS,
+        left(50.0, node=2, kind=DisconnectKind.STOPPED),
+        ring(50.2, node=1, members=(1,)),
+        quorum(50.4, node=1, quorate=True),
+        *restart_events(quorate_after_s=0.3),
+    ]
+
+    (incident,) = build_incidents(events, BUILT_AT_S)
+
+    lines = format_timeline(incident)
+    assert lines[0] == "pve2 was shut down"
+    assert lines[-2:] == ["the cluster lost quorum", "pve1 regained quorum after 31 s"]
+
+
+def test_node_restarted_without_daemon_is_not_shut_down():
+    """Node 2 leaves the ring, returns and leaves again. Each change adds one line."""
+    events = [*HEALTHY_EVENTS, left(50.0, node=2, kind=DisconnectKind.STOPPED)]
+    for at, members in ((50.2, (1,)), (100.0, BOTH), (200.0, (1,))):
+        events += [ring(at, node=1, members=members), quorum(at, node=1, quorate=True)]
+    expected = [
+        "pve2 was shut down",
+        "corosync-qdevice was not running on pve2",
+        "pve2 went offline for an unknown reason",
+    ]
+
+    for count, now in enumerate((90.0, 190.0, 290.0), start=1):
+        (incident,) = build_incidents([event for event in events if event.at < now], now)
+        entries = [entry for entry in incident.timeline if entry.kind is not IncidentKind.QUORATE]
+        assert [format_entry(entry, NODE_NAMES) for entry in entries] == expected[:count]
+
+
+@pytest.mark.parametrize(("was_killed", "seconds"), [(False, 51), (True, 21)])
+def test_node_lost_during_downtime_has_unknown_cause(was_killed, seconds):
+    """If the arbitrator was killed, the start of its downtime is unknown."""
+    events = [*HEALTHY_EVENTS, *restart_events(quorate_after_s=20.0, was_killed=was_killed)]
+    (incident,) = build_incidents(events, BUILT_AT_S)
+    assert format_timeline(incident) == [
+        "pve2 went offline for an unknown reason",
+        f"pve1 regained quorum after {seconds} s",
+    ]

@@ -1,0 +1,236 @@
+"""Tests for nodes that may be off. In all of them, node 2 has the switch."""
+
+from dataclasses import replace
+
+import pytest
+
+from tests.support.samples.clusters import build_cluster, build_node, build_split_cluster
+from thirdvote.api.shapes import Absent, Health, KnownNode, ProblemKind
+from thirdvote.common.history.replay import replay_events
+from thirdvote.core.model.event_details import DisconnectKind, EventDetails
+from thirdvote.core.model.events import EventKind, LogEvent
+from thirdvote.dashboard.notify.alerts import find_alert_periods
+from thirdvote.explain.cluster_health import (
+    assess_cluster,
+    assess_offline_cluster,
+    needs_attention,
+)
+from thirdvote.explain.incidents import build_incidents
+from thirdvote.types import LogLevel, NodeId
+
+BOTH = (1, 2)
+ALONE = (1,)
+NIGHT_S = 30_000
+
+
+def event(at, kind, node_id, **details):
+    return LogEvent(
+        LogLevel.INFO, kind, "", "office", node_id, details=EventDetails(**details), at=at
+    )
+
+
+def joined(at, node_id):
+    return replace(event(at, EventKind.JOINED, node_id), address=f"192.0.2.{node_id}:40001")
+
+
+def ring(at, members, node_id=1):
+    configured = (NodeId(1), NodeId(2))
+    return event(at, EventKind.CHANGED, node_id, members=members, configured=configured)
+
+
+def left(at, kind=DisconnectKind.STOPPED, node_id=2, **details):
+    return event(at, EventKind.LEFT, node_id, disconnect_kind=kind, **details)
+
+
+def restart(at):
+    return [LogEvent(LogLevel.INFO, EventKind.STARTED, "", at=at), joined(at, 1), ring(at, ALONE)]
+
+
+START = [joined(0, 1), joined(0, 2), ring(0, BOTH), ring(0, BOTH, node_id=2)]
+
+
+def assess(events, now):
+    """Assess the cluster after these events, with node 1 in the ring that it reported last."""
+    record = replay_events([*START, *events], clock_offset_s=0.0)["office"]
+    # A replay ends with a restart, so node 1 has to connect again.
+    members = events[-1].details.members or BOTH
+    for live_event in (joined(now, 1), ring(now, members)):
+        record.on_event(live_event, 1, now, "192.0.2.1")
+    unconnected = record.list_disconnected(now)
+    node = build_node(1, members=members)
+    return assess_cluster(build_cluster(node, unconnected=unconnected, may_be_off=(2,)))
+
+
+SHUTDOWN = [left(10), ring(20, ALONE)]
+
+PLANNED = {
+    "shutting down": ([left(10)], 500),
+    "off": (SHUTDOWN, NIGHT_S),
+    "arbitrator restarted": ([*SHUTDOWN, *restart(5_000)], NIGHT_S),
+    "stopped as an echo was due": (
+        [left(10, DisconnectKind.GAVE_UP, probably_stopped=True), ring(20, ALONE)],
+        NIGHT_S,
+    ),
+    "starting": ([*SHUTDOWN, ring(NIGHT_S, BOTH)], NIGHT_S + 30),
+    "both were shut down together": ([left(10), left(11, node_id=1), *restart(9_000)], NIGHT_S),
+}
+
+UNPLANNED = {
+    "power cut": ([left(10, DisconnectKind.SILENT), ring(20, ALONE)], 30),
+    "gave up": ([left(10, DisconnectKind.GAVE_UP), ring(20, ALONE)], 30),
+    "daemon stopped": ([left(10)], 700),
+    "daemon stopped, and a power cut later": ([left(10), ring(700, ALONE)], 800),
+    "started without its daemon": ([*SHUTDOWN, ring(NIGHT_S, BOTH)], NIGHT_S + 70),
+    "failed while starting": ([*SHUTDOWN, ring(900, BOTH), ring(910, ALONE)], 920),
+    "shut down unseen": (restart(100), 200),
+    "daemon stopped, and lost during a restart": ([left(10), *restart(900)], 1_000),
+    "killed, as without TLS": ([left(10, DisconnectKind.KILLED), ring(20, ALONE)], 30),
+}
+
+
+@pytest.mark.parametrize("name", PLANNED)
+def test_planned_absence_is_healthy(name):
+    condition = assess(*PLANNED[name])
+    assert condition.health is Health.GOOD
+    assert not needs_attention(condition)
+    assert not condition.to_do
+
+
+@pytest.mark.parametrize("name", UNPLANNED)
+def test_other_absence_is_a_problem(name):
+    condition = assess(*UNPLANNED[name])
+    assert condition.health is Health.ODD
+    assert needs_attention(condition)
+    assert "when you need it" not in condition.to_do
+
+
+def test_split_is_a_problem():
+    condition = assess_cluster(build_split_cluster(may_be_off=BOTH))
+    assert condition.health is Health.ODD
+    assert [problem.kind for problem in condition.problems] == [ProblemKind.SPLIT]
+
+
+@pytest.mark.parametrize(("quorate", "health"), [(None, Health.GOOD), (False, Health.BAD)])
+def test_handover_is_healthy_unless_quorum_is_lost(quorate, health):
+    record = replay_events([ring(0, BOTH), *SHUTDOWN], clock_offset_s=0.0)["office"]
+    cluster = build_cluster(
+        build_node(1, members=ALONE, has_vote=False, quorate=quorate),
+        unconnected=record.list_disconnected(20),
+        waiting_until="2026-01-31T12:00:02Z",
+        may_be_off=(2,),
+    )
+    assert assess_cluster(cluster).health is health
+
+
+def assess_offline(events, may_be_off):
+    """Assess the cluster after these events, and a clean shutdown of node 1."""
+    record = replay_events([*START, *events, left(100, node_id=1)], clock_offset_s=0.0)["office"]
+    cluster = Absent(
+        name="office",
+        stopped=True,
+        nodes=BOTH,
+        unconnected=record.list_disconnected(0.0),
+        may_be_off=may_be_off,
+    )
+    return assess_offline_cluster(cluster)
+
+
+@pytest.mark.parametrize("events", [SHUTDOWN, [left(99)]], ids=["in turn", "together"])
+@pytest.mark.parametrize(("may_be_off", "is_problem"), [((), False), ((2,), True), (BOTH, False)])
+def test_all_nodes_are_shut_down(events, may_be_off, is_problem):
+    assert needs_attention(assess_offline(events, may_be_off)) is is_problem
+
+
+def test_last_shutdown_does_not_hide_a_power_cut():
+    power_cut = [left(10, DisconnectKind.SILENT), ring(20, ALONE)]
+    assert needs_attention(assess_offline(power_cut, may_be_off=BOTH))
+
+
+def shut_down(*node_ids):
+    return tuple(KnownNode(node=node, ending="stopped", stopped_cleanly=True) for node in node_ids)
+
+
+def test_restart_without_history_is_a_problem():
+    node = build_node(1, members=ALONE)
+    cluster = build_cluster(node, stopped=(2,), unconnected=(KnownNode(node=2),), may_be_off=(2,))
+    assert needs_attention(assess_cluster(cluster))
+
+
+@pytest.mark.parametrize(("connected_for_s", "is_split"), [(9.0, False), (11.0, True)])
+def test_node_that_boots_alone_has_ten_seconds(connected_for_s, is_split):
+    booting = build_node(
+        2, members=(2,), ring="2.b", has_vote=False, connected_for_s=connected_for_s
+    )
+    cluster = build_cluster(build_node(1, members=ALONE), booting, may_be_off=(2,))
+    condition = assess_cluster(cluster)
+    assert needs_attention(condition) is is_split
+    assert condition.health is (Health.ODD if is_split else Health.GOOD)
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "running", "health"),
+    [("ffsplit", BOTH, Health.GOOD), ("ffsplit", ALONE, Health.BAD), ("lms", ALONE, Health.GOOD)],
+)
+def test_four_nodes_are_healthy_while_quorate(algorithm, running, health):
+    is_quorate = health is Health.GOOD
+    nodes = [
+        build_node(node, running, has_vote=is_quorate, quorate=is_quorate, configured=(1, 2, 3, 4))
+        for node in running
+    ]
+    off = shut_down(*range(len(running) + 1, 5))
+    cluster = build_cluster(*nodes, algorithm=algorithm, unconnected=off, may_be_off=(2, 3, 4))
+    assert assess_cluster(cluster).health is health
+
+
+def test_switch_of_a_deleted_node_has_no_effect():
+    assert assess_cluster(build_cluster(may_be_off=(3,))) == assess_cluster(build_cluster())
+    assert assess_offline(SHUTDOWN, may_be_off=(3,)) == assess_offline(SHUTDOWN, may_be_off=())
+
+
+@pytest.mark.parametrize(
+    ("fields", "health"),
+    [
+        ({"last_vote": "wait-for-reply"}, Health.GOOD),
+        ({"last_vote": "wait-for-reply", "waiting": "for node 2"}, Health.BAD),
+        ({"last_vote": "nack"}, Health.BAD),
+    ],
+)
+def test_only_a_vote_that_is_on_its_way_counts(fields, health):
+    node = build_node(1, members=ALONE, has_vote=False, last_vote=fields["last_vote"])
+    waiting = fields.get("waiting", "")
+    cluster = build_cluster(node, waiting=waiting, unconnected=shut_down(2), may_be_off=(2,))
+    condition = assess_cluster(cluster)
+    assert condition.health is health
+    assert condition.partitions[0].quorate is (health is Health.GOOD)
+
+
+def boot(at, daemon_at):
+    return [ring(at, BOTH), joined(daemon_at, 2), ring(daemon_at, BOTH, node_id=2)]
+
+
+ROUTINE = PLANNED | {
+    "slow shutdown": ([left(10), ring(400, ALONE), *boot(900, 901)], NIGHT_S),
+    "slow start": ([*SHUTDOWN, *boot(900, 950)], NIGHT_S),
+}
+del ROUTINE["both were shut down together"]
+NOTABLE = UNPLANNED | {
+    "very slow start": ([*SHUTDOWN, *boot(900, 990)], NIGHT_S),
+    "daemon restarted": ([left(10), *boot(100, 100)], NIGHT_S),
+}
+
+
+@pytest.mark.parametrize("name", ROUTINE)
+def test_planned_night_is_no_incident(name):
+    events, now = ROUTINE[name]
+    (incident,) = build_incidents([*START, *events], now, include_pending=True)
+    assert incident.is_routine(may_be_off=(2,))
+    assert not incident.is_routine(may_be_off=(1,))
+    # Otherwise, a new leader would announce the end of an alert that was never sent.
+    assert not find_alert_periods("office", [incident], may_be_off=(2,))
+
+
+@pytest.mark.parametrize("name", NOTABLE)
+def test_other_absence_is_an_incident(name):
+    events, now = NOTABLE[name]
+    (incident,) = build_incidents([*START, *events], now, include_pending=True)
+    assert not incident.is_routine(may_be_off=(2,))

@@ -1,0 +1,37 @@
+"""Tests for the advice given when nodes reach the arbitrator through a proxy or NAT."""
+
+import pytest
+
+from tests.support.samples.clusters import build_cluster, build_node, build_proxied_cluster
+from thirdvote.core.portable.bootstrap_command import TUNE_HINT
+from thirdvote.explain.proxies import advise_on_proxy, describe_proxy_risk
+from thirdvote.node_setup.token_enrolment import MAX_TEXT_LENGTH
+
+
+def test_advice_gives_failover_time_and_fix():
+    advice = advise_on_proxy(build_proxied_cluster())
+    assert "up to 16.2 s" in advice
+    assert "`network_mode: host`" in advice
+    assert "`Network=host`" in advice
+    assert len(advice) < MAX_TEXT_LENGTH, "a node would truncate the text"
+
+
+def test_advice_suggests_tune_if_nothing_was_reported():
+    advice = advise_on_proxy(build_proxied_cluster(direct=None))
+    assert "the nodes connect through a proxy or NAT" in advice
+    assert TUNE_HINT in advice
+    assert len(advice) < MAX_TEXT_LENGTH, "a node would truncate the text"
+
+
+@pytest.mark.parametrize(
+    "cluster",
+    [
+        build_cluster(),
+        build_cluster(build_node(1, through_proxy=True), build_node(2)),
+        build_proxied_cluster(handover="fast"),
+    ],
+    ids=["no proxy", "the arbitrator runs on a node", "fast handover"],
+)
+def test_no_advice_when_proxy_has_no_cost(cluster):
+    assert describe_proxy_risk(cluster) == ""
+    assert advise_on_proxy(cluster) == ""

@@ -1,0 +1,149 @@
+"""Tests for the rules that all advice follows, in each of its text forms."""
+
+from dataclasses import replace
+from itertools import dropwhile
+
+import pytest
+
+from tests.support.samples.clusters import (
+    BOOT_GUARD_TIMEOUTS,
+    LAST_QUORATE_HOLDER,
+    build_cluster,
+    build_degraded_cluster,
+    build_node,
+    build_node_names,
+    build_split_cluster,
+    build_stale_waiting_cluster,
+)
+from thirdvote.api.shapes import Absent
+from thirdvote.cli.doctor.remedies import advice_to_remedy
+from thirdvote.dashboard.notify.messages import TO_DO_PREFIX, MessageItem
+from thirdvote.dashboard.notify.shortening import MAX_LENGTHS, Form, shorten
+from thirdvote.explain.cluster_health import assess_cluster, assess_offline_cluster
+from thirdvote.explain.pmxcfs_divergence import DOUBTFUL_TAKEOVER_STEPS
+from thirdvote.explain.steps import TOO_LONG_TEXT, format_blocks, format_short_paragraph
+
+# The longest value that a sensor in Home Assistant can have.
+MAX_STATE_LENGTH = 255
+
+WAITING = build_stale_waiting_cluster()
+OFFLINE = Absent(name="office", nodes=(1, 2), last=(1,), needed_vote=True, ha_guests="possible")
+SILENT_HOLDER = replace(LAST_QUORATE_HOLDER, why="silent")
+
+PACEMAKER_CLUSTERS = {
+    "failed": build_degraded_cluster(),
+    "split": build_split_cluster(),
+    "waiting": replace(WAITING, ha_guests="none", holders=(SILENT_HOLDER,)),
+    "off": replace(OFFLINE, ha_guests="none", stopped=True),
+    "unreachable": Absent(name="office"),
+}
+CLUSTERS = PACEMAKER_CLUSTERS | {
+    "failed with guests": build_degraded_cluster(ha_guests="possible"),
+    "split with guests": replace(build_split_cluster(), ha_guests="possible"),
+    "no guard": WAITING,
+    "guard": replace(WAITING, times=BOOT_GUARD_TIMEOUTS),
+    "released": build_degraded_cluster(released=(2,)),
+    "marked": build_degraded_cluster(released=(2,), marked=True),
+    "rejoined": build_cluster(released=(2,), rejoined=(2,)),
+    "off after a release": replace(OFFLINE, stopped=True, released=(2,)),
+    "doubtful takeover": replace(OFFLINE, last=(), needed_vote=False, released=(2,)),
+}
+
+
+def assess(cluster):
+    is_offline = isinstance(cluster, Absent)
+    return assess_offline_cluster(cluster) if is_offline else assess_cluster(cluster)
+
+
+@pytest.fixture(params=CLUSTERS)
+def steps(request):
+    return assess(CLUSTERS[request.param]).steps
+
+
+def check_warnings(steps, text):
+    """Check that a text skips no step, and has the warnings of the steps that it keeps."""
+    text = text.lower()
+    kept = tuple(step for step in steps if step.title.lower() in text)
+    assert kept == steps[: len(kept)]
+    for step in kept:
+        assert step.caution.lower() in text
+        if step.last_resort:
+            assert step.last_resort.case.lower() in text
+        if step.last_resort and step.command:
+            assert step.last_resort.loss.lower() in text
+
+
+def test_short_paragraph_keeps_warnings(steps):
+    for max_length in range(50, 1500, 25):
+        text = format_short_paragraph(steps, max_length)
+        assert len(text) <= max_length
+        check_warnings(steps, text)
+
+
+def test_short_notification_keeps_warnings(steps, monkeypatch):
+    lines = tuple(format_blocks(steps, TO_DO_PREFIX))
+    item = MessageItem(cluster="office", is_urgent=True, is_well=False, title="down", lines=lines)
+    assert lines[0] in shorten([item], "", Form.PLAIN).body
+
+    for max_length in range(50, 1500, 25):
+        monkeypatch.setitem(MAX_LENGTHS, Form.SHORT, (200, max_length))
+        check_warnings(steps, shorten([item], "", Form.SHORT).body)
+
+
+@pytest.mark.parametrize(
+    ("name", "form", "action"),
+    [
+        ("guard", Form.PLAIN, "Start proxmox-01"),
+        ("no guard", Form.SHORT, "\n   thirdvote-take-over"),
+        ("doubtful takeover", Form.PLAIN, "Run only that node"),
+        ("split with guests", Form.SHORT, "pvesr disable"),
+        ("failed with guests", Form.SHORT, "pvesr disable"),
+    ],
+)
+def test_short_notification_keeps_the_main_action(name, form, action):
+    condition = assess(replace(CLUSTERS[name], names=build_node_names("proxmox-01", "proxmox-02")))
+    item = MessageItem(
+        cluster="office",
+        is_urgent=True,
+        is_well=False,
+        title=f"office: {condition.sentence}",
+        lines=tuple(format_blocks(condition.steps, TO_DO_PREFIX)),
+    )
+    assert action in shorten([item], "https://192.168.178.20:5480", form).body
+
+
+def test_first_step_fits_an_mqtt_value(steps):
+    assert format_short_paragraph(steps, MAX_STATE_LENGTH) != TOO_LONG_TEXT
+
+
+def test_one_last_resort_follows_the_safe_steps(steps):
+    """The dashboard would otherwise change their order, or show the wrong loss."""
+    rest = dropwhile(lambda step: step.last_resort is None, steps)
+    assert steps[0].last_resort is None
+    assert len({step.last_resort for step in rest}) <= 1
+
+
+def test_pasted_remedy_does_nothing_irreversible(steps):
+    commands = [line for line in advice_to_remedy(steps) if not line.startswith("#")]
+    safe = [step for step in steps if not step.last_resort and step not in DOUBTFUL_TAKEOVER_STEPS]
+    assert commands == [step.command for step in safe if step.command]
+
+
+@pytest.mark.parametrize("name", PACEMAKER_CLUSTERS)
+def test_pacemaker_advice_has_nothing_of_proxmox(name):
+    advice = assess(PACEMAKER_CLUSTERS[name]).to_do
+    assert [word for word in ("guest", "replication", "take-over", "pve") if word in advice] == []
+
+
+def test_replication_warning_names_every_failed_node():
+    nodes = [build_node(node, [4, 5, 6], configured=range(1, 7)) for node in (4, 5, 6)]
+    first, *_ = assess(build_cluster(*nodes, stopped=(1,), ha_guests="possible")).steps
+    assert "do not let node 2 and node 3 rejoin" in first.caution
+
+
+def test_every_node_that_is_released_is_unplugged_first():
+    nodes = [build_node(node, [3, 4], has_vote=False, configured=range(1, 5)) for node in (3, 4)]
+    holders = LAST_QUORATE_HOLDER, replace(SILENT_HOLDER, node=2)
+    *_, unplug, release = assess(build_cluster(*nodes, holders=holders, ha_guests="possible")).steps
+    assert "node 1 and node 2" in unplug.title
+    assert release.command == "thirdvote release office"
