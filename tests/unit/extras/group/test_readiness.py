@@ -23,4 +23,6 @@ def test_hung_arbitrator_is_not_ready(tmp_path):
     dashboard.context.live_state.now = lambda: takeover_s
     assert client.get("/readyz").status_code == 503
     assert client.get("/api/v1/status").status_code == 503
-    assert "The arbitrator is not responding. It last responded at <time" in client.get("/").text
+    page = client.get("/").text
+    assert "The arbitrator is not responding" in page
+    assert "It last responded at <time" in page
