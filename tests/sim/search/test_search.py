@@ -47,6 +47,7 @@ def test_no_schedule_breaks_an_invariant(schedules):
     ] == []
 
 
+@pytest.mark.slow
 def test_failure_is_printed_as_a_schedule(monkeypatch, capsys):
     def fail_on_power_cut(schedule):
         failure = Violation(Invariant.OVERLAP, 20.0, 100, "two sides have quorum")
