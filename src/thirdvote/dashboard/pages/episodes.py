@@ -9,7 +9,6 @@ This module does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import dataclass, field
 from math import inf
 
@@ -39,6 +38,14 @@ class Period:
 
     def overlaps(self, other: Period) -> bool:
         return self.since < other.until and self.until >= other.since
+
+
+@dataclass(slots=True, kw_only=True)
+class Shutdown(Period):
+    """The time from a clean stop until the last of its nodes is back."""
+
+    # The latest evidence. It may show only that a daemon is not running.
+    last_entry: TimelineEntry
 
 
 @dataclass(slots=True, kw_only=True)
@@ -81,16 +88,26 @@ _FAILOVER_CAUSES = LOSSES - NON_RING_CAUSES - {IncidentKind.SHUT_DOWN}
 _NODE_CHANGES = CAUSES | {IncidentKind.BACK, IncidentKind.REUNITED}
 
 
-def find_shutdowns(incident: Incident) -> Iterator[Period]:
-    """Yield each clean shutdown, which lasts until the last of its nodes is back."""
+def find_shutdowns(incident: Incident) -> list[Shutdown]:
+    """Return the clean shutdowns of an incident, oldest first."""
+    shutdowns: list[Shutdown] = []
+    latest: dict[int, Shutdown] = {}
     off_until: dict[int, float] = {}
     for index, entry in enumerate(incident.timeline):
+        if not _is_shutdown(incident, entry):
+            continue
         # A slow shutdown or start has several entries.
         nodes = tuple(node for node in entry.nodes if off_until.get(node, -inf) <= entry.at)
-        if nodes and _is_shutdown(incident, entry):
+        if nodes:
             for node in nodes:
                 off_until[node] = _find_end(incident, index, frozenset({IncidentKind.BACK}), node)
-            yield Period(entry.at, max(off_until[node] for node in nodes), nodes)
+            until = max(off_until[node] for node in nodes)
+            shutdowns.append(Shutdown(entry.at, until, nodes, last_entry=entry))
+            latest |= dict.fromkeys(nodes, shutdowns[-1])
+        else:
+            for node in entry.nodes:
+                latest[node].last_entry = entry
+    return shutdowns
 
 
 def find_episodes(incident: Incident) -> list[Episode]:

@@ -20,7 +20,7 @@ from thirdvote.core.model.node_names import (
     join_words,
     names_by_id,
 )
-from thirdvote.dashboard.pages.episodes import Episode, Period
+from thirdvote.dashboard.pages.episodes import Episode, Period, Shutdown
 from thirdvote.dashboard.pages.timeline import Lane, LaneState, LastSeen, Span, Timeline
 from thirdvote.dashboard.pages.window import TimeWindow
 from thirdvote.dashboard.store_file import DAY_S, HistoryGap
@@ -106,7 +106,7 @@ class ClusterHistory:
         return [episode for episode in episodes if episode.overlaps(self._period)]
 
     @cached_property
-    def shutdowns(self) -> list[Period]:
+    def shutdowns(self) -> list[Shutdown]:
         shutdowns = reversed(self.timeline.shutdowns)
         return [shutdown for shutdown in shutdowns if shutdown.overlaps(self._period)]
 
@@ -225,11 +225,11 @@ class ClusterHistory:
         count = format_count(len(self.shutdowns), "planned shutdown")
         return f"{count} of {self.format_nodes(nodes)}"
 
-    def describe_shutdown(self, shutdown: Period) -> str:
+    def describe_shutdown(self, shutdown: Shutdown) -> str:
+        if shutdown.until == inf:
+            return f"{self._capitalize(format_entry(shutdown.last_entry, self.names))}."
         verb = "was" if len(shutdown.nodes) == 1 else "were"
         subject = f"{self._capitalize(self.format_nodes(shutdown.nodes))} {verb}"
-        if shutdown.until == inf:
-            return f"{subject} shut down."
         return f"{subject} off for {_format_length(shutdown.length_s(self.now))}."
 
     def format_nodes(self, nodes: Sequence[int]) -> str:

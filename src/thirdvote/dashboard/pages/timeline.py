@@ -21,7 +21,13 @@ from typing import NamedTuple
 
 from thirdvote.core.model.event_details import DisconnectKind
 from thirdvote.core.model.events import EventKind, LogEvent
-from thirdvote.dashboard.pages.episodes import Episode, Period, find_episodes, find_shutdowns
+from thirdvote.dashboard.pages.episodes import (
+    Episode,
+    Period,
+    Shutdown,
+    find_episodes,
+    find_shutdowns,
+)
 from thirdvote.dashboard.store_file import ClusterRecord, HistoryGap
 from thirdvote.explain.incidents import (
     INCIDENT_EVENTS,
@@ -121,7 +127,7 @@ class Timeline:
     # The time of the cluster's oldest event, or None if it has none.
     known_since: float | None
     episodes: Sequence[Episode]
-    shutdowns: Sequence[Period]
+    shutdowns: Sequence[Shutdown]
     gaps: Sequence[HistoryGap]
     # By node ID. The key None is the arbitrator.
     lanes: Mapping[int | None, Lane]
