@@ -24,7 +24,9 @@ RETRY_WAIT_S = 8
 
 @pytest.fixture
 def cluster(real_nodes, tmp_path_factory):
-    settings = Settings(token_ms=QUICK_TOKEN_MS)
+    # With a short token timeout, a second of packet loss forms a new ring. Corosync unregisters a
+    # daemon that is restarted meanwhile, and the lab has no systemd to start it once more.
+    settings = Settings()
     with running_cluster(
         settings, 2, ThirdvoteArbitrator, tmp_path_factory.mktemp("life")
     ) as running:
