@@ -42,7 +42,7 @@ from thirdvote.api.shapes import (
 )
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.common.system.formatting import format_iso_ms
-from thirdvote.common.system.log import report_exception
+from thirdvote.common.system.tracebacks import report_exception
 from thirdvote.core.model.node_names import names_by_id
 from thirdvote.dashboard.actions import ACTIONS, Action, ActionHandlers
 from thirdvote.dashboard.change_feed import ChangeFeed

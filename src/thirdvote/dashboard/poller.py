@@ -15,8 +15,8 @@ from collections.abc import Awaitable, Callable, Iterable
 
 from thirdvote.api.shapes import Event, ProblemKind
 from thirdvote.common.system.formatting import format_iso_ms
-from thirdvote.common.system.log import report_exception
 from thirdvote.common.system.tasks import wait_with_timeout
+from thirdvote.common.system.tracebacks import report_exception
 from thirdvote.dashboard.arbitrator_client import ArbitratorClient
 from thirdvote.dashboard.context import await_or_default
 from thirdvote.dashboard.event_reader import EventReader

@@ -24,7 +24,7 @@ from thirdvote.common.children.child_process import (
     encode_settings,
 )
 from thirdvote.common.system import tracebacks
-from thirdvote.common.system.log import LEVELS, report_exception
+from thirdvote.common.system.log import LEVELS
 from thirdvote.common.system.tasks import wait_with_timeout
 from thirdvote.core.model.events import LogEvent
 from thirdvote.core.portable.quoting import escape_unprintable
@@ -197,7 +197,7 @@ class ChildSupervisor:
         except Exception as error:
             # The host may be out of memory or threads, so a later attempt can succeed.
             if not isinstance(error, OSError):
-                report_exception(error)
+                tracebacks.report_exception(error)
             return _describe_spawn_failure(error)
         finally:
             self._is_idle = False

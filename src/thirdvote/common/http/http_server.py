@@ -28,9 +28,9 @@ from thirdvote.common.http.http_connection import (
 )
 from thirdvote.common.net.accept_queue import AcceptQueue
 from thirdvote.common.net.tcp import suppress_duplicate_close_errors
-from thirdvote.common.system.log import report_exception
 from thirdvote.common.system.rate_limit import ConnectionLimiter, ConnectionSlot, get_source_key
 from thirdvote.common.system.tasks import wait_readable
+from thirdvote.common.system.tracebacks import report_exception
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp

@@ -23,7 +23,7 @@ from urllib.parse import quote
 
 from thirdvote.common.storage.private_file import open_private
 from thirdvote.common.system.deployment import disk_usage_command, format_host_command
-from thirdvote.common.system.log import report_exception
+from thirdvote.common.system.tracebacks import report_exception
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.errors import UserError, describe_error
 from thirdvote.types import LogLevel

@@ -17,7 +17,6 @@ import select
 import syslog
 import threading
 import time
-import traceback
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
@@ -30,7 +29,7 @@ from thirdvote.common.system.rate_limit import RateLimiter, get_source_key
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.portable.quoting import escape_unprintable
 from thirdvote.core.settings import Limits
-from thirdvote.errors import UserError, describe_error
+from thirdvote.errors import describe_error
 from thirdvote.types import LogLevel, unmap_ipv4
 
 STDERR_FD = 2
@@ -67,37 +66,6 @@ _JOURNAL_PRIORITY = {LogLevel.DEBUG: 7, LogLevel.INFO: 6, LogLevel.WARNING: 4, L
 _JOURNAL_LINE_RE = re.compile(r"<(?P<priority>[0-7])>(?P<text>.*)")
 
 Formatter = Callable[[LogEvent, datetime], str]
-
-
-def report_exception(error: BaseException) -> str:
-    """Log the traceback of an unexpected exception, and return its one-line summary.
-
-    Use the summary for events and the status. A `UserError` or `MemoryError` is not a bug, so its
-    traceback is not logged.
-    """
-    if _is_bug(error):
-        tracebacks.log_traceback(error)
-    return format_internal_error(error)
-
-
-def _is_bug(error: BaseException) -> bool:
-    if isinstance(error, BaseExceptionGroup):
-        return any(_is_bug(member) for member in error.exceptions)
-    return not isinstance(error, UserError | MemoryError)
-
-
-def format_internal_error(error: BaseException) -> str:
-    """Summarize an exception in one line, with its source location if it is a bug."""
-    if isinstance(error, UserError):
-        return error.with_hint
-    if isinstance(error, MemoryError):
-        return "the system gives this process no more memory"
-    location = ""
-    # Unlike extract_tb, walk_tb reads no source files, which could block the event loop.
-    if frames := list(traceback.walk_tb(error.__traceback__)):
-        frame, line_number = frames[-1]
-        location = f" at {frame.f_code.co_filename}:{line_number}"
-    return f"a fault of the program, please report it: {tracebacks.describe(error)}{location}"
 
 
 class LineWriter:

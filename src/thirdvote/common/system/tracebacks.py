@@ -23,6 +23,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from thirdvote.core.portable.quoting import escape_unprintable
+from thirdvote.errors import UserError
 
 if TYPE_CHECKING:
     import asyncio
@@ -150,6 +151,37 @@ def attach(sink: Sink) -> Callable[[], None]:
             threading.excepthook, sys.unraisablehook = previous_hooks
 
     return detach
+
+
+def report_exception(error: BaseException) -> str:
+    """Log the traceback of an unexpected exception, and return its one-line summary.
+
+    Use the summary for events and the status. A `UserError` or `MemoryError` is not a bug, so its
+    traceback is not logged.
+    """
+    if _is_bug(error):
+        log_traceback(error)
+    return format_internal_error(error)
+
+
+def _is_bug(error: BaseException) -> bool:
+    if isinstance(error, BaseExceptionGroup):
+        return any(_is_bug(member) for member in error.exceptions)
+    return not isinstance(error, UserError | MemoryError)
+
+
+def format_internal_error(error: BaseException) -> str:
+    """Summarize an exception in one line, with its source location if it is a bug."""
+    if isinstance(error, UserError):
+        return error.with_hint
+    if isinstance(error, MemoryError):
+        return "the system gives this process no more memory"
+    location = ""
+    # Unlike extract_tb, walk_tb reads no source files, which could block the event loop.
+    if frames := list(traceback.walk_tb(error.__traceback__)):
+        frame, line_number = frames[-1]
+        location = f" at {frame.f_code.co_filename}:{line_number}"
+    return f"a fault of the program, please report it: {describe(error)}{location}"
 
 
 def log_traceback(error: BaseException) -> None:

@@ -19,8 +19,8 @@ from functools import partial
 from pathlib import Path
 
 from thirdvote.common.children.child_process import call_in_subprocess_async
-from thirdvote.common.system.log import report_exception
 from thirdvote.common.system.tasks import run_in_thread
+from thirdvote.common.system.tracebacks import report_exception
 from thirdvote.core.settings import GROUP_KEY_FILE, NAMES_FILE, SHARED_DIRECTORIES, TOKENS_FILE
 from thirdvote.core.settings.etcd_url import parse_etcd_url
 from thirdvote.errors import UserError

@@ -23,8 +23,8 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeVar, assert_never
 
 from thirdvote.common.system.formatting import format_iso
-from thirdvote.common.system.log import report_exception
 from thirdvote.common.system.tasks import run_in_thread, spawn_task, wait_with_timeout
+from thirdvote.common.system.tracebacks import report_exception
 from thirdvote.core.settings import GROUP_STATE_FILE, LEDGER_FILE, Settings
 from thirdvote.core.settings.etcd_url import parse_etcd_url
 from thirdvote.core.voting.failover_bounds import recovery_period_s

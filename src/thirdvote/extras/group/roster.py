@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from thirdvote.api.group import RUNNING, ArbitratorState
-from thirdvote.common.system.log import report_exception
+from thirdvote.common.system.tracebacks import report_exception
 from thirdvote.core.settings.etcd_url import EtcdUrl
 from thirdvote.errors import NotFound, UserError
 from thirdvote.extras.group import etcd_operations

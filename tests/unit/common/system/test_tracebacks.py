@@ -15,13 +15,8 @@ from tests.support.supervised_child import make_supervisor, supervise_until
 from thirdvote.common.children import child_process
 from thirdvote.common.net.tcp import suppress_duplicate_close_errors
 from thirdvote.common.system import tracebacks
-from thirdvote.common.system.log import (
-    FORMATTERS,
-    MAX_QUEUED_CHARS,
-    EventLog,
-    LineWriter,
-    report_exception,
-)
+from thirdvote.common.system.log import FORMATTERS, MAX_QUEUED_CHARS, EventLog, LineWriter
+from thirdvote.common.system.tracebacks import report_exception
 from thirdvote.core.settings import Limits
 from thirdvote.errors import TransientError, UserError
 from thirdvote.types import LogLevel
