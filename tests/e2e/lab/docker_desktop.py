@@ -6,7 +6,6 @@ It has a real Chromium, and a fake mail server that offers STARTTLS and requires
 import ctypes
 import os
 import shlex
-import shutil
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,10 +13,9 @@ from pathlib import Path
 from playwright.sync_api import sync_playwright
 
 from tests.e2e.lab.machine import Machine
+from tests.support.chromium import CHROMIUM
 from tests.support.fakes.notification_servers import FakeSmtpServer
 from tests.support.samples.tls_material import make_authority
-
-CHROMIUM = shutil.which("chromium")
 
 # The last byte of the address.
 DESKTOP_NUMBER = 40

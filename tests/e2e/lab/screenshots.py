@@ -6,7 +6,6 @@ Usage: python -m tests.e2e.lab.screenshots [DIRECTORY]
 from __future__ import annotations
 
 import asyncio
-import shutil
 import sys
 import tempfile
 from dataclasses import dataclass, replace
@@ -17,6 +16,7 @@ from typing import Literal
 from playwright.async_api import async_playwright
 
 from tests.style.tree import ROOT
+from tests.support.chromium import CHROMIUM
 from tests.support.samples.clusters import BOOT_GUARD_TIMEOUTS
 from tests.support.servers.dashboard import DASHBOARD_PASSWORD, set_password
 from tests.support.servers.dashboard_with_samples import (
@@ -78,7 +78,7 @@ async def capture_all(directory, screenshots=SCREENSHOTS):
             set_password(dashboard)
             record_deliveries(dashboard)
             browser = await playwright.chromium.launch(
-                executable_path=shutil.which("chromium"), args=["--no-sandbox"]
+                executable_path=CHROMIUM, args=["--no-sandbox"]
             )
             for screenshot in screenshots:
                 await _capture_page(browser, url, screenshot, directory / f"{screenshot.name}.png")
