@@ -19,6 +19,7 @@ from tests.e2e.lab.machine import SYSTEM_PATH
 from tests.e2e.lab.namespaces import LabCommandError, run
 from tests.e2e.lab.network import Switch
 from tests.e2e.lab.node import Node
+from tests.e2e.lab.ssh import QUICK_KEY_EXCHANGE
 from tests.support.waiting import pause_after_poll
 from thirdvote.node_setup import running_cluster
 
@@ -160,6 +161,7 @@ class JoiningNode(Node):
             f"AuthorizedKeysFile {self._keys_dir / 'root.pub'}",
             "PermitRootLogin prohibit-password",
             "StrictModes no",
+            QUICK_KEY_EXCHANGE,
             "UsePAM no",
             "PidFile none",
             # Without SHLVL, bash would read the test host's /root/.bashrc for each command.

@@ -10,6 +10,9 @@ HOME = "/run/home"
 
 PROGRAMS = ("ssh", "scp", "ssh-copy-id", "ssh-keygen", "sshd")
 
+# For SSH between nodes. The default, a post-quantum key exchange, is costly for each connection.
+QUICK_KEY_EXCHANGE = "KexAlgorithms=curve25519-sha256"
+
 # Logs each prompt, accepts unknown host keys, and answers anything else with the password.
 ASKPASS_SCRIPT = """\
 #!/bin/sh
@@ -82,6 +85,7 @@ class SshUser:
         self.check_output("mkdir", "-p", "/run/sshd")
         options = [
             f"HostKey={host_key}",
+            QUICK_KEY_EXCHANGE,
             "UsePAM=no",
             "StrictModes=no",
             "PidFile=none",
