@@ -370,7 +370,10 @@ class VotingWorld:
         for client in echoing:
             client.echo()
         end = self.now + seconds
+        steps_at_same_time = 0
         while (deadline := self.state_machine.deadline()) is not None and deadline <= end:
+            steps_at_same_time = steps_at_same_time + 1 if deadline <= self.now else 0
+            assert steps_at_same_time < 1_000, "the state machine's deadline does not advance"
             self.now = max(self.now, deadline)
             self.step(TimerExpired())
         self.now = end
