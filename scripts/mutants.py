@@ -23,6 +23,8 @@ COPY_NAME = re.compile(r"x[_ǁ](?P<function>.+)__mutmut_(?P<number>\d+|orig)")
 
 # The exit statuses that mutmut records if all tests passed, and if no test calls the function.
 SURVIVED_STATUSES = (0, 5, 33)
+# The exit status if a test failed or timed out. Any other failure says nothing about the tests.
+KILLED_STATUS = 1
 
 
 def describe_mutants(mutated_source: str) -> dict[str, str]:
@@ -72,10 +74,13 @@ def report_module(source: Path) -> tuple[int, int]:
         description = descriptions[name.rpartition(".")[2]]
         if status is None:
             continue
-        if status not in SURVIVED_STATUSES:
+        if status == KILLED_STATUS:
             killed += 1
             if description in equivalents:
                 print(f"{source.stem}: killed, although marked as equivalent: {description}")
+        elif status not in SURVIVED_STATUSES:
+            print(f"{source.stem}: no result (exit status {status}): {description}")
+            survived += 1
         elif description not in equivalents:
             print(f"{source.stem}: {description}")
             survived += 1
@@ -89,7 +94,7 @@ def main() -> None:
     total = sum(map(sum, counts))
     if not total:
         sys.exit("error: no mutant has been tested\nhint: run `make mutants`")
-    print(f"{killed} of {total} mutants were killed ({killed / total:.1%})")
+    print(f"{killed} of {total} tested mutants were killed ({killed / total:.2%})")
 
 
 if __name__ == "__main__":
