@@ -73,12 +73,12 @@ async def application(scope, receive, send):
 
 
 @asynccontextmanager
-async def run_server(events, tls=None, connections_per_source=100):
-    """Serve `application` and yield the port. Logged events are appended to `events`."""
+async def run_server(events, tls=None, connections_per_source=100, app=application):
+    """Serve `app` and yield the port. Logged events are appended to `events`."""
     # One source may use half of the server's connections, and all clients here are 127.0.0.1.
     max_connections = 2 * connections_per_source
     reporter = EventReporter("dashboard", lambda line: events.append(json.loads(line)), lambda: 0.0)
-    server = HttpServer(application, lambda: tls, reporter, max_connections)
+    server = HttpServer(app, lambda: tls, reporter, max_connections)
     with listen_tcp("127.0.0.1", port=0, ip_version=4, backlog=64) as listener:
         task = asyncio.create_task(server.run(AcceptQueue(listener)))
         try:
@@ -134,12 +134,11 @@ async def request_succeeds(reader, writer, request=REQUEST):
 
 
 @pytest.fixture
-def short_timeouts(monkeypatch):
+def short_request_timeout(monkeypatch):
     monkeypatch.setattr(http_connection, "REQUEST_TIMEOUT_S", 0.2)
-    monkeypatch.setattr(http_connection, "WRITE_TIMEOUT_S", 0.3)
 
 
-@pytest.mark.usefixtures("short_timeouts")
+@pytest.mark.usefixtures("short_request_timeout")
 @pytest.mark.parametrize(
     "partial_request",
     [b"", b"GET / HTTP/1.1\r\nHost:", REQUEST + b"GET / HTTP/1.1\r\n"],
@@ -153,12 +152,21 @@ async def test_incomplete_request_times_out(partial_request):
         writer.close()
 
 
-@pytest.mark.usefixtures("short_timeouts")
-async def test_unread_stream_times_out():
-    async with run_server([]) as port:
+async def test_unread_stream_times_out(monkeypatch):
+    monkeypatch.setattr(http_connection, "WRITE_TIMEOUT_S", 0.3)
+    timed_out = asyncio.Event()
+
+    async def watched_application(*arguments):
+        try:
+            await application(*arguments)
+        except TimeoutError:
+            timed_out.set()
+            raise
+
+    async with run_server([], app=watched_application) as port:
         reader, writer = await connect(port, limit=1_024)
         writer.write(build_request("/stream"))
-        await asyncio.sleep(1)  # The buffers fill up, and then the write timeout passes.
+        await wait_until(timed_out.is_set)
         await read_until_closed(reader)
         writer.close()
 

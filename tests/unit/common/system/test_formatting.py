@@ -1,7 +1,9 @@
 from datetime import datetime, timedelta
+from unittest.mock import Mock
 
 import pytest
 
+from thirdvote.common.system import formatting
 from thirdvote.common.system.formatting import (
     display_width,
     format_iso_as_time,
@@ -42,8 +44,9 @@ def test_long_name_keeps_its_beginning_and_its_end(text, max_width, expected):
     assert display_width(expected) <= max_width
 
 
-def test_time_on_another_day_has_its_date():
-    now = datetime.now().astimezone()
+def test_time_on_another_day_has_its_date(monkeypatch):
+    now = datetime(2026, 3, 10, 12, 0).astimezone()
+    monkeypatch.setattr(formatting, "datetime", Mock(wraps=datetime, now=lambda: now))
     tomorrow = now + timedelta(days=1)
     assert format_time_or_date(now.isoformat()) == format_iso_as_time(now.isoformat())
     assert format_time_or_date(tomorrow.isoformat()).startswith(f"{tomorrow:%Y-%m-%d} ")

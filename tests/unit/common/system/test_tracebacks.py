@@ -197,6 +197,9 @@ def test_subprocess_call_logs_its_traceback_once(tmp_path, monkeypatch, entries)
 CRASHING_CHILD = """
 import sys
 from thirdvote.common.children import child_process
+from thirdvote.common.system import log
+
+log.SHUTDOWN_FLUSH_TIMEOUT_S = 60.0
 
 def run(settings, report):
     error = None
