@@ -24,6 +24,7 @@ from thirdvote.sim.invariants import MAX_OVERLAP_S, Invariant
 from thirdvote.sim.schedule import (
     DiskFails,
     Enrol,
+    HangDaemon,
     KillArbitrator,
     KillDaemon,
     OneWayLoss,
@@ -164,6 +165,25 @@ def test_detects_ignored_rejection_of_restarted_daemon(monkeypatch):
     monkeypatch.setattr(NodeEvidence, "on_rejected", lambda evidence, now: None)
     failure = run(schedule).failure
     assert failure.invariant is Invariant.OVERLAP
+
+
+def test_detects_release_without_final_tcp_ack_check(monkeypatch):
+    """Node 1 is cut off while its daemon hangs, but its kernel answers just before the release.
+
+    The invariants excuse this overlap, because the host was unreachable when its daemon hung.
+    """
+    faults = (
+        Split(at=9.0, sides=((1,), (0, 2))),
+        HangDaemon(at=9.0, node=1, seconds=60.0),
+        Split(at=14.0, sides=((1,), (2,))),
+    )
+    schedule = Schedule(seed=1, setup=Setup(), faults=faults, until=60.0)
+    outcome = run(schedule)
+    assert outcome.failure is None
+    assert outcome.measures.excused_overlap_s == 0.0
+
+    monkeypatch.setattr(release_rules.ReleaseRules, "_needs_tcp_ack_check", lambda *_: False)
+    assert run(schedule).measures.excused_overlap_s > 20.0
 
 
 def test_detects_disk_that_confirms_before_writing(monkeypatch):
