@@ -49,6 +49,7 @@ LEASE = Lease(lease_ms=1_000, timeout_ms=500, sync_timeout_ms=1_000)
 STOCK = NodeTiming(H, T, S, heuristics=0, token=3, token_known=True, votes_without_arbitrator=False)
 HEURISTICS = replace(STOCK, heuristics=2)
 GUESSED_TOKEN = replace(STOCK, token_known=False)
+ONE_WAY = replace(STOCK, one_way_delay=3)
 ALWAYS_VOTING = replace(STOCK, votes_without_arbitrator=True)
 # L = 3, so g = 103. P = 2.
 LEASED = replace(HEURISTICS, lease=3, heartbeat=1, timeout=0.5, sync_timeout=2, is_pair=True)
@@ -180,6 +181,7 @@ class TestSettled:
             # Without a ring change, the last sign of life at 100 counts.
             (lost_node(POWER_CUT, last_activity_at=90), True),
             (lost_node(POWER_CUT, last_activity_at=90.01), False),
+            (lost_node(DROPPED, last_activity_at=90.01), False),
             (lost_node(assume_lost(A)), False),
             (lost_node(POWER_CUT, has_polled=False), False),
             (lost_node(POWER_CUT, has_polled=False, last_activity_at=-inf), True),
@@ -229,6 +231,11 @@ class TestSettled:
         node = lost_node(replace(GAVE_UP, at=lost_at))
         assert quorum_expiry(node, lost_node(KILLED, node_id=3)) == pytest.approx(expiry)
 
+    def test_one_dead_daemon_among_others_prolongs_the_wait(self):
+        others = [lost_node(POWER_CUT, node_id=3), lost_node(KILLED, node_id=4)]
+        expiry = quorum_expiry(lost_node(GAVE_UP), *others)
+        assert expiry == pytest.approx(164.096)  # 116 + T + S + 7.896 + 0.2
+
     # 103 + 7.896 if node 3 or 4 may have been in the ring, and otherwise 103 + C + D.
     @pytest.mark.parametrize(
         ("members", "expiry"), [((2, 3), 110.896), ((), 110.896), ((1, 2), 108.573)]
@@ -251,6 +258,11 @@ class TestSettled:
 
         assert quorum_expiry(node) == pytest.approx(expiry)
         assert quorum_expiry(node, timing=ALWAYS_VOTING) == pytest.approx(expiry)
+
+    def test_last_change_is_the_one_that_may_be_latest(self):
+        changes = [ring_change(109), ring_change(140, earliest=-inf)]
+        node = lost_node(GAVE_UP, *changes, had_no_vote=True, has_polled=False)
+        assert quorum_expiry(node) == pytest.approx(145.823)  # 140 + 5.623 + 0.2
 
     @pytest.mark.parametrize(
         ("changed_at", "others", "expiry"),
@@ -291,6 +303,12 @@ def test_unsettled_node_may_have_a_queued_vote(loss, changes, facts, expiry):
     assert quorum_expiry(node) == pytest.approx(expiry)
 
 
+def test_queued_vote_adds_a_poll_even_with_a_lease():
+    node = lost_node(POWER_CUT, ring_change(107), last_activity_at=100)
+    # R + D + 0.1, plus C = 0.25 and 1.146 for the queued vote.
+    assert quorum_expiry(node, timing=LEASED) == pytest.approx(109.069)
+
+
 class TestVotesWithoutArbitrator:
     """Under `2nodelms`, and `lms` with `wait_for_all`, a node votes without an arbitrator."""
 
@@ -300,6 +318,11 @@ class TestVotesWithoutArbitrator:
 
         expiry = quorum_expiry(lost_node(loss, ring_change(109)), timing=ALWAYS_VOTING)
         assert expiry == pytest.approx(139.25)  # R + S + 0.25
+
+    def test_node_that_cannot_send_starts_its_wait_later(self):
+        timing = replace(ALWAYS_VOTING, one_way_delay=3)
+        expiry = quorum_expiry(lost_node(POWER_CUT, ring_change(109)), timing=timing)
+        assert expiry == pytest.approx(142.25)  # R + 3 + S + 0.25
 
     def test_ring_change_that_may_precede_vote_is_ignored(self):
         node = lost_node(POWER_CUT, ring_change(109), lost_its_ring=False)
@@ -337,6 +360,11 @@ class TestWorstCase:
             (replace(DROPPED, at=120), 0, (109,), STOCK, 136.419),  # 120 + 16.219 + 0.2
             (replace(GAVE_UP, at=103), 0, (100,), STOCK, 119.419),  # 103 + 16.219 + 0.2
             (STOPPED, 0, (100,), STOCK, 119.419),
+            # A node that cannot send forms its ring 3 s later.
+            (KILLED, 0, (109,), ONE_WAY, 142.25),  # R + 3 + S + 0.25
+            (POWER_CUT, 0, (130,), ONE_WAY, 149.469),  # R + 3 + 16.219 + 0.25
+            # With a lease, only the second poll waits for C = 0.25: R + P + D + C + 1.146 + 0.25
+            (POWER_CUT, 0, (109,), replace(LEASED, sync_timeout=5), 113.219),
         ],
     )
     def test_expiry_of_only_lost_node(self, loss, last_activity_at, changes, timing, expiry):
@@ -357,6 +385,10 @@ class TestWorstCase:
         node = lost_node(loss, ring_change(changed_at))
         other = lost_node(other_loss, node_id=3)
         assert worst_case_expiry(node, [other], STOCK) == pytest.approx(expiry)
+
+    def test_wait_counts_from_latest_time_of_ring_change(self):
+        node = lost_node(POWER_CUT, ring_change(130, earliest=101))
+        assert worst_case_expiry(node, (), STOCK) == pytest.approx(146.469)  # R + 16.219 + 0.25
 
     def test_observed_sync_timeout_shortens_only_its_own_wait(self):
         observed = RingChange(109, 109, waited_until=124)
@@ -453,10 +485,11 @@ class TestFormulas:
             (KILLED, 118.05, HEURISTICS, 125.873),
             (KILLED, 104, replace(STOCK, sync_timeout=60), 164.25),
             # A node that cannot send forms its ring 3 s later.
-            (KILLED, 104, replace(STOCK, one_way_delay=3), 137.25),
-            (POWER_CUT, 113, replace(STOCK, one_way_delay=3), 126.273),
-            (DROPPED, 109, replace(STOCK, one_way_delay=3), 122.323),
-            (STOPPED, 104, replace(STOCK, one_way_delay=3), 107.623),
+            (KILLED, 104, ONE_WAY, 137.25),
+            (POWER_CUT, 113, ONE_WAY, 126.273),
+            (DROPPED, 109, ONE_WAY, 122.323),
+            (STOPPED, 104, ONE_WAY, 107.623),
+            (GAVE_UP, 130, ONE_WAY, 138.823),  # R + 3 + 5.623 + 0.2
             # Giving up at 108 leads to a poll before g, but it may not have given up then.
             (
                 replace(POWER_CUT, echo_reply_unconfirmed=True),
@@ -477,6 +510,21 @@ class TestFormulas:
     )
     def test_other_timeouts(self, loss, changed_at, timing, expiry):
         assert release_time(loss, changed_at, timing) == pytest.approx(expiry)
+
+    @pytest.mark.parametrize(
+        ("loss", "changed_at", "timing", "expiry"),
+        [
+            (POWER_CUT, 130, STOCK, 135.823),  # R + 5.623 + 0.2
+            (STOPPED, 104, STOCK, 104.623),  # R + 0.05 + D
+            (STOPPED, 105, STOCK, 110.623),  # R + 5.623
+            (DROPPED, 113, STOCK, 123.323),  # R + 0.05 + 10.073 + 0.2
+            # 20.3 s of silence suggest D = 1.91: R + 0.05 + 4.5 + C + 1.91 + 0.2
+            (replace(DROPPED, last_alive_at=95), 115.3, GUESSED_TOKEN, 126.96),
+        ],
+    )
+    def test_wait_counts_from_latest_time_of_ring_change(self, loss, changed_at, timing, expiry):
+        change = ring_change(changed_at, earliest=101)
+        assert release_time(loss, change, timing) == pytest.approx(expiry)
 
     @pytest.mark.parametrize(
         ("loss", "changed_at", "timing", "if_in_its_ring", "if_elsewhere"),
