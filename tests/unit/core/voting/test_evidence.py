@@ -508,6 +508,12 @@ class TestRecords:
         assert harness.evidence.has_dead_daemon is (kind in (LossKind.KILLED, LossKind.HANGS))
         assert harness.evidence.find_stopped_nodes() == ({2} if kind is LossKind.STOPPED else set())
 
+    def test_one_dead_daemon_among_lost_nodes_is_found(self, harness):
+        harness.node(1).loss = assume_lost(NOW, LossKind.SILENT)
+        harness.node(2).loss = assume_lost(NOW, LossKind.KILLED)
+
+        assert harness.evidence.has_dead_daemon
+
     def test_ring_is_unknown_before_any_grant(self):
         assert ClusterEvidence().get(1).ring == 0
 

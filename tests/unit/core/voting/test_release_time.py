@@ -500,6 +500,7 @@ class TestFormulas:
             # 20.3 s of silence before R suggest a token of 10 s, so D = 1.91.
             (POWER_CUT, 120.3, GUESSED_TOKEN, 127.61),  # g + 4.5 + C + 1.91 + 0.2
             (DROPPED, 120.3, GUESSED_TOKEN, 127.61),
+            (replace(DROPPED, at=121), 120.3, GUESSED_TOKEN, 127.61),
             (replace(POWER_CUT, last_alive_at=95), 115.3, GUESSED_TOKEN, 117.46),  # R + 1.91 + 0.25
             # Nothing is inferred if another fault broke the ring, and never a shorter token.
             (KILLED, 130, GUESSED_TOKEN, 135.823),
@@ -573,6 +574,7 @@ class TestFormulas:
             (POWER_CUT, 103.1, 105.923),
             (POWER_CUT, 103.11, 103.783),  # R + D + 0.1
             (replace(DROPPED, at=104), 107, 107.673),
+            (replace(POWER_CUT, last_echo_at=105), 107, 107.673),
             # This needs a silence that we have observed.
             (assume_lost(100), 107, 109.823),
             (replace(GAVE_UP, at=104), 107, 109.823),
