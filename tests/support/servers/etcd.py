@@ -1,7 +1,6 @@
 """A real etcd cluster on free loopback ports.
 
-The installed version is Debian 12's. `VERSIONS` lists all versions that a group of arbitrators must
-work with, and scripts/etcd downloads the others.
+The installed version is Debian 12's, and scripts/etcd downloads others.
 """
 
 import json
@@ -27,11 +26,6 @@ needs_etcd = pytest.mark.skipif(
 )
 
 INSTALLED = ""
-VERSIONS = [
-    pytest.param(INSTALLED, marks=(pytest.mark.slow, pytest.mark.promise), id="installed"),
-    pytest.param("trixie", marks=pytest.mark.slow),
-    pytest.param("sid", marks=(pytest.mark.slow, pytest.mark.versions)),
-]
 
 
 def find_etcd_directory(version):

@@ -7,11 +7,17 @@ import pytest
 
 from tests.support.samples.tls_material import make_authority
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
-from tests.support.servers.etcd import VERSIONS, needs_etcd, run_etcd
+from tests.support.servers.etcd import INSTALLED, needs_etcd, run_etcd
 from thirdvote.core.settings.etcd_url import parse_etcd_url
 from thirdvote.extras.group import etcd_operations
 from thirdvote.extras.group.etcd import EtcdClient, EtcdError
 from thirdvote.extras.group.etcd_operations import Candidate, Group
+
+VERSIONS = [
+    pytest.param(INSTALLED, marks=pytest.mark.promise, id="installed"),
+    "trixie",
+    pytest.param("sid", marks=pytest.mark.versions),
+]
 
 pytestmark = [pytest.mark.slow, needs_etcd, pytest.mark.parametrize("version", VERSIONS)]
 
