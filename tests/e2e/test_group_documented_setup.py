@@ -17,7 +17,6 @@ from tests.e2e.lab.machine import PERSISTENT_DIRS
 from tests.e2e.lab.network import Switch
 from tests.style.tree import ROOT
 from tests.support.servers.etcd import needs_etcd
-from thirdvote.common.system.deployment import runs_on_host
 from thirdvote.core.settings.etcd_url import HEALTH_HINT
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), needs_etcd]
@@ -167,7 +166,6 @@ def test_lost_etcd_restarts_empty_after_host_replacement(group):
     wait(lambda: etcd_health(group.leader()) == [True] * 3, "all members of etcd answer")
 
 
-@pytest.mark.skipif(not runs_on_host(), reason="a container does not know the address of its host")
 def test_dashboard_links_point_to_leader(tmp_path):
     """The group's shared host name could resolve to any of the arbitrators."""
     options = ("--enroll-address", GROUP_DNS_NAME, "--dashboard", "5480")
