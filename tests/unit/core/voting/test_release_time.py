@@ -549,6 +549,7 @@ class TestFormulas:
             # A stopped node loses its members within 7.896 s. New members poll within P + C + D.
             (STOPPED, None, STOCK, 110.896, 108.573),
             (STOPPED, None, replace(STOCK, heuristics=15), 123.573, 123.573),
+            (STOPPED, None, LEASED, 110.896, 105.573),  # With a lease, only P + D
             (STOPPED, 104, STOCK, 112.519, 104.623),
             # An expired lease keeps the full margin: 107.623 + 7.896 + 0.05 + D + 0.2
             (POWER_CUT, 107, LEASED, 116.342, 116.342),
