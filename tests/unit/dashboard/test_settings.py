@@ -80,6 +80,6 @@ def test_first_process_inherits_the_open_port():
 
 
 def test_later_processes_are_marked_as_restarts():
-    policy = DashboardRestartPolicy(DashboardSettings(data="/data", control=""))
+    policy = DashboardRestartPolicy(DashboardSettings(data="/data", control="", dashboard=OFF))
     starts = [plan_next_start(policy) for _ in range(3)]
     assert [start.settings.is_restart for start in starts] == [False, True, True]
