@@ -19,6 +19,7 @@ from tests.e2e.lab.machine import SYSTEM_PATH
 from tests.e2e.lab.namespaces import LabCommandError, run
 from tests.e2e.lab.network import Switch
 from tests.e2e.lab.node import Node
+from tests.e2e.lab.settings import QUICK_TOKEN_LINK_OPTIONS
 from tests.e2e.lab.ssh import QUICK_KEY_EXCHANGE
 from tests.support.waiting import pause_after_poll
 from thirdvote.node_setup import running_cluster
@@ -99,6 +100,9 @@ totem {{
   config_version: 4
   token: 1000
   secauth: on
+  interface {{
+    linknumber: 0
+{link_options}  }}
 }}
 
 nodelist {{
@@ -176,7 +180,10 @@ class JoiningNode(Node):
             _NODE_TEMPLATE.format(number=node.number, address=node.address) for node in nodes
         )
         text = _CONF_TEMPLATE.format(
-            cluster_name=cluster_name, node_list=node_list, quorum_options=quorum_options
+            link_options=QUICK_TOKEN_LINK_OPTIONS,
+            cluster_name=cluster_name,
+            node_list=node_list,
+            quorum_options=quorum_options,
         )
         self.configure(text, authkey)
 

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from tests.e2e.lab.machine import Machine
 from tests.e2e.lab.namespaces import Program
+from tests.e2e.lab.settings import QUICK_TOKEN_LINK_OPTIONS, QUICK_TOKEN_MS
 from thirdvote.node_setup.host import LocalHost
 from thirdvote.node_setup.running_cluster import reload
 
@@ -137,7 +138,7 @@ totem {{
   config_version: {version}
   interface {{
     linknumber: 0
-  }}
+{link_options}  }}
   ip_version: ipv4-6
   link_mode: passive
   secauth: on
@@ -155,7 +156,7 @@ def corosync_conf(settings, nodes, host, version):
     """Return a corosync.conf for a cluster whose arbitrator is `host`.
 
     It follows what `pvecm create`, `pvecm add` and `pvecm qdevice setup` write, but sets the token
-    timeout and the log file.
+    and ping timeouts, and the log file.
     """
     device_options = "".join(f"    {key}: {value}\n" for key, value in settings.device_options())
     if settings.heuristics_s is not None:
@@ -164,6 +165,7 @@ def corosync_conf(settings, nodes, host, version):
         settings=settings,
         node_list="".join(_NODE_TEMPLATE.format(node=node) for node in nodes),
         device_options=device_options,
+        link_options=QUICK_TOKEN_LINK_OPTIONS if settings.token_ms == QUICK_TOKEN_MS else "",
         host=host,
         version=version,
     )

@@ -14,6 +14,13 @@ ServerTlsMode = Literal["off", "on", "req"]
 # failure in a third of the default time.
 QUICK_TOKEN_MS = 1000
 
+# From that token timeout, Corosync would derive a ping timeout of 500 ms. A pause of 0.3 s on a
+# busy machine could then take a link down. Keep the ping timeout of the default token instead.
+QUICK_TOKEN_LINK_OPTIONS = """\
+    knet_ping_interval: 250
+    knet_ping_timeout: 1500
+"""
+
 
 @dataclass(frozen=True)
 class Settings:
