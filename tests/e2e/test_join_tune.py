@@ -45,7 +45,7 @@ def add_device_with_default_timeout(lab):
     first, _ = lab.nodes
     device = choose_device(parse_cluster(first.conf), forced=False)
     conf = conf_edit.with_device(first.conf, lab.arbitrator.address, device)
-    assert "timeout:" not in conf
+    assert not re.search(r"\b(sync_)?timeout:", conf)
     for node in lab.nodes:
         (node.etc / "corosync.conf").write_text(conf)
     first.reload()
