@@ -22,6 +22,7 @@ from tests.e2e.lab.docker_group import (
 )
 from tests.e2e.lab.docker_host import get_docker_skip_reason
 from tests.e2e.lab.docker_join import paste_join_command
+from tests.e2e.lab.etcd_members import retry_member_changes
 from tests.e2e.lab.joining import CLUSTER_NAME, joining_lab
 from tests.support.doc_commands import read_marked_blocks
 
@@ -176,12 +177,8 @@ def test_arbitrator_stops_promptly_during_takeover(lab):
 
 def replace_member(host):
     """Run the manual's commands for a surviving host."""
-    define_client, remove_member, add_member = get_doc_commands("lost-member", "one")
-    add_without_comment, _, _ = add_member.partition("#")
-    host.type(define_client)
-    host.type(remove_member)
-    # etcd may still be removing the old member.
-    host.type(f"for attempt in 1 2 3; do {add_without_comment} && break; sleep 1; done")
+    for command in get_doc_commands("lost-member", "one"):
+        host.type(retry_member_changes(command))
 
 
 def test_broken_etcd_member_is_replaced(lab):

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.e2e.lab.etcd_members import retry_member_changes
 from tests.e2e.lab.group import GROUP_DNS_NAME, Group, Host, query_arbitrator, wait
 from tests.e2e.lab.machine import PERSISTENT_DIRS
 from tests.e2e.lab.network import Switch
@@ -129,10 +130,7 @@ def test_lost_host_and_its_etcd_member_are_replaced(group):
     assert [host.address in output for host in hosts] == [False, False, True]
 
     lines = console_block("member remove")
-    # etcd ignores a new member while it is still removing the old one, so the document says to
-    # repeat that command.
-    with_retry = re.sub(r"(\$etcdctl member add [^#]*\S)", r"\1 || \1", lines)
-    first.run_lines("one", with_retry, hosts)
+    first.run_lines("one", retry_member_changes(lines), hosts)
     third.power_on()
     third.write_etcd_env(hosts)
     before, after = re.findall(r"^three# .*\n", lines, re.MULTILINE)
