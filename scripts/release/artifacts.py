@@ -54,8 +54,9 @@ After the first start of a container, open `https://IP-ADDRESS:5480`. \
 The dashboard asks for a setup code from the container's log, \
 and then shows a command that connects a cluster. \
 Without a container, `thirdvote enroll open` prints this command.
-On Proxmox VE, that command also installs `wait-for-sync.conf` and `thirdvote-take-over`. \
-Download these two only to install them by hand, as `docs/connecting-clusters.md` describes.
+That command also installs the `*.conf` files, `thirdvote-start-after-upgrade` and \
+`thirdvote-take-over` on the nodes that need them. \
+Download these only to install them by hand, as `docs/connecting-clusters.md` describes.
 
 `SHA256SUMS` has their checksums. Replace any earlier copy, \
 then run `sha256sum -c --ignore-missing SHA256SUMS`.
@@ -81,7 +82,7 @@ def main() -> None:
     except subprocess.CalledProcessError:
         sys.exit(f"error: buildah could not build the image: see above\nhint: {BASE_IMAGE_HINT}")
     artifacts.append(_write_compose_file())
-    artifacts += _copy_guard_files()
+    artifacts += _copy_node_files()
 
     notes_path = ROOT / "dist" / "RELEASE-NOTES.md"
     notes_path.write_text(format_release_notes(version, changes), encoding="utf-8")
@@ -189,11 +190,10 @@ def _write_compose_file() -> Path:
     return path
 
 
-def _copy_guard_files() -> list[Path]:
-    """Copy the boot guard and the takeover command to dist/, for an installation by hand."""
+def _copy_node_files() -> list[Path]:
+    """Copy the nodes' helper files to dist/, for an installation by hand."""
     source = ROOT / "src/thirdvote/node_setup/proxmox_files"
-    names = ("wait-for-sync.conf", "thirdvote-take-over")
-    return [shutil.copyfile(source / name, ROOT / "dist" / name) for name in names]
+    return [shutil.copyfile(path, ROOT / "dist" / path.name) for path in sorted(source.iterdir())]
 
 
 def _sha256(path: Path) -> str:

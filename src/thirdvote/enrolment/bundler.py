@@ -6,7 +6,7 @@ unchanged, with their comments, so that an administrator can review it first. It
     try:
         ...                                    `_PREAMBLE`: an import hook, and `start`
         MODULES["thirdvote.errors"] = ...      the source of each module, as a string
-        FILES["thirdvote-take-over"] = ...     each file to install on Proxmox VE nodes
+        FILES["thirdvote-take-over"] = ...     each file to install on nodes
     finally:
         start("https://HOST:PORT/join")
 

@@ -6,7 +6,7 @@ The steps run in this order, and each is left out if there is nothing for it to 
 
 1. Stop the *daemons*, which get the vote from the arbitrator, and remove the `quorum.device`
    section from corosync.conf. Then wait until every node is quorate without the device.
-2. Delete the helper files of Proxmox VE nodes (see `node_files`).
+2. Delete the helper files (see `node_files`).
 3. Notify the arbitrator. From here on, nothing is undone.
 4. With `purge`, delete the key, the certificates and the backups.
 """

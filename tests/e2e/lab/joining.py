@@ -146,7 +146,16 @@ class JoiningNode(Node):
         # Without a suite, /root and /usr are the test host's, and must not be changed.
         if self.suite:
             self._install_system_files()
+        else:
+            self._mount_helper_directories()
         self.start_sshd()
+
+    def _mount_helper_directories(self):
+        """Give the node its own directories for the files that the setup installs."""
+        for mount_point in ("/etc/systemd/system", "/usr/local/sbin"):
+            directory = self.folder / f"helper-files{mount_point}"
+            directory.mkdir(parents=True, exist_ok=True)
+            self.run("mount", "--bind", directory, mount_point)
 
     def _install_system_files(self):
         """Let root reach the other nodes with plain `ssh`, and install the fake in /usr/bin."""

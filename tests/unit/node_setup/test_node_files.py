@@ -27,7 +27,13 @@ from thirdvote.node_setup import (
     tune,
 )
 from thirdvote.node_setup.join_common import JoinOptions
-from thirdvote.node_setup.node_files import ALL_FILES, BOOT_GUARDS, SHUTDOWN_ORDER, TAKE_OVER
+from thirdvote.node_setup.node_files import (
+    ALL_FILES,
+    BOOT_GUARDS,
+    SHUTDOWN_ORDER,
+    TAKE_OVER,
+    UPGRADE_HOOK,
+)
 from thirdvote.node_setup.running_cluster import connect_from_node, inspect_node
 
 UNIT_FILE = Path(__file__).parents[3] / "packaging" / "systemd" / "thirdvote-node.service"
@@ -39,6 +45,7 @@ UP_TO_DATE = {
     SHUTDOWN_ORDER: (SHUTDOWN_ORDER.content, 0o644),
     **{guard: (guard.content, 0o644) for guard in BOOT_GUARDS},
     TAKE_OVER: (TAKE_OVER.content, 0o755),
+    **{file: (file.content, 0o644 if file.is_drop_in else 0o755) for file in UPGRADE_HOOK},
 }
 
 
@@ -265,6 +272,23 @@ def test_undone_removal_restores_the_previous_file(cluster):
         step.undo()
 
     assert read_installed(host) == before
+
+
+@pytest.mark.slow
+def test_debian_nodes_get_only_the_upgrade_hook(tmp_path, reports):
+    cluster = create_fake_cluster(tmp_path, PROXMOX)
+    debian, other = cluster.hosts
+    debian.path("/etc/debian_version").write_text("13.1")
+
+    run_join(cluster)
+    assert read_installed(debian) == {file: UP_TO_DATE[file] for file in UPGRADE_HOOK}
+    assert read_installed(other) == {}
+    manual = manual_steps.for_tuning(without_ssh(cluster))
+    assert manual.files is not None
+    assert set(manual.files()) == {file.name for file in UPGRADE_HOOK}
+
+    run_task(cluster.running_cluster, remove.plan, *REMOVE_ARGUMENTS)
+    assert read_installed(debian) == {}
 
 
 @pytest.mark.slow
