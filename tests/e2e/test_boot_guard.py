@@ -127,6 +127,19 @@ def test_guard_waits_after_the_boot_and_without_etc_pve(lab):
 
 
 @on_one_system
+def test_leftover_guard_does_not_wait_without_a_device(lab):
+    lab.boot_alone()
+    node = lab.pve1
+    conf = "/etc/corosync/corosync.conf"
+    node.run("sed", "--in-place=.saved", "/^  device {/,/^  }/d", conf)
+    try:
+        node.run("systemctl", "restart", "pve-ha-crm", "pve-ha-lrm")
+    finally:
+        node.run("mv", f"{conf}.saved", conf)
+    assert not node.quorum.quorate
+
+
+@on_one_system
 def test_guard_gives_up_if_the_other_pmxcfs_is_dead(lab):
     lab.boot_alone(has_ha=False)
     lab.delay("pve2")

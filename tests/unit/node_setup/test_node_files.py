@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from scripts.check_shell import extract_shell_code
 from tests.support.doc_commands import read_marked_blocks
 from tests.support.fakes.enrolment import FakeEnrolment
 from tests.support.fakes.node_hosts import (
@@ -119,6 +120,28 @@ def test_pasted_shutdown_order_equals_the_file(tmp_path):
     command = node_files.shutdown_order_command().replace("/etc/", f"{tmp_path}/etc/")
     subprocess.run(["sh", "-c", f"systemctl() {{ :; }}; {command}"], check=True)
     assert Path(f"{tmp_path}{SHUTDOWN_ORDER.path}").read_bytes() == SHUTDOWN_ORDER.content
+
+
+@pytest.mark.parametrize(
+    ("conf", "waits"),
+    [
+        pytest.param(PROXMOX, False, id="no device"),
+        pytest.param(PROXMOX.replace("quorum {", "quorum {\n# device {"), False, id="comment"),
+        pytest.param(PROXMOX.replace("quorum {", "quorum {\n  device {\n}"), True, id="device"),
+        pytest.param(PROXMOX.replace("quorum {", "quorum {\n\tdevice{\n}"), True, id="no space"),
+        pytest.param("", True, id="empty"),
+        pytest.param(None, True, id="missing"),
+    ],
+)
+def test_guard_waits_unless_there_is_surely_no_device(tmp_path, conf, waits):
+    if conf is not None:
+        (tmp_path / "corosync").mkdir()
+        (tmp_path / "corosync/corosync.conf").write_text(conf)
+    guard = extract_shell_code(BOOT_GUARD.content.decode()).replace("/etc/", f"{tmp_path}/")
+
+    result = subprocess.run(["sh", "-c", f"sleep() {{ exit 99; }}; {guard}"], check=False)
+
+    assert result.returncode == (99 if waits else 0)
 
 
 @pytest.mark.slow
