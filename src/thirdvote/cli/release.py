@@ -223,10 +223,7 @@ def _show_result(preview: _Preview, waiting_s: float | None, stale_cluster: Clus
     confirmed_state = "free of HA guests" if preview.has_connected_node else "off"
     output.line(f"{nodes} {is_or_are(preview.holders)} confirmed as {confirmed_state}")
     if waiting_s:
-        output.line(
-            f"the vote moves in {format_duration(waiting_s)}. "
-            f"If HA guests still run on {nodes}, its watchdog has fenced it by then"
-        )
+        output.line(f"the vote moves in {format_duration(waiting_s)}")
 
     advice = "" if stale_cluster is None else advise_after_release(stale_cluster, preview.node_ids)
     next_step = f"`{format_command('thirdvote', 'clusters', preview.cluster)}` shows the next step"
