@@ -177,6 +177,7 @@ class LedgerFile:
         self._had_wal = False
         # The file's inode, size and mtime after the last operation, to detect outside changes.
         self._last_signature = stat_signature(self._path)
+        self._wal_inode = 0
 
     @property
     def location(self) -> str:
@@ -214,7 +215,10 @@ class LedgerFile:
         self._translate_errors(lambda: self._commit_statement("UPDATE about SET doubtful = 0"))
 
     def check_writable(self) -> None:
-        """Raise an error if the disk is read-only or full. Writes nothing unless space is low."""
+        """Raise an error if the file was removed or changed, or its disk is read-only or full.
+
+        This writes nothing unless space is low.
+        """
         self._translate_errors(self._check_writable)
 
     def close(self) -> None:
@@ -240,6 +244,7 @@ class LedgerFile:
         else:
             result = self._check_completeness(database, generation)
         self._record_open(database, generation, result)
+        self._wal_inode = stat_signature(self._wal_path).inode
 
         records = self._read_records(database)
         self.record_count = len(records)
@@ -422,7 +427,7 @@ class LedgerFile:
         except ValueError as error:
             raise self._corruption_error(f"a record that cannot be read: {error}") from None
 
-    def _write(self, batch: Batch) -> None:
+    def _check_unchanged(self) -> None:
         if self._was_changed_externally():
             self._close_connection()
             with suppress(FileNotFoundError):
@@ -433,6 +438,8 @@ class LedgerFile:
                 "a new one begins, with all records of this one",
             )
 
+    def _write(self, batch: Batch) -> None:
+        self._check_unchanged()
         names = [(name,) for name in batch]
         rows = [record_to_row(name, record) for name, record in batch.items() if record is not None]
         with self._transaction() as database:
@@ -441,7 +448,10 @@ class LedgerFile:
         self.record_count += len(rows) - deleted
 
     def _was_changed_externally(self) -> bool:
-        return stat_signature(self._path) != self._last_signature
+        signature = stat_signature(self._path)
+        # `_last_signature` alone would miss a file that was removed during the last operation.
+        inodes = (signature.inode, stat_signature(self._wal_path).inode)
+        return signature != self._last_signature or inodes != (self._inode, self._wal_inode)
 
     def _commit_statement(self, sql: str, parameters: tuple[object, ...] = ()) -> None:
         with self._transaction() as database:
@@ -469,6 +479,8 @@ class LedgerFile:
                 database.close()
 
     def _check_writable(self) -> None:
+        # This comes first, because even a failed operation updates `_last_signature`.
+        self._check_unchanged()
         if is_read_only(self._path.parent):
             raise self._read_only_error()
         if self._probe_disk_full():
