@@ -3,6 +3,7 @@
 The ledger records which nodes of each cluster may have the vote. If a granted vote were missing
 after a restart, the arbitrator could grant it to a second partition. So a ledger that may lack
 votes is reported as *incomplete*, and as *stale* if even the records that it has may be outdated.
+Opening a stale ledger flags each record, which is then distrusted until its cluster gets the vote.
 
 Checksums cannot reveal the following cases, so they are detected separately:
 
@@ -72,7 +73,8 @@ LOW_SPACE_BYTES = 32 << 20
 CACHE_KIB = 256
 
 # Values of the column `about.doubtful`. In an incomplete ledger, only clusters without a record may
-# have unrecorded votes. In a stale one, any cluster may.
+# have unrecorded votes. In a stale one, any cluster may. Only earlier releases leave a ledger
+# stale as a whole, instead of flagging its records.
 _COMPLETE = 0
 _STALE = 1
 _INCOMPLETE = 2
@@ -144,6 +146,11 @@ class LedgerError(UserError):
         super().__init__(message, hint)
         self.needs_reopen = needs_reopen
         self.recovered: LedgerLoadResult | None = None
+
+
+def flag_as_stale(records: Mapping[ClusterName, ClusterRecord]) -> dict[ClusterName, ClusterRecord]:
+    """Return the records, each flagged as possibly lacking its cluster's latest grants."""
+    return {name: replace(record, is_stale=True) for name, record in records.items()}
 
 
 def has_records(path: Path) -> bool:
@@ -243,10 +250,13 @@ class LedgerFile:
             result = LedgerLoadResult(incomplete_reason=_explain_empty_ledger(generation))
         else:
             result = self._check_completeness(database, generation)
+        records = self._read_records(database)
+        if result.is_stale:
+            # This must precede `_record_open`, which removes the signs of staleness.
+            self._replace_records(flag_as_stale(records))
         self._record_open(database, generation, result)
         self._wal_inode = stat_signature(self._wal_path).inode
 
-        records = self._read_records(database)
         self.record_count = len(records)
         return replace(result, records=records, is_first_start=is_empty and generation is None)
 
@@ -392,12 +402,7 @@ class LedgerFile:
         self, database: sqlite3.Connection, generation: Generation | None, result: LedgerLoadResult
     ) -> None:
         """Start a new generation, and store the file's identity and completeness."""
-        if result.is_stale:
-            completeness = _STALE
-        elif result.incomplete_reason:
-            completeness = _INCOMPLETE
-        else:
-            completeness = _COMPLETE
+        completeness = _INCOMPLETE if result.incomplete_reason else _COMPLETE
         stored_generation = int(database.execute("SELECT generation FROM about").fetchone()[0])
         number = max(stored_generation, generation.number if generation else 0) + 1
 
@@ -440,6 +445,9 @@ class LedgerFile:
 
     def _write(self, batch: Batch) -> None:
         self._check_unchanged()
+        self._replace_records(batch)
+
+    def _replace_records(self, batch: Batch) -> None:
         names = [(name,) for name in batch]
         rows = [record_to_row(name, record) for name, record in batch.items() if record is not None]
         with self._transaction() as database:

@@ -191,21 +191,24 @@ def test_copied_ledger_is_loaded_as_stale(path):
     )
 
 
-def test_copy_stays_stale_until_marked_complete(path):
-    """After a quick restart, the vote must not go to the node that an old record names.
+def mark_stale_as_earlier_releases_did(path):
+    with closing(sqlite3.connect(path, isolation_level=None)) as database:
+        database.execute("UPDATE about SET doubtful = 1")
 
-    The reason why clusters have to wait is reported again.
-    """
+
+@pytest.mark.parametrize("damage", [replace_with_copy, mark_stale_as_earlier_releases_did])
+def test_record_stays_stale_until_it_is_rewritten(path, damage):
     create_ledger_file(path)
-    replace_with_copy(path)
-    assert load(path).is_stale
-
+    damage(path)
     with open_ledger(path) as (ledger, result):
-        assert result == LedgerLoadResult(
-            {WEB: make_record(1, 2)}, incomplete_reason=STILL_INCOMPLETE_REASON, is_stale=True
-        )
+        assert result.is_stale
+        ledger.write({DB: make_record(4)})
+
+    records = {WEB: replace(make_record(1, 2), is_stale=True), DB: make_record(4)}
+    with open_ledger(path) as (ledger, result):
+        assert result == LedgerLoadResult(records, STILL_INCOMPLETE_REASON, already_reported=True)
         ledger.mark_complete()
-    assert load(path) == LedgerLoadResult({WEB: make_record(1, 2)})
+    assert load(path) == LedgerLoadResult(records)
 
 
 def test_rolled_back_ledger_is_loaded_as_stale(path):

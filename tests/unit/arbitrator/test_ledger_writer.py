@@ -355,20 +355,21 @@ def test_thread_survives_unexpected_exception():
     assert second_result == SUCCESS
 
 
-def test_stale_record_stays_stale_in_a_complete_ledger():
+def test_stale_record_is_still_stale_in_a_new_file():
     """Otherwise, the next start would trust it to say which node had quorum last."""
-    records = {DB: make_record(4), WEB: make_record(5)}
-    harness = Harness(FakeLedgerStore(LedgerLoadResult(records, "a copy", is_stale=True)))
+    harness = Harness(
+        FakeLedgerStore(LedgerLoadResult({DB: make_record(4)}, "a copy", is_stale=True))
+    )
+    harness.store.contents = LedgerLoadResult(incomplete_reason="it was removed")
+    harness.store.write_errors = [CORRUPT]
 
     assert harness.write(ticket=1) == SUCCESS
-    harness.now += RECOVERY_PERIOD_S
-    assert harness.write(ticket=2) == SUCCESS
     harness.writer.close()
 
     stored = {name: record for batch in harness.store.batches for name, record in batch.items()}
     assert stored[DB].is_stale
     assert not stored[WEB].is_stale
-    assert "mark_complete" in harness.store.calls
+    assert "mark_complete" not in harness.store.calls
 
 
 def test_ledger_without_records_stays_incomplete():
