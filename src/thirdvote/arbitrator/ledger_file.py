@@ -121,6 +121,8 @@ class LedgerLoadResult:
     already_reported: bool = False
     # The records may predate the last votes, so clusters with a record must wait too.
     is_stale: bool = False
+    # The ledger is stale only because it is a copy, which was made after a clean shutdown.
+    is_moved: bool = False
     # An additional message to log at startup.
     log_message: str = ""
 
@@ -342,7 +344,13 @@ class LedgerFile:
         ).fetchone()
         stale_reason = self._explain_staleness(identity, stored_generation, generation)
         if stale_reason:
-            return LedgerLoadResult(incomplete_reason=stale_reason, is_stale=True)
+            was_closed_cleanly = generation == Generation(stored_generation, closed=True)
+            # A ledger in memory reverts at each boot, usually to a cleanly closed copy.
+            is_on_disk = identity.isdigit() and not self._memory_id
+            is_moved = was_closed_cleanly and is_on_disk and completeness != _STALE
+            return LedgerLoadResult(
+                incomplete_reason=stale_reason, is_stale=True, is_moved=is_moved
+            )
         if not completeness:
             return LedgerLoadResult()
 

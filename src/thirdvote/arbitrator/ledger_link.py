@@ -106,7 +106,11 @@ async def open_ledger(store: LedgerStore, settings: Settings) -> OpenedLedger:
     started_at = asyncio.get_running_loop().time()
     result = await run_in_thread(link.writer.open)
     recovered_state = RecoveredState(
-        started_at, result.records, complete=not result.incomplete_reason, stale=result.is_stale
+        started_at,
+        result.records,
+        complete=not result.incomplete_reason,
+        stale=result.is_stale,
+        moved=result.is_moved,
     )
     return OpenedLedger(link, result, recovered_state)
 

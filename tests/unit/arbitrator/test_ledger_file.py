@@ -187,7 +187,7 @@ def test_copied_ledger_is_loaded_as_stale(path):
     create_ledger_file(path)
     replace_with_copy(path)
     assert load(path) == LedgerLoadResult(
-        {WEB: make_record(1, 2)}, incomplete_reason=COPIED_REASON, is_stale=True
+        {WEB: make_record(1, 2)}, incomplete_reason=COPIED_REASON, is_stale=True, is_moved=True
     )
 
 
