@@ -23,6 +23,11 @@ The generation is stored twice: in the database, and with the word "open" or "cl
     8           7 open or closed    A crash between the two updates, which loses nothing.
     any other   7, or no file       Stale.
 
+A ledger that cannot be written would go out of date without showing it. It is therefore *abandoned*
+as soon as it would name the wrong nodes: `ledger.generation` is deleted, which needs no space on
+most file systems. The next start would then distrust every record, so it is safe to vote from
+memory. The next successful write brings the records up to date, and restores the generation file.
+
 An unusable file is never deleted or overwritten, because an administrator may want to inspect it.
 """
 
@@ -41,7 +46,12 @@ from typing import TypeVar
 
 from thirdvote.arbitrator.ledger_records import record_from_row, record_to_row
 from thirdvote.common.storage.database import quarantine, sqlite_uri, stat_signature
-from thirdvote.common.storage.private_file import is_read_only, open_private, write_atomically
+from thirdvote.common.storage.private_file import (
+    fsync_path,
+    is_read_only,
+    open_private,
+    write_atomically,
+)
 from thirdvote.common.system.deployment import (
     disk_usage_command,
     format_host_command,
@@ -49,7 +59,7 @@ from thirdvote.common.system.deployment import (
 )
 from thirdvote.common.system.storage import detect_memory_storage
 from thirdvote.core.portable.quoting import format_command
-from thirdvote.core.voting.interface import ClusterRecord
+from thirdvote.core.voting.interface import ClusterRecord, HolderRecord, RecoveredState
 from thirdvote.errors import UserError, describe_error
 from thirdvote.types import ClusterName
 
@@ -99,6 +109,8 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
     ("ALTER TABLE cluster ADD COLUMN times TEXT NOT NULL DEFAULT 'null'",),
 )
 
+_NO_SPACE_ERRNOS = (errno.ENOSPC, errno.EDQUOT)
+
 _GENERATION_RE = re.compile(rb"([0-9]{1,18}) (open|closed)\n?")
 
 # Records to write together. None deletes the cluster's record.
@@ -126,6 +138,16 @@ class LedgerLoadResult:
     # An additional message to log at startup.
     log_message: str = ""
 
+    def to_recovered_state(self, started_at: float) -> RecoveredState:
+        """Return the state from which the voting state machine starts."""
+        return RecoveredState(
+            started_at,
+            self.records,
+            complete=not self.incomplete_reason,
+            stale=self.is_stale,
+            moved=self.is_moved,
+        )
+
 
 @dataclass(frozen=True, slots=True)
 class Generation:
@@ -150,6 +172,15 @@ class LedgerError(UserError):
         self.recovered: LedgerLoadResult | None = None
 
 
+def apply_batch(records: dict[ClusterName, ClusterRecord], batch: Batch) -> None:
+    """Replace and delete entries of `records`, as writing the batch does in a ledger."""
+    for name, record in batch.items():
+        if record is None:
+            records.pop(name, None)
+        else:
+            records[name] = record
+
+
 def flag_as_stale(records: Mapping[ClusterName, ClusterRecord]) -> dict[ClusterName, ClusterRecord]:
     """Return the records, each flagged as possibly lacking its cluster's latest grants."""
     return {name: replace(record, is_stale=True) for name, record in records.items()}
@@ -169,7 +200,7 @@ class LedgerFile:
     """The SQLite implementation of `LedgerStore`.
 
     Calls may come from different threads, but must not overlap. All public methods except `close`
-    may raise `LedgerError`.
+    and `defer` may raise `LedgerError`.
     """
 
     def __init__(self, path: Path) -> None:
@@ -184,9 +215,14 @@ class LedgerFile:
         self._generation = 0
         # Whether a WAL existed before any attempt to open the file.
         self._had_wal = False
-        # The file's inode, size and mtime after the last operation, to detect outside changes.
+        # The file's inode, size and mtime after the last write, to detect outside changes.
         self._last_signature = stat_signature(self._path)
         self._wal_inode = 0
+        # The directory in which the ledger was last read. None if it has never been readable.
+        self._directory_status: os.stat_result | None = None
+        # The records that are certain to be in the file.
+        self._stored: dict[ClusterName, ClusterRecord] = {}
+        self._is_abandoned = False
 
     @property
     def location(self) -> str:
@@ -202,6 +238,7 @@ class LedgerFile:
 
         An incomplete ledger stays incomplete, even across restarts, until `mark_complete`.
         """
+        self._stored = {}
         try:
             return self._translate_errors(self._open)
         except LedgerError as error:
@@ -211,11 +248,25 @@ class LedgerFile:
             raise
 
     def write(self, batch: Batch) -> None:
-        """Write a batch, and return once it would survive a power failure.
+        """Write a batch atomically, and return once it would survive a power failure.
 
-        The write is atomic: after an error, nothing of the batch is stored.
+        The batch must include every cluster that was deferred since the last successful write.
         """
         self._translate_errors(lambda: self._write(batch))
+
+    def defer(self, batch: Batch) -> bool:
+        """Try to make it safe to vote without these records, and return whether it is."""
+        changed = {
+            name: record
+            for name, record in batch.items()
+            if not _has_same_holders(self._stored.get(name), record)
+        }
+        for name in changed:
+            # The failed write may have reached the disk anyway.
+            self._stored.pop(name, None)
+        # A record that should have been deleted can only delay a vote.
+        is_misleading = any(record is not None for record in changed.values())
+        return not is_misleading or self._abandon()
 
     def mark_complete(self) -> None:
         """Mark the ledger as complete. Call this once any unrecorded votes have expired."""
@@ -234,14 +285,32 @@ class LedgerFile:
         """Close the file if it is open, merging the WAL into it if possible."""
         # If the close cannot be recorded, the next start treats it like a kill.
         with suppress(sqlite3.Error, OSError):
-            if self._database is not None and not self._was_changed_externally():
+            is_current = self._database is not None and not self._is_abandoned
+            if is_current and not self._was_changed_externally():
                 self._record_close()
         self._close_connection()
+
+    def _abandon(self) -> bool:
+        """Make the next start distrust every record, and return whether that has worked."""
+        if self._directory_status is None:
+            # A ledger that could not even be read may be intact, and is worth more than our memory.
+            return False
+        directory = self._path.parent
+        try:
+            # If the disk was unmounted, the generation file only seems to be missing.
+            if not os.path.samestat(directory.stat(), self._directory_status):
+                return False
+            self._is_abandoned = True
+            self._generation_path.unlink(missing_ok=True)
+            fsync_path(directory)
+        except OSError:
+            return False
+        return True
 
     def _open(self) -> LedgerLoadResult:
         self._memory_id = _identify_memory_storage(self._path.parent)
         self._create_file()
-        self._had_wal = self._had_wal or self._wal_path.exists()
+        self._had_wal = self._had_wal or self._has_wal_data()
         database = self._connect(str(self._path))
         self._database = database
         is_empty = self._validate_database(database)
@@ -252,7 +321,7 @@ class LedgerFile:
             result = LedgerLoadResult(incomplete_reason=_explain_empty_ledger(generation))
         else:
             result = self._check_completeness(database, generation)
-        records = self._read_records(database)
+        records = self._load_records(database)
         if result.is_stale:
             # This must precede `_record_open`, which removes the signs of staleness.
             self._replace_records(flag_as_stale(records))
@@ -270,8 +339,7 @@ class LedgerFile:
         uri = sqlite_uri(self._path)
         with suppress(sqlite3.Error, OSError, LedgerError):
             self._inode, _, _ = stat_signature(self._path)
-            has_wal_data = self._wal_path.exists() and self._wal_path.stat().st_size > 0
-            if not has_wal_data:
+            if not self._has_wal_data():
                 # Otherwise SQLite creates auxiliary files, for which there may be no space.
                 uri += "&immutable=1"
             with closing(self._connect(uri, is_uri=True)) as database:
@@ -279,8 +347,19 @@ class LedgerFile:
                 if is_empty or _read_pragma(database, "user_version") != len(MIGRATIONS):
                     return None
                 result = self._check_completeness(database, read_generation(self._generation_path))
-                return replace(result, records=self._read_records(database))
+                records = self._load_records(database)
+            if not os.access(self._path.parent, os.W_OK) or is_read_only(self._path.parent):
+                # The previous run may have been unable to abandon the ledger. It cannot have added
+                # a holder, but one of several may have gone on alone.
+                records |= flag_as_stale(
+                    {name: record for name, record in records.items() if len(record.holders) > 1}
+                )
+            return replace(result, records=records)
         return None
+
+    def _has_wal_data(self) -> bool:
+        # An empty WAL proves nothing: any reader, or a failed start, can leave one behind.
+        return stat_signature(self._wal_path).size > 0
 
     def _record_wal_checkpoint(self) -> None:
         """Record that SQLite merged the WAL when it closed the file after a failed open.
@@ -412,36 +491,49 @@ class LedgerFile:
         """Start a new generation, and store the file's identity and completeness."""
         completeness = _INCOMPLETE if result.incomplete_reason else _COMPLETE
         stored_generation = int(database.execute("SELECT generation FROM about").fetchone()[0])
-        number = max(stored_generation, generation.number if generation else 0) + 1
+        if generation is not None and not result.is_stale:
+            # If only the second write below fails, repeated attempts must not widen the gap.
+            number = generation.number + 1
+        else:
+            number = max(stored_generation, generation.number if generation else 0) + 1
 
         # Update the database first. A crash between the two writes leaves it one generation ahead,
         # which is harmless because it cannot have received a record since.
-        self._commit_statement(
-            "UPDATE about SET inode = ?, generation = ?, doubtful = ?",
-            (self._identity, number, completeness),
-        )
+        with self._transaction():
+            # SQLite would skip an UPDATE that changes nothing, and leave the WAL empty.
+            database.execute("DELETE FROM about")
+            database.execute(
+                "INSERT INTO about VALUES (?, ?, ?)", (self._identity, number, completeness)
+            )
         write_generation(self._generation_path, Generation(number, closed=False))
         self._generation = number
 
     def _record_close(self) -> None:
         """Close with a new generation, so that copies made during this run count as outdated."""
+        assert self._database is not None, "the ledger is open"
+        # After a checkpoint, SQLite reuses the WAL, so the update succeeds even on a full disk.
+        self._database.execute("PRAGMA wal_checkpoint")
         number = self._generation + 1
         self._commit_statement("UPDATE about SET generation = ?", (number,))
         self._close_connection()
         is_merged = not self._wal_path.exists()
         write_generation(self._generation_path, Generation(number, closed=is_merged))
 
-    def _read_records(self, database: sqlite3.Connection) -> dict[ClusterName, ClusterRecord]:
+    def _load_records(self, database: sqlite3.Connection) -> dict[ClusterName, ClusterRecord]:
         rows = database.execute(
             "SELECT name, algorithm, partition, holders, nodes, certificates, times FROM cluster"
         )
         try:
-            return dict(map(record_from_row, rows))
+            records = dict(map(record_from_row, rows))
         except ValueError as error:
             raise self._corruption_error(f"a record that cannot be read: {error}") from None
+        self._stored = dict(records)
+        self._directory_status = self._path.parent.stat()
+        return records
 
     def _check_unchanged(self) -> None:
         if self._was_changed_externally():
+            self._stored = {}
             self._close_connection()
             with suppress(FileNotFoundError):
                 quarantine(self._path)
@@ -454,6 +546,9 @@ class LedgerFile:
     def _write(self, batch: Batch) -> None:
         self._check_unchanged()
         self._replace_records(batch)
+        if self._is_abandoned:
+            write_generation(self._generation_path, Generation(self._generation, closed=False))
+            self._is_abandoned = False
 
     def _replace_records(self, batch: Batch) -> None:
         names = [(name,) for name in batch]
@@ -462,12 +557,14 @@ class LedgerFile:
             deleted = database.executemany("DELETE FROM cluster WHERE name = ?", names).rowcount
             database.executemany("INSERT INTO cluster VALUES (?, ?, ?, ?, ?, ?, ?)", rows)
         self.record_count += len(rows) - deleted
+        apply_batch(self._stored, batch)
 
     def _was_changed_externally(self) -> bool:
         signature = stat_signature(self._path)
-        # `_last_signature` alone would miss a file that was removed during the last operation.
+        # `_last_signature` alone would miss a file that was removed during the last write.
         inodes = (signature.inode, stat_signature(self._wal_path).inode)
-        return signature != self._last_signature or inodes != (self._inode, self._wal_inode)
+        was_replaced = inodes != (self._inode, self._wal_inode)
+        return was_replaced or signature != self._last_signature or not self._has_wal_data()
 
     def _commit_statement(self, sql: str, parameters: tuple[object, ...] = ()) -> None:
         with self._transaction() as database:
@@ -486,6 +583,9 @@ class LedgerFile:
             with suppress(sqlite3.Error):
                 database.execute("ROLLBACK")
             raise
+        finally:
+            # SQLite may have merged the WAL into the file.
+            self._last_signature = stat_signature(self._path)
 
     def _close_connection(self) -> None:
         database = self._database
@@ -495,40 +595,37 @@ class LedgerFile:
                 database.close()
 
     def _check_writable(self) -> None:
-        # This comes first, because even a failed operation updates `_last_signature`.
         self._check_unchanged()
         if is_read_only(self._path.parent):
             raise self._read_only_error()
-        if self._probe_disk_full():
+        usage = os.statvfs(self._path.parent)
+        is_low = usage.f_bavail * usage.f_frsize < LOW_SPACE_BYTES
+        if is_low and self._probe_disk_full():
             raise self._disk_full_error()
 
     def _probe_disk_full(self) -> bool:
-        """Return whether the disk is full. If space is low, find out with a temporary file."""
-        usage = os.statvfs(self._path.parent)
-        if usage.f_bavail * usage.f_frsize >= LOW_SPACE_BYTES:
-            return False
-
+        """Return whether the disk or the user's quota is full, by allocating a temporary file."""
         probe_path = self._path.with_suffix(".trial")
         try:
             with open(probe_path, "wb", opener=open_private) as file:
                 os.posix_fallocate(file.fileno(), 0, MIN_FREE_BYTES)
         except OSError as error:
-            return error.errno in (errno.ENOSPC, errno.EDQUOT)
+            return error.errno in _NO_SPACE_ERRNOS
         finally:
             with suppress(OSError):
                 probe_path.unlink()
         return False
 
     def _translate_errors(self, operation: Callable[[], T]) -> T:
-        """Run `operation`, convert its errors to `LedgerError`, and update `_last_signature`."""
+        """Run `operation`, and convert its errors to `LedgerError`."""
         try:
             return operation()
         except sqlite3.Error as error:
             raise self._from_sqlite_error(error) from None
         except OSError as error:
+            if error.errno in _NO_SPACE_ERRNOS:
+                raise self._disk_full_error() from None
             raise self._unusable_error(describe_error(error)) from None
-        finally:
-            self._last_signature = stat_signature(self._path)
 
     def _from_sqlite_error(self, error: sqlite3.Error) -> LedgerError:
         # The low byte of an extended result code is the primary code.
@@ -561,7 +658,8 @@ class LedgerFile:
     def _disk_full_error(self) -> LedgerError:
         return LedgerError(
             f"the ledger {self._path} cannot be written, because its file system is full",
-            f"free up space. `{disk_usage_command(self._path.parent)}` shows how full the disk is",
+            "free up space, and do not restart the arbitrator first. "
+            f"`{disk_usage_command(self._path.parent)}` shows how full the disk is",
             needs_reopen=False,
         )
 
@@ -590,6 +688,29 @@ class LedgerFile:
             f"check that user {os.geteuid()}, group {os.getegid()}, can write to {directory} "
             "and the files in it"
         )
+
+
+def _has_same_holders(stored: ClusterRecord | None, current: ClusterRecord | None) -> bool:
+    """Return whether a restart would wait for the same nodes, and find the same nodes stale."""
+    if stored is None or current is None:
+        return False
+    return (
+        stored.partition == current.partition
+        and stored.algorithm is current.algorithm
+        and len(stored.holders) == len(current.holders)
+        and all(map(_is_same_holder, stored.holders, current.holders))
+    )
+
+
+def _is_same_holder(stored: HolderRecord, current: HolderRecord) -> bool:
+    """Compare two holders, ignoring what changes when a lone node reboots.
+
+    A restart also waits for a presumed holder, and allows for rings that it has not seen. A lone
+    lease on record only makes it wait longer.
+    """
+    if current.lease is not None and stored.lease == current.lease.lone_lease:
+        current = replace(current, lease=stored.lease)
+    return stored == replace(current, presumed=stored.presumed, ring=stored.ring)
 
 
 def _identify_memory_storage(directory: Path) -> str:

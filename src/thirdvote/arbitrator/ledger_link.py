@@ -22,6 +22,7 @@ from thirdvote.arbitrator.ledger_writer import LedgerStore, LedgerWriter
 from thirdvote.arbitrator.server import Server
 from thirdvote.common.system.tasks import run_in_thread
 from thirdvote.core.model.events import LogEvent
+from thirdvote.core.model.reasons import LEDGER_FAILING_TEXT
 from thirdvote.core.settings import Settings
 from thirdvote.core.voting.failover_bounds import recovery_period_s
 from thirdvote.core.voting.interface import Persist, RecoveredState
@@ -105,21 +106,12 @@ async def open_ledger(store: LedgerStore, settings: Settings) -> OpenedLedger:
     link = LedgerLink(store, settings)
     started_at = asyncio.get_running_loop().time()
     result = await run_in_thread(link.writer.open)
-    recovered_state = RecoveredState(
-        started_at,
-        result.records,
-        complete=not result.incomplete_reason,
-        stale=result.is_stale,
-        moved=result.is_moved,
-    )
-    return OpenedLedger(link, result, recovered_state)
+    return OpenedLedger(link, result, result.to_recovered_state(started_at))
 
 
 def ledger_status_event(error: LedgerError | None) -> LogEvent:
     """Return the event that reports a ledger error, or its end if `error` is None."""
     if error is None:
         return LogEvent(LogLevel.INFO, "ledger", "the ledger can be written again")
-    text = (
-        f"the arbitrator cannot give its vote to nodes that do not have it yet: {error.with_hint}"
-    )
+    text = f"{LEDGER_FAILING_TEXT}: {error.with_hint}"
     return LogEvent(LogLevel.ERROR, "ledger", text)

@@ -22,7 +22,7 @@ from dataclasses import dataclass, field, replace
 from thirdvote.api.shapes import Absent, Cluster, ClusterView, Event, Group, NodeName, Status
 from thirdvote.common.system.formatting import format_iso
 from thirdvote.core.model.events import EventKind
-from thirdvote.core.model.reasons import ReasonCode
+from thirdvote.core.model.reasons import LEDGER_FAILING_TEXT, ReasonCode
 from thirdvote.explain.cluster_health import (
     assess_cluster,
     assess_offline_cluster,
@@ -96,12 +96,12 @@ class LiveState:
 
     @property
     def not_ready_reason(self) -> str | None:
-        """Why the arbitrator cannot grant new votes, or None if it can."""
+        """Why the arbitrator cannot be relied on for a failover, or None if it can."""
         status = self.fresh_status
         if status is None:
             return "the arbitrator does not answer"
         if status.ledger.state != "ok":
-            return "the arbitrator cannot give its vote to nodes that do not have it yet"
+            return LEDGER_FAILING_TEXT
         return None
 
     @property

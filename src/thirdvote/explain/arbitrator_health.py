@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from thirdvote.api.codec import from_json, to_json
 from thirdvote.api.group import RUNNING, Arbitrator, ArbitratorState, Group
+from thirdvote.core.model.reasons import LEDGER_FAILING_TEXT
 from thirdvote.core.portable.parsing import CONTAINER_ID
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings.etcd_url import HEALTH_HINT, SLOW_HINT
@@ -102,9 +103,11 @@ def _check_active_arbitrator(status: Mapping[str, Any]) -> Iterator[ArbitratorPr
     certificates = status.get("certificates", {})
 
     if ledger["state"] != "ok":
-        text = "the arbitrator cannot give its vote to nodes that do not have it yet"
         yield ArbitratorProblem(
-            FindingKind.LEDGER_FAILING, text, ledger["hint"] or "", reason=ledger["problem"] or ""
+            FindingKind.LEDGER_FAILING,
+            LEDGER_FAILING_TEXT,
+            ledger["hint"] or "",
+            reason=ledger["problem"] or "",
         )
     if memory := status.get("data_in_memory"):
         is_alone = status.get("group") is None

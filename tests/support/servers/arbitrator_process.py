@@ -306,19 +306,23 @@ class RawNode:
             self.start_tls(context)
         return self.init(node_id)
 
-    def send_node_lists(self, ring_id, configured, members):
+    def send_node_lists(self, ring_id, configured, members, config_version=None):
         """Send the configuration and membership lists in one burst, as a stock node does.
 
         This does not wait for the replies.
         """
         config = NodeList(
-            self.next_number(), NodeListType.INITIAL_CONFIG, nodes=make_node_infos(configured)
+            self.next_number(),
+            NodeListType.INITIAL_CONFIG,
+            nodes=make_node_infos(configured),
+            config_version=config_version,
         )
         membership = replace(
             config,
             sequence_number=self.next_number(),
             list_type=NodeListType.MEMBERSHIP,
             ring_id=ring_id,
+            config_version=None,
             nodes=make_node_infos(members),
         )
         self.send(config, membership)

@@ -7,14 +7,12 @@ tests/properties/test_ledger.py writes arbitrary batches of records, and
 tests/e2e/test_ledger_kill.py kills the process at arbitrary moments.
 """
 
-import contextlib
 import errno
 import os
 import shutil
 import sqlite3
 import stat
 import subprocess
-import sys
 from contextlib import closing, contextmanager
 from dataclasses import asdict, replace
 
@@ -24,9 +22,11 @@ from tests.support.samples.ledgers import (
     DB,
     WEB,
     create_ledger_file,
+    fill_file_system,
     make_record,
     mount_tmpfs,
     remount,
+    run_and_crash,
 )
 from thirdvote.arbitrator import ledger_file
 from thirdvote.arbitrator.ledger_file import (
@@ -83,24 +83,6 @@ def replace_with_copy(path):
     """Give the file a new inode, as restoring it from a backup does."""
     original = path.rename(path.with_suffix(".old"))
     shutil.copy(original, path)
-
-
-def fill_file_system(filler_path):
-    with filler_path.open("wb", buffering=0) as file, contextlib.suppress(OSError):
-        while True:
-            file.write(b"x" * 4_096)
-
-
-def run_and_crash(path, statements):
-    """Open the ledger as `ledger` in a subprocess, run `statements`, and exit without closing."""
-    program = (
-        "import os, sys; from pathlib import Path; from tests.support.samples.ledgers import *; "
-        "ledger = LedgerFile(Path(sys.argv[1]))\n"
-    )
-    subprocess.run(
-        [sys.executable, "-c", f"{program}ledger.open(); {statements}; os._exit(0)", str(path)],
-        check=True,
-    )
 
 
 def test_records_survive_restart_and_kill(path):
@@ -401,7 +383,10 @@ def test_full_file_system_loses_no_record(tmp_path):
         assert str(error) == (
             f"the ledger {directory}/ledger.db cannot be written, because its file system is full"
         )
-        assert error.hint == f"free up space. `df -h {directory}` shows how full the disk is"
+        assert error.hint == (
+            "free up space, and do not restart the arbitrator first. "
+            f"`df -h {directory}` shows how full the disk is"
+        )
         with pytest.raises(LedgerError, match="is full"):
             ledger.mark_complete()
 
@@ -484,10 +469,98 @@ def test_ledger_on_read_only_file_system_can_be_read(tmp_path):
         remount(directory, "ro")
         with pytest.raises(LedgerError, match=r"its file system is read-only") as caught:
             LedgerFile(directory / "ledger.db").open()
-        assert caught.value.recovered == LedgerLoadResult({WEB: make_record(1, 2)})
+        # The previous run may have been unable to record that one of the nodes has left.
+        stale_record = replace(make_record(1, 2), is_stale=True)
+        assert caught.value.recovered == LedgerLoadResult({WEB: stale_record})
 
         remount(directory, "rw")
         assert load(directory / "ledger.db") == LedgerLoadResult({WEB: make_record(1, 2)})
+
+
+LEASE = Lease(lease_ms=1_000, timeout_ms=500, sync_timeout_ms=1_000)
+LONE = make_record(1, ring=9)
+
+
+def with_holder(**changes):
+    return replace(LONE, holders=(replace(LONE.holders[0], **changes),))
+
+
+@pytest.mark.parametrize(
+    ("stored", "deferred", "is_abandoned"),
+    [
+        (LONE, [with_holder(presumed=True), with_holder(ring=13)], False),
+        (LONE, [None], False),
+        (with_holder(lease=LEASE.lone_lease), [with_holder(lease=LEASE)], False),
+        (with_holder(lease=LEASE), [with_holder(lease=LEASE.lone_lease)], True),
+        (LONE, [with_holder(lease=LEASE)], True),
+        (LONE, [with_holder(heartbeat_ms=9_000)], True),
+        (LONE, [with_holder(unattended=True)], True),
+        (LONE, [replace(LONE, holders=make_record(1, 2).holders)], True),
+        (LONE, [replace(LONE, partition=frozenset({1, 2}))], True),
+        (LONE, [replace(LONE, algorithm=Algorithm.TWO_NODE_LMS)], True),
+        (make_record(1, 2), [replace(make_record(1, 2), holders=make_record(1, 3).holders)], True),
+        (None, [LONE], True),
+        # The failed deletion may have reached the disk.
+        (LONE, [None, LONE], True),
+    ],
+)
+def test_ledger_is_abandoned_only_if_it_would_mislead(path, stored, deferred, is_abandoned):
+    create_ledger_file(path)
+    with open_ledger(path) as (ledger, _):
+        ledger.write({WEB: stored})
+        for record in deferred:
+            assert ledger.defer({WEB: record, DB: None})
+
+    assert load(path).is_stale is is_abandoned
+
+
+@pytest.mark.parametrize("call", ["unlink", "fsync"])
+def test_nothing_is_deferred_without_a_durable_mark(path, monkeypatch, call):
+    """On a copy-on-write file system, even a deletion can need space."""
+
+    def fail(*arguments):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    with open_ledger(path) as (ledger, _), monkeypatch.context() as patch:
+        patch.setattr(os, call, fail)
+        assert not ledger.defer({WEB: LONE})
+        assert not ledger.defer({WEB: LONE})
+
+
+def test_nothing_is_deferred_if_the_directory_is_another(tmp_path):
+    data = tmp_path / "data"
+    data.mkdir()
+    with open_ledger(data / "ledger.db") as (ledger, _):
+        data.rename(tmp_path / "elsewhere")
+        data.mkdir()
+        assert not ledger.defer({WEB: LONE})
+
+
+def test_unreadable_ledger_is_not_abandoned(path):
+    create_ledger_file(path)
+    path.write_bytes(b"x")
+    ledger = LedgerFile(path)
+    with pytest.raises(LedgerError):
+        ledger.open()
+
+    assert not ledger.defer({WEB: LONE})
+    assert path.with_suffix(".generation").exists()
+
+
+@needs_mount
+def test_lone_node_can_reboot_on_a_read_only_disk(tmp_path):
+    path = tmp_path / "ro" / "ledger.db"
+    with mount_tmpfs(path.parent):
+        with open_ledger(path) as (ledger, _):
+            ledger.write({WEB: LONE})
+        remount(path.parent, "ro")
+        ledger = LedgerFile(path)
+        with pytest.raises(LedgerError) as caught:
+            ledger.open()
+
+        assert caught.value.recovered.records == {WEB: LONE}
+        assert ledger.defer({WEB: with_holder(ring=13)})
+        assert not ledger.defer({WEB: make_record(2)})
 
 
 def test_schema_migration_is_atomic(path, monkeypatch):

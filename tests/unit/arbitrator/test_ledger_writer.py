@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.samples.ledgers import DB, WEB, make_record
+from tests.support.samples.ledgers import DB, WEB, create_ledger_file, make_record
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.support.waiting import poll_until
 from thirdvote.arbitrator import ledger_writer
@@ -64,6 +64,9 @@ class FakeLedgerStore:
         if self.write_errors:
             raise self.write_errors.pop(0)
         self.batches.append(batch)
+
+    def defer(self, batch):
+        return False
 
     def mark_complete(self):
         self.calls.append("mark_complete")
@@ -255,18 +258,10 @@ def test_reopen_restores_records_before_mark_complete():
     harness.writer.close()
 
     assert result == SUCCESS
-    assert harness.store.calls == [
-        "write",
-        "close",
-        "open",
-        "write",
-        "mark_complete",
-        "write",
-        "close",
+    assert harness.store.calls == ["write", "close", "open", "write", "mark_complete", "close"]
+    assert harness.store.batches == [
+        {WEB: make_record(1), DB: make_record(4), ClusterName(b"new"): make_record(7)}
     ]
-    restored_batch, new_batch = harness.store.batches
-    assert restored_batch == {WEB: make_record(1), DB: make_record(4)}
-    assert new_batch == {ClusterName(b"new"): make_record(7)}
     assert harness.error_changes == ["it is damaged", None]
 
 
@@ -322,23 +317,19 @@ def test_open_returns_records_of_locked_ledger():
     assert harness.store.batches == [{WEB: make_record(1)}]
 
 
-def test_store_is_closed_if_restore_fails():
+def test_failed_restore_is_part_of_the_next_write():
     harness = Harness(FakeLedgerStore())
     assert harness.write(ticket=1) == SUCCESS
 
     # The first error makes the writer reopen the store. The second hits the restoring write.
     harness.store.write_errors = [CORRUPT, DISK_FULL]
     assert harness.write(ticket=2, cluster=DB) == "it is full"
-    assert harness.store.calls == ["open", "write", "write", "close", "open", "write", "close"]
-
-    harness.now += RETRY_INTERVAL_S
     assert harness.write(ticket=3, cluster=DB) == SUCCESS
 
     harness.writer.close()
     assert harness.store.batches == [
         {WEB: make_record(1)},
-        {WEB: make_record(1)},
-        {DB: make_record(1)},
+        {WEB: make_record(1), DB: make_record(1)},
     ]
 
 
@@ -377,7 +368,8 @@ def test_ledger_without_records_stays_incomplete():
     store = FakeLedgerStore(LedgerLoadResult({}, incomplete_reason="it was removed"))
     harness = Harness(store, recovery_period_s=0.0)
 
-    poll_until(lambda: {"write", "mark_complete"} & set(store.calls), "the period has ended")
+    harness.writer.submit(1, WEB, record=None)
+    assert harness.wait_for_result() == ((1,), SUCCESS)
     harness.writer.close()
 
     assert "mark_complete" not in store.calls
@@ -433,9 +425,8 @@ def test_no_record_is_lost_if_file_changes(tmp_path, tamper):
 
         def checkpoint(self):
             """Merge the write-ahead log into the file, as SQLite does after many writes."""
-            self._translate_errors(
-                lambda: self._database.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
-            )
+            self._database.execute("PRAGMA wal_checkpoint")
+            self._commit_statement("SELECT 1")
 
     harness = Harness(ObservableLedgerFile(path))
     assert harness.write(ticket=0, node_id=3) == SUCCESS
@@ -457,3 +448,45 @@ def test_no_record_is_lost_if_file_changes(tmp_path, tamper):
     reopened = LedgerFile(path)
     assert reopened.open() == LedgerLoadResult({WEB: make_record(1), DB: make_record(2)})
     reopened.close()
+
+
+@pytest.mark.parametrize("name", ["ledger.db", "ledger.db-wal"])
+@pytest.mark.parametrize(
+    "damage", [Path.unlink, lambda path: os.truncate(path, 0)], ids=["deleted", "emptied"]
+)
+def test_damage_is_repaired_while_idle(tmp_path, monkeypatch, name, damage):
+    monkeypatch.setattr(ledger_writer, "HEALTH_CHECK_INTERVAL_S", 0.01)
+    path = tmp_path / "ledger.db"
+    create_ledger_file(path)
+    harness = Harness(LedgerFile(path))
+    assert harness.write(ticket=1) == SUCCESS
+
+    damage(tmp_path / name)
+    poll_until(lambda: len(harness.error_changes) == 2, "a new ledger has begun", interval_s=0.01)
+    harness.writer.close()
+
+    assert "was removed, replaced or changed" in harness.error_changes[0]
+    reopened = LedgerFile(path)
+    assert reopened.open() == LedgerLoadResult({WEB: make_record(1)})
+    reopened.close()
+
+
+def test_deferred_records_are_part_of_the_next_write():
+    harness = Harness(FakeLedgerStore(write_errors=[DISK_FULL]))
+    harness.store.defer = lambda batch: batch == {WEB: make_record(1)}
+
+    assert harness.write(ticket=1) == SUCCESS
+    assert harness.error_changes == ["it is full"]
+    assert harness.write(ticket=2, cluster=DB, node_id=2) == SUCCESS
+    harness.writer.close()
+
+    assert harness.store.batches == [{WEB: make_record(1), DB: make_record(2)}]
+
+
+def test_close_makes_a_last_attempt_to_write():
+    harness = Harness(FakeLedgerStore(open_errors=[DISK_FULL]))
+    assert harness.write(ticket=1) == "it is full"
+
+    harness.writer.close()
+
+    assert harness.store.batches == [{WEB: make_record(1)}]

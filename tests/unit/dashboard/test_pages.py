@@ -330,7 +330,7 @@ def test_readyz_fails_while_ledger_is_failing(tmp_path):
     )
     response = TestClient(make_app(dashboard.context)).get("/readyz")
     assert response.status_code == 503
-    assert response.text == "the arbitrator cannot give its vote to nodes that do not have it yet\n"
+    assert response.text == "the arbitrator cannot record its votes, so failover is at risk\n"
 
 
 def test_no_redirect_trusts_the_host_header(tmp_path):

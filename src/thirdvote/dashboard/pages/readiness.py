@@ -167,7 +167,7 @@ def _check_next_failure(view: ClusterView, cluster: Cluster, status: Status) -> 
     check = partial(Check, "If a node fails")
     may_fail = view.condition.may_fail
     if status.ledger.state != "ok":
-        yield check(Mark.WARNING, "The vote cannot move")
+        yield check(Mark.WARNING, "Failover is at risk")
     elif cluster.dependencies:
         yield check(Mark.WARNING, "The vote may be lost too")
     elif may_fail == 0:

@@ -188,9 +188,12 @@ class EtcdLedger:
         self._write(self._encode(batch) or {self._group.key("none"): None})
         self._highest_revision.record(self._client.revision)
 
+    def defer(self, batch: Batch) -> bool:
+        """Refuse. A leader that cannot write to etcd stops voting within `hold_s` anyway."""
+        return False
+
     def mark_complete(self) -> None:
         """Record that every vote that may be missing from the ledger has expired."""
-        # Write even if the ledger is complete: the writer also calls this to detect recovery.
         self._write({self._incomplete_key: None})
 
     def close(self) -> None:
