@@ -5,12 +5,16 @@ The nodes are fakes. `make_record` returns the ledger record in which the given 
 
 from __future__ import annotations
 
+import os
 import random
 import re
+import shutil
 import signal
 import sqlite3
+import subprocess
 import time
 from contextlib import ExitStack, closing
+from pathlib import Path
 
 import pytest
 
@@ -21,12 +25,20 @@ from tests.support.fakes.raw_nodes import (
     receive_until,
     wait_for_vote,
 )
-from tests.support.samples.ledgers import WEB, make_record, read_holders, read_records
+from tests.support.samples.ledgers import (
+    WEB,
+    fill_file_system,
+    make_record,
+    mount_image,
+    read_holders,
+    read_records,
+)
 from tests.support.servers.arbitrator_process import (
     WAIT_TIMEOUT_S,
     arbitrator_process,
     ring,
 )
+from tests.support.waiting import poll_until
 from thirdvote.core.protocol.codec import encode
 from thirdvote.core.protocol.messages import (
     EchoReply,
@@ -201,3 +213,39 @@ def test_corrupt_ledger_blocks_votes_until_moved_away(tmp_path):
         arbitrator.wait_for_log(" info    ledger: the ledger can be written again")
         assert read_holders(path, b"web") == {1, 2}
         assert arbitrator.status()["ledger"]["state"] == "ok"
+
+
+@pytest.mark.parametrize("kind", ["ext4", "btrfs"])
+def test_votes_continue_on_a_full_disk(tmp_path, kind):
+    is_supported = kind in Path("/proc/filesystems").read_text(encoding="ascii")
+    if os.geteuid() != 0 or not is_supported or shutil.which(f"mkfs.{kind}") is None:
+        pytest.skip(f"needs root, and {kind} with its tools")
+    data = tmp_path / "data"
+
+    def fill_disk():
+        # Btrfs frees some space with each commit.
+        for _ in range(3):
+            fill_file_system(data / "films")
+            subprocess.run(["sync", "--file-system", data], check=True)
+
+    def connect_and_get_votes(arbitrator, cluster):
+        with connect_fake_nodes(arbitrator, cluster, *BOTH_NODES) as nodes:
+            report_full_membership(nodes)
+            for node in nodes:
+                wait_for_vote(node, Vote.ACK)
+
+    with mount_image(data, kind, 128 << 20):
+        with arbitrator_process(tmp_path, "--tls", "off") as arbitrator:
+            connect_and_get_votes(arbitrator, b"before")
+            fill_disk()
+            connect_and_get_votes(arbitrator, b"full")
+            arbitrator.wait_for_log("do not restart the arbitrator first")
+            assert arbitrator.stop() == 0
+
+        fill_disk()
+        with arbitrator_process(tmp_path, "--tls", "off") as arbitrator:
+            connect_and_get_votes(arbitrator, b"restarted")
+            (data / "films").unlink()
+            subprocess.run(["sync", "--file-system", data], check=True)
+            poll_until(lambda: arbitrator.status()["ledger"]["state"] == "ok", "the repair")
+        assert read_holders(data / "ledger.db", b"restarted") == {1, 2}

@@ -57,7 +57,7 @@ from thirdvote.common.system.deployment import (
     format_host_command,
     read_only_hint,
 )
-from thirdvote.common.system.storage import detect_memory_storage
+from thirdvote.common.system.storage import detect_memory_storage, is_btrfs
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.voting.interface import ClusterRecord, HolderRecord, RecoveredState
 from thirdvote.errors import UserError, describe_error
@@ -342,6 +342,9 @@ class LedgerFile:
             if not self._has_wal_data():
                 # Otherwise SQLite creates auxiliary files, for which there may be no space.
                 uri += "&immutable=1"
+            elif is_btrfs(self._path.parent):
+                # A read-only connection cannot take the exclusive lock, so use no locks.
+                uri += "&vfs=unix-none"
             with closing(self._connect(uri, is_uri=True)) as database:
                 is_empty = self._validate_database(database)
                 if is_empty or _read_pragma(database, "user_version") != len(MIGRATIONS):
@@ -380,7 +383,7 @@ class LedgerFile:
         os.close(descriptor)
 
     def _connect(self, location: str, *, is_uri: bool = False) -> sqlite3.Connection:
-        return sqlite3.connect(
+        database = sqlite3.connect(
             location,
             timeout=BUSY_TIMEOUT_S,
             isolation_level=None,
@@ -388,6 +391,10 @@ class LedgerFile:
             cached_statements=16,
             uri=is_uri,
         )
+        if is_btrfs(self._path.parent):
+            # Keep the WAL's index out of a memory-mapped file. This locks out all other readers.
+            database.execute("PRAGMA locking_mode = EXCLUSIVE")
+        return database
 
     def _validate_database(self, database: sqlite3.Connection) -> bool:
         """Check that the file is an intact ledger or empty, and return whether it is empty."""

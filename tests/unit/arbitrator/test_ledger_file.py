@@ -12,7 +12,6 @@ import os
 import shutil
 import sqlite3
 import stat
-import subprocess
 from contextlib import closing, contextmanager
 from dataclasses import asdict, replace
 
@@ -24,6 +23,7 @@ from tests.support.samples.ledgers import (
     create_ledger_file,
     fill_file_system,
     make_record,
+    mount_image,
     mount_tmpfs,
     remount,
     run_and_crash,
@@ -422,24 +422,18 @@ def test_full_file_system_is_detected_before_a_write(tmp_path):
 @pytest.mark.skipif(shutil.which("mkfs.ext4") is None, reason="needs mkfs.ext4")
 def test_aborted_file_system_is_detected_as_read_only(tmp_path):
     """The kernel still reports such a file system as writable."""
-    image = tmp_path / "image"
     directory = tmp_path / "disk"
-    directory.mkdir()
-    with image.open("wb") as file:
-        file.truncate(16 << 20)
-    subprocess.run(["mkfs.ext4", "-q", image], check=True)
-    subprocess.run(["mount", "-o", "loop", image, directory], check=True)
-    try:
-        with open_ledger(directory / "ledger.db") as (ledger, _):
-            ledger.check_writable()
-            subprocess.run(["mount", "-o", "remount,abort", directory], check=True)
+    with (
+        mount_image(directory, "ext4", 16 << 20),
+        open_ledger(directory / "ledger.db") as (ledger, _),
+    ):
+        ledger.check_writable()
+        remount(directory, "abort")
 
-            with pytest.raises(LedgerError, match="its file system is read-only"):
-                ledger.check_writable()
-            with pytest.raises(LedgerError, match="its file system is read-only"):
-                ledger.write({WEB: make_record(1)})
-    finally:
-        subprocess.run(["umount", "--lazy", directory], check=True)
+        with pytest.raises(LedgerError, match="its file system is read-only"):
+            ledger.check_writable()
+        with pytest.raises(LedgerError, match="its file system is read-only"):
+            ledger.write({WEB: make_record(1)})
 
 
 @needs_mount

@@ -23,6 +23,7 @@ from urllib.parse import quote
 
 from thirdvote.common.storage.private_file import open_private
 from thirdvote.common.system.deployment import disk_usage_command, format_host_command
+from thirdvote.common.system.storage import is_btrfs
 from thirdvote.common.system.tracebacks import report_exception
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.errors import UserError, describe_error
@@ -51,7 +52,7 @@ class NewerSchemaError(Exception):
 class DatabaseFile:
     """An open SQLite database. Subclasses define its schema and queries.
 
-    It uses WAL with synchronous=NORMAL, so a power cut may lose the last seconds of data, but does
+    It uses synchronous=NORMAL, so a power cut may lose the last seconds of data, but does
     not corrupt the file. Methods may raise `CorruptDatabaseError`, `NewerSchemaError`, OSError or
     `sqlite3.Error`.
     """
@@ -61,6 +62,8 @@ class DatabaseFile:
     version = 1
 
     def __init__(self, path: Path) -> None:
+        # A WAL has a memory-mapped index, which would kill the process on a full Btrfs.
+        self._journal_mode = "TRUNCATE" if is_btrfs(path.parent) else "WAL"
         # Create the file first, because SQLite would give it a more permissive mode.
         os.close(open_private(path, os.O_RDWR))
         self._database = sqlite3.connect(path, timeout=BUSY_TIMEOUT_S, isolation_level=None)
@@ -76,7 +79,7 @@ class DatabaseFile:
             raise NewerSchemaError
         for pragma in (
             f"cache_size = -{CACHE_KIB}",
-            "journal_mode = WAL",
+            f"journal_mode = {self._journal_mode}",
             "synchronous = NORMAL",
             f"journal_size_limit = {MAX_WAL_BYTES}",
         ):
