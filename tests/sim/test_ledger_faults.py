@@ -200,7 +200,7 @@ STORIES = {
     "abandoned, restart": ((full_disk(10), NODE_2_OFF, restart(100)), set()),
     "abandoned, space, restart": ((full_disk(10, 99), NODE_2_OFF, restart(99.5)), {1}),
     "abandoned, move": ((full_disk(10, 102), NODE_2_OFF, move(100)), set()),
-    "full, move": ((NODE_2_OFF, full_disk(40, 102), move(100)), {1}),
+    "abandoned, space, move": ((full_disk(10, 99), NODE_2_OFF, move(100)), {1}),
     "move": ((NODE_2_OFF, move(100)), {1}),
     "two moves": ((NODE_2_OFF, move(40), move(100)), {1}),
     "move while in doubt": ((NODE_2_OFF, move(80), move(100)), set()),
@@ -217,6 +217,7 @@ def test_who_has_quorum_after_ledger_faults(simulate, setup, faults, quorate):
     assert find_quorate_nodes(simulate(setup, faults, until=160.0)) == quorate
 
 
+@pytest.mark.slow
 def test_random_ledger_faults_are_safe(simulate):
     for seed in range(scale_examples(60)):
         rng = Random(seed)

@@ -24,9 +24,10 @@ The generation is stored twice: in the database, and with the word "open" or "cl
     any other   7, or no file       Stale.
 
 A ledger that cannot be written would go out of date without showing it. It is therefore *abandoned*
-as soon as it would name the wrong nodes: `ledger.generation` is deleted, which needs no space on
-most file systems. The next start would then distrust every record, so it is safe to vote from
-memory. The next successful write brings the records up to date, and restores the generation file.
+as soon as it would be wrong about who has the vote, or for how long: `ledger.generation` is
+deleted, which needs no space on most file systems. The next start would then distrust every record,
+so it is safe to vote from memory. The next successful write brings the records up to date, and
+restores the generation file.
 
 An unusable file is never deleted or overwritten, because an administrator may want to inspect it.
 """
@@ -38,6 +39,7 @@ import os
 import re
 import shlex
 import sqlite3
+import weakref
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
@@ -46,12 +48,7 @@ from typing import TypeVar
 
 from thirdvote.arbitrator.ledger_records import record_from_row, record_to_row
 from thirdvote.common.storage.database import quarantine, sqlite_uri, stat_signature
-from thirdvote.common.storage.private_file import (
-    fsync_path,
-    is_read_only,
-    open_private,
-    write_atomically,
-)
+from thirdvote.common.storage.private_file import is_read_only, open_private, write_atomically
 from thirdvote.common.system.deployment import (
     disk_usage_command,
     format_host_command,
@@ -60,6 +57,7 @@ from thirdvote.common.system.deployment import (
 from thirdvote.common.system.storage import detect_memory_storage, is_btrfs
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.voting.interface import ClusterRecord, HolderRecord, RecoveredState
+from thirdvote.core.voting.timing import merge_longest_timeouts
 from thirdvote.errors import UserError, describe_error
 from thirdvote.types import ClusterName
 
@@ -219,7 +217,7 @@ class LedgerFile:
         self._last_signature = stat_signature(self._path)
         self._wal_inode = 0
         # The directory in which the ledger was last read. None if it has never been readable.
-        self._directory_status: os.stat_result | None = None
+        self._directory_fd: int | None = None
         # The records that are certain to be in the file.
         self._stored: dict[ClusterName, ClusterRecord] = {}
         self._is_abandoned = False
@@ -277,7 +275,7 @@ class LedgerFile:
     def check_writable(self) -> None:
         """Raise an error if the file was removed or changed, or its disk is read-only or full.
 
-        This writes nothing unless space is low.
+        This writes nothing unless space is low or the generation file is missing.
         """
         self._translate_errors(self._check_writable)
 
@@ -292,20 +290,28 @@ class LedgerFile:
 
     def _abandon(self) -> bool:
         """Make the next start distrust every record, and return whether that has worked."""
-        if self._directory_status is None:
-            # A ledger that could not even be read may be intact, and is worth more than our memory.
+        if self._directory_fd is None:
+            # The ledger was never readable, and may be intact. Keep it valid for the next start.
             return False
-        directory = self._path.parent
+        self._is_abandoned = True
         try:
-            # If the disk was unmounted, the generation file only seems to be missing.
-            if not os.path.samestat(directory.stat(), self._directory_status):
-                return False
-            self._is_abandoned = True
-            self._generation_path.unlink(missing_ok=True)
-            fsync_path(directory)
+            with suppress(FileNotFoundError):
+                os.unlink(self._generation_path.name, dir_fd=self._directory_fd)
+            os.fsync(self._directory_fd)
         except OSError:
             return False
         return True
+
+    def _hold_directory(self) -> None:
+        """Keep the directory open, so that `_abandon` finds it even if it is moved or unmounted."""
+        if self._directory_fd is not None:
+            if os.path.samestat(os.fstat(self._directory_fd), self._path.parent.stat()):
+                return
+            # The old directory may come back, but its ledger gets no more records.
+            self._abandon()
+        self._directory_fd = os.open(self._path.parent, os.O_RDONLY)
+        # `close` must leave it open, because `defer` is also called on a closed ledger.
+        weakref.finalize(self, os.close, self._directory_fd)
 
     def _open(self) -> LedgerLoadResult:
         self._memory_id = _identify_memory_storage(self._path.parent)
@@ -350,14 +356,7 @@ class LedgerFile:
                 if is_empty or _read_pragma(database, "user_version") != len(MIGRATIONS):
                     return None
                 result = self._check_completeness(database, read_generation(self._generation_path))
-                records = self._load_records(database)
-            if not os.access(self._path.parent, os.W_OK) or is_read_only(self._path.parent):
-                # The previous run may have been unable to abandon the ledger. It cannot have added
-                # a holder, but one of several may have gone on alone.
-                records |= flag_as_stale(
-                    {name: record for name, record in records.items() if len(record.holders) > 1}
-                )
-            return replace(result, records=records)
+                return replace(result, records=self._load_records(database))
         return None
 
     def _has_wal_data(self) -> bool:
@@ -457,11 +456,13 @@ class LedgerFile:
             return "the ledger is in memory, so records from before this boot may be missing"
         if identity != self._identity:
             return "the ledger is a copy or was restored, so its latest records may be missing"
+        if generation is None:
+            return (
+                "the ledger could not be written, or ledger.generation was removed, "
+                "so its latest records may be missing"
+            )
         # The database may be one generation ahead. See `_record_open`.
-        if generation is None or stored_generation not in (
-            generation.number,
-            generation.number + 1,
-        ):
+        if stored_generation not in (generation.number, generation.number + 1):
             return (
                 "the ledger is older than the one of the last start, "
                 "so its latest records may be missing"
@@ -518,7 +519,7 @@ class LedgerFile:
     def _record_close(self) -> None:
         """Close with a new generation, so that copies made during this run count as outdated."""
         assert self._database is not None, "the ledger is open"
-        # After a checkpoint, SQLite reuses the WAL, so the update succeeds even on a full disk.
+        # After a checkpoint, SQLite reuses the WAL, so the update usually needs no more space.
         self._database.execute("PRAGMA wal_checkpoint")
         number = self._generation + 1
         self._commit_statement("UPDATE about SET generation = ?", (number,))
@@ -535,7 +536,7 @@ class LedgerFile:
         except ValueError as error:
             raise self._corruption_error(f"a record that cannot be read: {error}") from None
         self._stored = dict(records)
-        self._directory_status = self._path.parent.stat()
+        self._hold_directory()
         return records
 
     def _check_unchanged(self) -> None:
@@ -609,6 +610,9 @@ class LedgerFile:
         is_low = usage.f_bavail * usage.f_frsize < LOW_SPACE_BYTES
         if is_low and self._probe_disk_full():
             raise self._disk_full_error()
+        if not self._is_abandoned and not self._generation_path.exists():
+            # Somebody has deleted it, which would make the ledger stale after a crash.
+            write_generation(self._generation_path, Generation(self._generation, closed=False))
 
     def _probe_disk_full(self) -> bool:
         """Return whether the disk or the user's quota is full, by allocating a temporary file."""
@@ -701,9 +705,12 @@ def _has_same_holders(stored: ClusterRecord | None, current: ClusterRecord | Non
     """Return whether a restart would wait for the same nodes, and find the same nodes stale."""
     if stored is None or current is None:
         return False
+    stored_policy = stored.policy.to_policy()
+    longest_policy = merge_longest_timeouts(stored_policy, current.policy.to_policy())
     return (
         stored.partition == current.partition
         and stored.algorithm is current.algorithm
+        and stored_policy == longest_policy
         and len(stored.holders) == len(current.holders)
         and all(map(_is_same_holder, stored.holders, current.holders))
     )

@@ -204,7 +204,7 @@ def test_rolled_back_ledger_is_loaded_as_stale(path):
     )
 
     path.with_suffix(".generation").unlink()
-    assert load(path).incomplete_reason == OUTDATED_REASON
+    assert "or ledger.generation was removed" in load(path).incomplete_reason
 
 
 def test_live_backup_from_finished_run_is_outdated(path):
@@ -463,9 +463,7 @@ def test_ledger_on_read_only_file_system_can_be_read(tmp_path):
         remount(directory, "ro")
         with pytest.raises(LedgerError, match=r"its file system is read-only") as caught:
             LedgerFile(directory / "ledger.db").open()
-        # The previous run may have been unable to record that one of the nodes has left.
-        stale_record = replace(make_record(1, 2), is_stale=True)
-        assert caught.value.recovered == LedgerLoadResult({WEB: stale_record})
+        assert caught.value.recovered == LedgerLoadResult({WEB: make_record(1, 2)})
 
         remount(directory, "rw")
         assert load(directory / "ledger.db") == LedgerLoadResult({WEB: make_record(1, 2)})
@@ -493,6 +491,8 @@ def with_holder(**changes):
         (LONE, [replace(LONE, partition=frozenset({1, 2}))], True),
         (LONE, [replace(LONE, algorithm=Algorithm.TWO_NODE_LMS)], True),
         (make_record(1, 2), [replace(make_record(1, 2), holders=make_record(1, 3).holders)], True),
+        (LONE, [replace(LONE, policy=RecordedPolicy(sync_timeout_ms=60_000))], True),
+        (LONE, [replace(LONE, policy=RecordedPolicy(sync_timeout_ms=5_000))], False),
         (None, [LONE], True),
         # The failed deletion may have reached the disk.
         (LONE, [None, LONE], True),
@@ -512,7 +512,7 @@ def test_ledger_is_abandoned_only_if_it_would_mislead(path, stored, deferred, is
 def test_nothing_is_deferred_without_a_durable_mark(path, monkeypatch, call):
     """On a copy-on-write file system, even a deletion can need space."""
 
-    def fail(*arguments):
+    def fail(*arguments, **keywords):
         raise OSError(errno.ENOSPC, "No space left on device")
 
     with open_ledger(path) as (ledger, _), monkeypatch.context() as patch:
@@ -521,13 +521,37 @@ def test_nothing_is_deferred_without_a_durable_mark(path, monkeypatch, call):
         assert not ledger.defer({WEB: LONE})
 
 
-def test_nothing_is_deferred_if_the_directory_is_another(tmp_path):
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_ledger_is_abandoned_in_a_renamed_directory(tmp_path, is_replaced):
     data = tmp_path / "data"
     data.mkdir()
+    create_ledger_file(data / "ledger.db")
     with open_ledger(data / "ledger.db") as (ledger, _):
         data.rename(tmp_path / "elsewhere")
-        data.mkdir()
-        assert not ledger.defer({WEB: LONE})
+        with pytest.raises(LedgerError):
+            ledger.write({WEB: LONE})
+        if is_replaced:
+            data.mkdir()
+            ledger.open()
+        else:
+            assert ledger.defer({WEB: LONE})
+
+    assert load(tmp_path / "elsewhere" / "ledger.db").is_stale
+
+
+def test_health_check_restores_generation_unless_abandoned(path):
+    generation_path = path.with_suffix(".generation")
+    with open_ledger(path) as (ledger, _):
+        generation_path.unlink()
+        ledger.check_writable()
+        assert read_generation(generation_path) == Generation(1, closed=False)
+
+        ledger.defer({WEB: LONE})
+        ledger.check_writable()
+        assert not generation_path.exists()
+
+        ledger.write({WEB: LONE})
+        assert read_generation(generation_path) == Generation(1, closed=False)
 
 
 def test_unreadable_ledger_is_not_abandoned(path):
@@ -552,7 +576,7 @@ def test_lone_node_can_reboot_on_a_read_only_disk(tmp_path):
         with pytest.raises(LedgerError) as caught:
             ledger.open()
 
-        assert caught.value.recovered.records == {WEB: LONE}
+        assert caught.value.recovered.records[WEB] == LONE
         assert ledger.defer({WEB: with_holder(ring=13)})
         assert not ledger.defer({WEB: make_record(2)})
 

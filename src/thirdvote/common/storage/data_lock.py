@@ -112,12 +112,11 @@ def _acquire(data: Path, descriptor: int) -> None:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         raise _in_use_error(data) from None
-    try:
-        # Overwrite the old process ID before truncating, which also works on a full disk.
+    # The process ID is only for people, so a full disk must not prevent the start. Overwriting
+    # before truncating needs no space, except on copy-on-write file systems.
+    with suppress(OSError):
         written = os.write(descriptor, f"{os.getpid()}\n".encode())
         os.ftruncate(descriptor, written)
-    except OSError as error:
-        raise _unusable_error(data, error) from None
 
 
 def _in_use_error(data: Path) -> UserError:
