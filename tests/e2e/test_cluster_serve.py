@@ -100,6 +100,8 @@ def test_arbitrator_restart_keeps_quorum(cluster, signum):
 
 def test_shut_down_cluster_is_reported_as_off_not_lost(cluster):
     for node in cluster.nodes:
+        cluster.arbitrator.thirdvote("may-be-off", NAME, str(node.number))
+    for node in cluster.nodes:
         node.stop_qdevice()
         cluster.cut_power(node)
 

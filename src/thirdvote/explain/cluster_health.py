@@ -502,12 +502,9 @@ def _find_offline_problems(cluster: Absent, state: OfflineState) -> tuple[Cluste
 
 def _is_planned_stop(cluster: Absent) -> bool:
     """Return whether a cluster whose last node was shut down cleanly is off as planned."""
-    # The switch of a deleted node does not count.
-    if set(cluster.may_be_off).isdisjoint(cluster.nodes):
-        return True
-    # An administrator who has said which nodes may be off expects the others to run. The shutdown
-    # of the last node must not hide that another one has failed, either.
-    all_may_be_off = set(cluster.may_be_off).issuperset(cluster.nodes)
+    # Running nodes whose daemons were stopped look the same, so every node needs the switch.
+    all_may_be_off = bool(cluster.nodes) and set(cluster.may_be_off).issuperset(cluster.nodes)
+    # The shutdown of the last node must not hide that another one has failed.
     return all_may_be_off and all(node.stopped_cleanly for node in cluster.unconnected)
 
 

@@ -169,11 +169,13 @@ def _describe_running_cluster(cluster: Absent) -> Description:
 
 
 def _describe_stopped_cluster(cluster: Absent) -> Description:
-    order = ""
-    if cluster.needed_vote:
-        last = _format_nodes(cluster, cluster.last)
-        order = f"first start {last}, which {was_or_were(cluster.last)} shut down last"
-    start = Step(title="start the cluster's nodes when you need them", caution=order)
+    start = Step(title="start the cluster's nodes when you need them")
+    if not cluster.needed_vote:
+        # No node was seen to leave, so perhaps only the daemons have stopped, as in an upgrade.
+        return Description(STOPPED_TEXT, (RESTART_DAEMONS_STEP, start, _revoke_step(cluster)))
+    last = _format_nodes(cluster, cluster.last)
+    order = f"first start {last}, which {was_or_were(cluster.last)} shut down last"
+    start = replace(start, caution=order)
     return Description(STOPPED_TEXT, (start, RESTART_DAEMONS_STEP, _revoke_step(cluster)))
 
 

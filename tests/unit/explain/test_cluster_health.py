@@ -323,13 +323,18 @@ def test_losing_last_node_reports_lost_quorum():
 
 
 @pytest.mark.parametrize(
-    ("fields", "expected"), [({"stopped": True}, [ProblemKind.CLUSTER]), ({"awaited": True}, [])]
+    ("fields", "expected"),
+    [({"stopped": True, "may_be_off": (1, 2)}, [ProblemKind.CLUSTER]), ({"awaited": True}, [])],
 )
 def test_cluster_that_was_stopped_or_is_awaited_needs_no_help(fields, expected):
     result = assess_offline_cluster(Absent(name="office", nodes=(1, 2), **fields))
     assert result.health == Health.ODD
     assert problem_kinds(result) == expected
     assert needs_attention(result) is False
+
+
+def test_stop_of_unknown_nodes_is_not_planned():
+    assert needs_attention(assess_offline_cluster(Absent(name="office", stopped=True)))
 
 
 @pytest.mark.parametrize(

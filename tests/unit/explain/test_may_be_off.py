@@ -136,7 +136,7 @@ def assess_offline(events, may_be_off):
 
 
 @pytest.mark.parametrize("events", [SHUTDOWN, [left(99)]], ids=["in turn", "together"])
-@pytest.mark.parametrize(("may_be_off", "is_problem"), [((), False), ((2,), True), (BOTH, False)])
+@pytest.mark.parametrize(("may_be_off", "is_problem"), [((), True), ((2,), True), (BOTH, False)])
 def test_all_nodes_are_shut_down(events, may_be_off, is_problem):
     assert needs_attention(assess_offline(events, may_be_off)) is is_problem
 
