@@ -8,7 +8,13 @@ from tests.e2e.lab.debian import ROOT
 from tests.e2e.lab.proxmox import UNITS_NEEDING_QUORUM, proxmox_lab
 from tests.support.doc_commands import read_marked_blocks
 from tests.support.openssh_client import needs_openssh
-from thirdvote.node_setup.node_files import ALL_FILES, BOOT_GUARDS, GUARD_FILES, TAKE_OVER
+from thirdvote.node_setup.node_files import (
+    ALL_FILES,
+    BOOT_GUARDS,
+    GUARD_FILES,
+    TAKE_OVER,
+    UPGRADE_HOOK,
+)
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_200), needs_openssh]
 
@@ -31,7 +37,7 @@ def assert_installed(lab):
 
 def is_guard_reported(lab):
     (cluster,) = json.loads(lab.arbitrator.thirdvote("clusters", "--json"))
-    return cluster["times"]["boot_guard"]
+    return cluster["times"]["boot_guard"] and not cluster["times"]["files_outdated"]
 
 
 def doctor_evidence(node):
@@ -81,7 +87,7 @@ def test_files_are_installed_updated_and_removed(real_nodes, tmp_path):
         assert second.property("InvocationID", "corosync-qdevice") == daemon_invocation_id
 
         # The commands in the manual install the same files.
-        second.run("rm", *(file.path for file in GUARD_FILES))
+        second.run("rm", *(file.path for file in (*GUARD_FILES, *UPGRADE_HOOK)))
         source_directory = ROOT / "src/thirdvote/node_setup/proxmox_files"
         for line in read_marked_blocks()["boot-guard-by-hand"].splitlines():
             command = line.removeprefix("node1# ")

@@ -5,7 +5,7 @@ The format is used in the control socket's `tell-times` request, and in `metadat
     {"token": 3000, "timeout": 1250, "sync_timeout": 30000, "wait_for_all": false,
      "direct": true, "dependencies": [], "config_version": 4,
      "votes": [[0, 1], [1, 1], [2, 1]], "proxmox": true,
-     "boot_guard": true, "boot_guard_version": 2}
+     "boot_guard": true, "boot_guard_version": 2, "files_checksum": 1234567890}
 
 token, timeout, sync_timeout, wait_for_all
     As in corosync.conf, with times in ms. `token` is the effective value, which includes the
@@ -25,6 +25,8 @@ boot_guard
     True if every node has a boot guard and `thirdvote-take-over`. Any other value counts as false.
 boot_guard_version
     The version of that guard. Without this field, it is 1.
+files_checksum
+    Identifies the helper files that every Proxmox VE node has. Versions up to 0.6.0 omit it.
 told_on
     The date of the report. The arbitrator adds this.
 
@@ -34,10 +36,11 @@ Unknown fields are ignored, so that later versions can report more.
 from __future__ import annotations
 
 from dataclasses import asdict
+from pathlib import Path
 from types import NoneType
 from typing import Any
 
-from thirdvote.core.portable.quorum_device import PARTS, Dependency
+from thirdvote.core.portable.quorum_device import PARTS, Dependency, compute_files_checksum
 from thirdvote.core.settings import MAX_TOKEN_MS, ReportedTimeouts
 from thirdvote.core.settings.options import MAX_CLUSTER_MS, MIN_CLUSTER_MS
 from thirdvote.errors import UserError
@@ -49,6 +52,17 @@ MAX_TIMEOUTS_MS = {"token": MAX_TOKEN_MS, "timeout": MAX_CLUSTER_MS, "sync_timeo
 MAX_VOTE_ENTRIES = 129
 
 _ISO_DATE_LENGTH = len("2026-12-22")
+
+# The helper files of this version. Importing `node_setup` for them would slow down the start.
+_FILES_DIRECTORY = Path(__file__).parents[1] / "node_setup/proxmox_files"
+FILES_CHECKSUM = compute_files_checksum(
+    {path.name: path.read_bytes() for path in _FILES_DIRECTORY.glob("[a-z]*")}
+)
+
+
+def has_outdated_files(timeouts: ReportedTimeouts) -> bool:
+    """Return whether the nodes have helper files that differ from those of this version."""
+    return timeouts.boot_guard_version is not None and timeouts.files_checksum != FILES_CHECKSUM
 
 
 def parse_timeouts(fields: object) -> ReportedTimeouts:
@@ -78,6 +92,7 @@ def parse_timeouts(fields: object) -> ReportedTimeouts:
         )
     # A later version may send other values, which count as unknown.
     proxmox = fields.get("proxmox")
+    files_checksum = fields.get("files_checksum")
 
     return ReportedTimeouts(
         token_ms=fields["token"],
@@ -91,6 +106,7 @@ def parse_timeouts(fields: object) -> ReportedTimeouts:
         votes=_parse_votes(fields.get("votes", [])),
         proxmox=proxmox if isinstance(proxmox, bool) else None,
         boot_guard_version=_parse_boot_guard_version(fields),
+        files_checksum=files_checksum if type(files_checksum) is int else None,
     )
 
 
@@ -173,4 +189,6 @@ def timeouts_to_json(timeouts: ReportedTimeouts) -> dict[str, Any]:
     if timeouts.boot_guard_version is not None:
         fields["boot_guard"] = True
         fields["boot_guard_version"] = timeouts.boot_guard_version
+    if timeouts.files_checksum is not None:
+        fields["files_checksum"] = timeouts.files_checksum
     return fields

@@ -308,8 +308,8 @@ class FindingKind(Enum):
     stopped. If it is the last node and has HA guests, its watchdog fences it while they are
     running: see thirdvote tune."""
     BOOT_GUARD_FILES = ("boot-guard-files", _NOTE)
-    """On a Proxmox VE node, the boot guard or `thirdvote-take-over` is missing or outdated.
-    `thirdvote tune` installs both."""
+    """A helper file, such as the boot guard or the upgrade hook, is missing or outdated on a node.
+    `thirdvote tune` installs the current files."""
     ARBITRATOR_ON_ITS_NODE = ("arbitrator-on-its-node", _FAILURE)
     """The arbitrator runs on a node of its own cluster or as a guest there, or nodes reach it
     through such a node: the cluster would lose two votes at once."""

@@ -115,8 +115,18 @@ def has_take_over_command(cluster: Cluster) -> bool:
     return cluster.times is not None and cluster.times.take_over and not cluster.times.outdated
 
 
+def needs_file_update(cluster: Cluster) -> bool:
+    """Return whether the nodes are guarded, but have the helper files of another version."""
+    return has_boot_guard(cluster) and cluster.times is not None and cluster.times.files_outdated
+
+
 def recommend_boot_guard(cluster: Cluster) -> str:
-    """Return the recommendation for a Proxmox VE cluster that may lack the boot guard, or ""."""
+    """Return the recommendation to install or update the helper files, or ""."""
+    if needs_file_update(cluster):
+        return (
+            "the helper files on the nodes are from another version of thirdvote, and may lack "
+            f"fixes. To update them, {TUNE_HINT}"
+        )
     if not is_proxmox(cluster) or has_boot_guard(cluster):
         return ""
     if has_take_over_command(cluster):

@@ -215,6 +215,7 @@ class FakeRootHost(LocalHost):
     def _map_paths(self, word):
         directories = {
             "/etc/corosync": "corosync",
+            "/etc/debian_version": "debian_version",
             "/etc/pve": "pve",
             "/etc/systemd/system": "units",
             "/run/systemd": "systemd",

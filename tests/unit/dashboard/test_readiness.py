@@ -55,6 +55,9 @@ FLAWS = {
     "hazard": {"cluster": build_stale_rejoined_cluster(times=BOOT_GUARD_TIMEOUTS)},
     "replication off after takeover": {"cluster": replace(GUARDED, rejoined=(2,))},
     "no boot guard": {"cluster": replace(GUARDED, times=None)},
+    "old helper files": {
+        "cluster": replace(GUARDED, times=replace(BOOT_GUARD_TIMEOUTS, files_outdated=True))
+    },
     "assumed timeout": {"cluster": with_bounds(assumed_token_ms=3_000)},
     "overlap": {"cluster": with_bounds(overlap_s=4.0)},
     "unlimited overlap": {"cluster": with_bounds(overlap_s=None)},

@@ -278,6 +278,7 @@ def test_marked_takeover_does_not_hide_a_failing_ledger():
         ({"ha_guests": "possible"}, True),
         ({"ha_guests": "possible", "times": BOOT_GUARD_TIMEOUTS}, False),
         ({"ha_guests": "none", "times": replace(BOOT_GUARD_TIMEOUTS, boot_guard=False)}, True),
+        ({"times": replace(BOOT_GUARD_TIMEOUTS, files_outdated=True)}, True),
         ({"ha_guests": "none"}, False),
     ],
 )

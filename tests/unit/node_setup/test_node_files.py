@@ -16,6 +16,7 @@ from tests.support.fakes.node_hosts import (
 )
 from tests.support.samples.corosync_confs import PROXMOX
 from tests.support.setup_jobs import ARBITRATOR_HOST
+from thirdvote.arbitrator.reported_timeouts import FILES_CHECKSUM
 from thirdvote.errors import UserError
 from thirdvote.node_setup import (
     authenticated_requests,
@@ -157,6 +158,10 @@ def test_join_lists_installs_and_reports_the_files(cluster, reports):
     assert [read_installed(host) for host in cluster.hosts] == [UP_TO_DATE, UP_TO_DATE]
     assert reports[-1]["boot_guard"] is True
     assert reports[-1]["boot_guard_version"] == 2
+    assert reports[-1]["files_checksum"] == FILES_CHECKSUM
+
+    cluster.hosts[1].path(UPGRADE_HOOK[0].path).unlink()
+    assert "files_checksum" not in timeout_report.collect_report(cluster.running_cluster)
 
 
 @pytest.mark.slow

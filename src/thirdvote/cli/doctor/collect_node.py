@@ -90,9 +90,9 @@ def collect(host: RemoteHost, is_this_host: bool) -> NodeFacts:
     # systemd stops services in reverse order, so a service that starts before the one that runs the
     # HA guests (pve-ha-lrm) stops after it.
     outlasts_guests = "pve-ha-lrm.service" in ordering
-    guard_changes = node_files.find_outdated(host, node_files.GUARD_FILES) if is_proxmox else []
-    missing_files = [change.file.path for change in guard_changes if change.before is None]
-    outdated_files = [change.file.path for change in guard_changes if change.before is not None]
+    changes = node_files.find_outdated(host, node_files.select_files(host, is_proxmox=is_proxmox))
+    missing_files = [change.file.path for change in changes if change.before is None]
+    outdated_files = [change.file.path for change in changes if change.before is not None]
 
     node = replace(
         node,

@@ -179,8 +179,7 @@ class NodeFacts:
 
     # Proxmox VE only: at shutdown, systemd stops corosync-qdevice before the guests.
     stops_before_guests: bool = False
-    # Proxmox VE only: the files of the boot guard and the takeover command that are missing, and
-    # those that differ from this version's.
+    # The helper files that are missing, and those that differ from this version's.
     missing_guard_files: tuple[str, ...] = ()
     outdated_guard_files: tuple[str, ...] = ()
 

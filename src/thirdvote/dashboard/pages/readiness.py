@@ -27,6 +27,7 @@ from thirdvote.explain.pmxcfs_divergence import (
     has_boot_guard,
     has_take_over_command,
     is_proxmox,
+    needs_file_update,
 )
 from thirdvote.explain.proxies import describe_proxy_risk
 
@@ -223,6 +224,9 @@ def _check_setup(cluster: Cluster, tune_link: Link | None) -> Iterator[Check]:
         problem = "outdated" if has_take_over_command(cluster) else "not confirmed"
         note = f"{problem}, so a guest could start on two nodes"
         yield Check("Boot guard", Mark.WARNING, note=note, link=tune_link)
+    if needs_file_update(cluster):
+        note = "from another version, so run tune to update them"
+        yield Check("Helper files", Mark.TO_DO, note=note, link=tune_link)
 
 
 def check_notifications(targets: Sequence[Notified]) -> Check:

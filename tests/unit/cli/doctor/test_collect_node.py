@@ -23,7 +23,7 @@ from thirdvote.cli.doctor.probe import (
 )
 from thirdvote.cli.doctor.remote import EXIT_TIMEOUT
 from thirdvote.errors import UserError
-from thirdvote.node_setup.node_files import BOOT_GUARDS, TAKE_OVER
+from thirdvote.node_setup.node_files import ALL_FILES, TAKE_OVER, UPGRADE_HOOK
 
 SYSTEMCTL_OUTPUT = """\
 Id=corosync.service
@@ -251,11 +251,15 @@ def test_collects_missing_and_outdated_guard_files(tmp_path):
     host = fake_host(tmp_path)
     assert collect(host, is_this_host=True).missing_guard_files == ()
 
+    (host.root / "debian_version").touch()
+    node = collect(host, is_this_host=True)
+    assert node.missing_guard_files == tuple(file.path for file in UPGRADE_HOOK)
+
     convert_to_proxmox(host)
     (host.root / "sbin").mkdir()
     (host.root / "sbin" / TAKE_OVER.name).write_text("old")
     node = collect(host, is_this_host=True)
-    assert node.missing_guard_files == tuple(guard.path for guard in BOOT_GUARDS)
+    assert node.missing_guard_files == tuple(file.path for file in ALL_FILES if file != TAKE_OVER)
     assert node.outdated_guard_files == (TAKE_OVER.path,)
 
 
