@@ -20,6 +20,7 @@ from thirdvote.sim import arbitrator
 from thirdvote.sim.arbitrator import Disk
 from thirdvote.sim.campaign import shrink
 from thirdvote.sim.faults import run
+from thirdvote.sim.generate import Overrides, draw
 from thirdvote.sim.invariants import MAX_OVERLAP_S, Invariant
 from thirdvote.sim.schedule import (
     DiskFails,
@@ -33,7 +34,7 @@ from thirdvote.sim.schedule import (
     Split,
 )
 from thirdvote.sim.world import World
-from thirdvote.types import Handover
+from thirdvote.types import Algorithm, Handover
 
 pytestmark = pytest.mark.slow
 
@@ -168,10 +169,7 @@ def test_detects_ignored_rejection_of_restarted_daemon(monkeypatch):
 
 
 def test_detects_release_without_final_tcp_ack_check(monkeypatch):
-    """Node 1 is cut off while its daemon hangs, but its kernel answers just before the release.
-
-    The invariants excuse this overlap, because the host was unreachable when its daemon hung.
-    """
+    """Node 1 is cut off while its daemon hangs, but its kernel answers before the release."""
     faults = (
         Split(at=9.0, sides=((1,), (0, 2))),
         HangDaemon(at=9.0, node=1, seconds=60.0),
@@ -183,7 +181,7 @@ def test_detects_release_without_final_tcp_ack_check(monkeypatch):
     assert outcome.measures.excused_overlap_s == 0.0
 
     monkeypatch.setattr(release_rules.ReleaseRules, "_needs_tcp_ack_check", lambda *_: False)
-    assert run(schedule).measures.excused_overlap_s > 20.0
+    assert run(schedule).failure.invariant is Invariant.OVERLAP
 
 
 def test_detects_disk_that_confirms_before_writing(monkeypatch):
@@ -215,11 +213,35 @@ def test_detects_grant_without_ledger_record(monkeypatch):
     assert failure.invariant is Invariant.LEDGER
 
 
-def test_detects_vote_that_is_never_granted(monkeypatch):
+@pytest.mark.parametrize("algorithm", [Algorithm.FFSPLIT, Algorithm.TWO_NODE_LMS])
+def test_detects_vote_that_is_never_granted(algorithm, monkeypatch):
     """Holders are never released, so the survivor waits forever."""
     monkeypatch.setattr(release_rules, "compute_quorum_expiry", lambda *arguments: inf)
-    failure = run(replace(ISOLATED, until=90.0)).failure
+    failure = run(replace(ISOLATED, setup=Setup(algorithm=algorithm), until=150.0)).failure
     assert failure.invariant is Invariant.WAIT
+
+
+@pytest.mark.parametrize("ha_guests", [False, True])
+def test_random_schedules_detect_endless_wait(ha_guests, monkeypatch):
+    monkeypatch.setattr(release_rules, "compute_quorum_expiry", lambda *arguments: inf)
+    schedules = (draw(seed, Overrides()) for seed in range(100))
+    failures = (
+        run(schedule).failure for schedule in schedules if schedule.setup.ha_guests is ha_guests
+    )
+    assert any(failure and failure.invariant is Invariant.WAIT for failure in failures)
+
+
+@pytest.mark.usefixtures("no_safety_check")
+def test_detects_early_release_during_one_way_loss(monkeypatch):
+    """The exception for one-way loss applies, but this overlap exceeds its limit."""
+    faults = (Split(at=9.0, sides=((0,), (2,))), OneWayLoss(at=9.0, source=2, target=1))
+    schedule = replace(ISOLATED, setup=Setup(late_answers=False), faults=faults)
+    assert run(schedule).failure is None
+
+    monkeypatch.setattr(release_rules, "compute_quorum_expiry", expire_immediately)
+    outcome = run(schedule)
+    assert outcome.failure.invariant is Invariant.OVERLAP
+    assert outcome.measures.excused_overlap_s > 10.0
 
 
 def test_detects_disk_that_never_responds(monkeypatch):

@@ -30,7 +30,7 @@ def test_regression_schedule_keeps_invariants(schedule):
 
 
 def test_killed_daemon_that_could_only_send_is_awaited():
-    """Node 2 forms its ring first, and is then killed. `is_excused` would hide the overlap."""
+    """Node 2 forms its ring first, and is then killed. `is_excused` could hide the overlap."""
     schedule = Schedule(
         seed=1,
         setup=Setup(token_ms=10_000, timeout_ms=2_500, tells_times=True),

@@ -15,7 +15,7 @@ from typing import TypeVar
 from thirdvote.core.portable.quorum_device import DEFAULT_SYNC_TIMEOUT_MS
 from thirdvote.sim import schedule
 from thirdvote.sim.generate_faults import WeightColumn, draw_bursts, draw_duration, draw_fault
-from thirdvote.sim.invariants import wait_limit_s
+from thirdvote.sim.invariants import liveness_s, wait_limit_s
 from thirdvote.types import Algorithm, Handover, TieBreakerMode
 
 # By this time all nodes have the vote, unless the heuristics are slow, which is also worth testing.
@@ -45,8 +45,13 @@ REPORTED_TIMEOUTS_PROBABILITY = 0.5
 # The probability that a short sync timeout appears in the arbitrator's settings.
 CONFIGURED_SYNC_PROBABILITY = 0.5
 
-# The shortest time from the last fault to the repair. The longest is the limit of the WAIT
-# invariant.
+HA_GUESTS_PROBABILITY = 0.25
+
+# The fraction of schedules whose faults outlast the limit of the WAIT invariant. The others are
+# repaired sooner, because a repair in the middle of a handover can cause an overlap.
+LATE_REPAIR_PROBABILITY = 0.5
+
+# The shortest time from the last fault to the repair.
 MIN_REPAIR_DELAY_S = 2.0
 
 _T = TypeVar("_T")
@@ -114,8 +119,16 @@ def draw(seed: int, overrides: Overrides) -> schedule.Schedule:
 
     at = max(at, faults[-1].at)
     draft = schedule.Schedule(seed, setup, tuple(faults), until=at)
-    repair_delay_s = random.uniform(MIN_REPAIR_DELAY_S, wait_limit_s(draft))
-    return replace(draft, until=round(at + repair_delay_s, 3))
+    return replace(draft, until=round(at + _draw_repair_delay(random, draft), 3))
+
+
+def _draw_repair_delay(random: Random, draft: schedule.Schedule) -> float:
+    """Draw the time from the last fault to the repair."""
+    if Random(f"repair of {draft.seed}").random() >= LATE_REPAIR_PROBABILITY:
+        return random.uniform(MIN_REPAIR_DELAY_S, wait_limit_s(draft))
+    # A wait counts only once the daemons have reconnected and Corosync has given up its old quorum.
+    # The limit for LIVENESS allows for the same steps.
+    return liveness_s(draft.setup) + wait_limit_s(draft, saw_unclean_close=True)
 
 
 def _choose_weighted(random: Random, weights: Mapping[_T, int]) -> _T:
@@ -127,7 +140,8 @@ def _add_features(setup: schedule.Setup, seed: int, overrides: Overrides) -> sch
     """Add the parts of the setup that have their own generators."""
     setup = _with_daemons(setup, Random(f"daemons of {seed}"), overrides.daemons)
     reports_timeouts = Random(f"times of {seed}").random() < REPORTED_TIMEOUTS_PROBABILITY
-    setup = replace(setup, tells_times=reports_timeouts)
+    has_ha_guests = Random(f"guests of {seed}").random() < HA_GUESTS_PROBABILITY
+    setup = replace(setup, tells_times=reports_timeouts, ha_guests=has_ha_guests)
     if overrides.arbitrators > 1:
         lease_ms = Random(f"lease of {seed}").choice((1_000, 1_000, LONG_LEASE_MS))
         setup = replace(setup, arbitrators=overrides.arbitrators, lease_ms=lease_ms)

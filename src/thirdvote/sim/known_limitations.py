@@ -1,60 +1,90 @@
 """The overlaps that the arbitrator cannot prevent, even under the `safe` policy.
 
-An *overlap* is a period in which two partitions are quorate. The cases below are measured
-separately, and do not violate an invariant.
+An *overlap* is a period in which two partitions are quorate. Each `Excuse` is one of the exceptions
+in docs/guarantees.md, and has the time limit that is stated there. Change both together.
 
 A *ring* is a membership that Corosync has installed. A node's daemon passes the vote to Corosync by
 *polling*. In a new ring, a node keeps reporting its old quorum until all members have polled, or
 Corosync stops waiting for them. `corosync.py` describes these steps.
-
-1. The partition that became quorate last has enough node votes of its own, so the arbitrator
-   granted nothing.
-
-2. The partitions change their rings at different times. Either packets are lost in only one
-   direction, which delays one ring by a token timeout, and the arbitrator's settings lack that
-   timeout. Or two nodes regained contact after only one of them had detected the loss.
-
-3. Corosync lags behind. A vote that `corosync-qdevice` first cast while the ring was breaking
-   arrives in the new ring after it was revoked, and counts there for a fraction of a token timeout.
-   `thirdvote node` avoids this by first checking that the ring is intact, except when Corosync is
-   waiting for the vote.
-
-4. A daemon hangs or was killed, and the arbitrator cannot know it: the host was unreachable, the
-   arbitrator has restarted, or a proxy acknowledges data for the host. The node's last vote still
-   counts in its old ring, and nothing polls for it in a new one. Similarly, a daemon that was
-   restarted while its host was unreachable polls late in a new ring.
-
-5. The latest vote was granted before the policy was changed to `safe`.
-
-6. After at least two faults, a node has polled in its new ring and is waiting for the token. The
-   token timeout is longer than Corosync's default, and the arbitrator was not told so.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from itertools import combinations
+from dataclasses import dataclass, field
+from enum import Enum, auto
 from math import inf
 from typing import NamedTuple
 
 from thirdvote.core.portable.quorum_device import DEFAULT_TOKEN_MS
 from thirdvote.sim.arbitrator import Arbitrator
-from thirdvote.sim.daemon import NEVER, Daemon, Host
+from thirdvote.sim.corosync import quorum_threshold
+from thirdvote.sim.daemon import Daemon, Host
 from thirdvote.sim.engine import Engine
-from thirdvote.sim.invariants import OverlapTracker
 from thirdvote.sim.network import Network
-from thirdvote.sim.schedule import ARBITRATOR, ChangeSettings, Fault, OneWayLoss, Setup
+from thirdvote.sim.schedule import ChangeSettings, Fault, OneWayLoss, Setup
 from thirdvote.types import Handover, RingId
+
+# Two quorate nodes. The membership that the first one reports excludes the second.
+Pair = tuple[int, int]
+
+
+class Excuse(Enum):
+    """The reasons for which an overlap is accepted."""
+
+    # A partition has enough node votes of its own, and the node that it has dropped still reports
+    # the quorum of an old ring.
+    MAJORITY = auto()
+    # A node that can receive but not send forms its ring a token timeout late, and the arbitrator's
+    # settings lack that timeout.
+    ONE_WAY_LOSS = auto()
+    # A vote that was first cast while the ring was breaking counts in the new ring, after it was
+    # revoked. `thirdvote node` avoids this, except when Corosync is waiting for the vote.
+    DELAYED_VOTE = auto()
+    # A daemon hung, was killed or was restarted, and the arbitrator could not see this when it
+    # moved the vote.
+    UNSEEN_FAILURE = auto()
+    # The latest vote was granted before the policy was changed to `safe`.
+    GRANTED_BEFORE_SAFE = auto()
+    # After two faults, a node waits for a token that is slower than the arbitrator assumes.
+    SLOW_TOKEN = auto()
+
+
+def overlap_limit_s(excuse: Excuse, setup: Setup) -> float:
+    """Return the limit in docs/guarantees.md, which counts from the nodes' latest ring change.
+
+    The figures are copied from there, so that a change to the voting code cannot move them.
+    With one-way loss, the first token timeout passes before that ring change.
+    """
+    stale_quorum_s = max(setup.sync_timeout_s, 2 * setup.heartbeat_s)
+    first_poll_s = setup.sync_timeout_s if setup.heuristics_s else setup.timeout_s
+    return {
+        Excuse.MAJORITY: setup.sync_timeout_s,
+        Excuse.ONE_WAY_LOSS: first_poll_s + 0.2 * setup.token_s,
+        Excuse.DELAYED_VOTE: 0.4 * setup.token_s,
+        Excuse.UNSEEN_FAILURE: stale_quorum_s,
+        Excuse.GRANTED_BEFORE_SAFE: stale_quorum_s if setup.gives_up_its_vote else inf,
+        Excuse.SLOW_TOKEN: 2.5 * setup.token_s,
+    }[excuse]
 
 
 class _Grant(NamedTuple):
     at: float
     under_safe: bool
     ring_id: RingId
+    # The nodes on which the arbitrator could not have told a failed daemon from a power cut.
+    hidden_nodes: frozenset[int]
+
+
+@dataclass(slots=True)
+class _Overlap:
+    since: float
+    # An excuse stays when its cause ends, because the nodes need time to catch up.
+    excuses: set[Excuse] = field(default_factory=set)
 
 
 class KnownLimitations:
-    """Tracks the history that is needed to recognise the cases above.
+    """Tracks the history that is needed to recognise each `Excuse`.
 
     `applied` is the world's list of injected faults, which grows during the run.
     """
@@ -66,7 +96,6 @@ class KnownLimitations:
         network: Network,
         get_leader: Callable[[], Arbitrator],
         nodes: Mapping[int, Host],
-        reports: OverlapTracker,
         applied: Sequence[Fault],
     ) -> None:
         self.setup = setup
@@ -74,30 +103,53 @@ class KnownLimitations:
         self.network = network
         self.get_leader = get_leader
         self.nodes = nodes
-        self.reports = reports
         self.applied = applied
 
-        # When each node was last seen to be out of contact with a working arbitrator.
-        self._last_unreachable_at: dict[int, float] = {}
         # The nodes that are out of contact now, and since when.
         self._unreachable_since: dict[int, float] = {}
-        # Whether the network healed while only one of two nodes had dropped the other (case 2).
-        self._healed_between_rings = False
         # Faults before this index in `applied` are over: all nodes have shared a ring since.
         self._first_active_fault = 0
         self._last_grants: dict[int, _Grant] = {}
+        self._overlaps: dict[Pair, _Overlap] = {}
 
-    def is_excused(self, pair: tuple[int, int]) -> bool:
-        """Return whether a known limitation explains the current overlap of these two nodes."""
-        return (
-            self.reports.is_quorate_without_device(pair)  # Case 1.
-            or self._has_staggered_ring_change()
-            or self._was_granted_before_safe(pair)
-            or any(
-                self._counts_delayed_vote(node) or self._awaits_slow_token(node) for node in pair
-            )
-            or any(self._failed_unseen(node) for node in pair)
-        )
+    def record_overlaps(self, pairs: Sequence[Pair]) -> None:
+        """Record which nodes overlap now, and with what excuses."""
+        self._overlaps = {
+            pair: self._overlaps.get(pair) or _Overlap(self.engine.now) for pair in pairs
+        }
+        for pair, overlap in self._overlaps.items():
+            overlap.excuses |= self._find_excuses(*pair)
+
+    def is_excused(self, pair: Pair) -> bool:
+        """Return whether this recorded overlap has an excuse, and is within its time limit."""
+        overlap = self._overlaps[pair]
+        if not overlap.excuses:
+            return False
+        rings = [self.nodes[node].corosync.ring for node in pair]
+        if any(ring.stalled for ring in rings):
+            # Nothing can change a node's report until Corosync has replaced this ring.
+            return True
+        since = max(overlap.since, *(ring.since for ring in rings))
+        limit_s = max(overlap_limit_s(excuse, self.setup) for excuse in overlap.excuses)
+        if not any(ring.settled for ring in rings):
+            # Both nodes have changed rings again, and keep their reports until the daemons poll.
+            limit_s = max(limit_s, self.setup.sync_timeout_s)
+        return self.engine.now <= since + limit_s
+
+    def _find_excuses(self, node: int, dropped: int) -> set[Excuse]:
+        pair = (node, dropped)
+        conditions = {
+            Excuse.MAJORITY: self._has_majority(node) and self._reports_old_ring(dropped),
+            Excuse.ONE_WAY_LOSS: self._lags_after_one_way_loss(dropped, behind=node),
+            Excuse.DELAYED_VOTE: any(map(self._counts_delayed_vote, pair)),
+            Excuse.UNSEEN_FAILURE: (
+                self._failed_unseen(dropped, winner=node)
+                or self._failed_unseen(node, winner=dropped)
+            ),
+            Excuse.GRANTED_BEFORE_SAFE: self._was_granted_before_safe(pair),
+            Excuse.SLOW_TOKEN: self._awaits_slow_token(dropped),
+        }
+        return {excuse for excuse, applies in conditions.items() if applies}
 
     def record_vote(self, node: int, *, is_safe: bool) -> None:
         """Record a grant, and whether the policy was `safe`. A repeated grant is ignored."""
@@ -105,15 +157,8 @@ class KnownLimitations:
         ring_id = corosync.ring.ring_id
         last_grant = self._last_grants.get(node)
         if last_grant is None or last_grant.ring_id != ring_id or not corosync.casting:
-            self._last_grants[node] = _Grant(self.engine.now, is_safe, ring_id)
-
-    def record_heal(self) -> None:
-        """Record whether only one of two nodes has dropped the other. Call this before a heal."""
-        for first, second in combinations(self.nodes, 2):
-            first_has_second = second in self.nodes[first].corosync.ring.members
-            second_has_first = first in self.nodes[second].corosync.ring.members
-            if first_has_second != second_has_first:
-                self._healed_between_rings = True
+            hidden_nodes = frozenset(filter(self._is_hidden, self.nodes))
+            self._last_grants[node] = _Grant(self.engine.now, is_safe, ring_id, hidden_nodes)
 
     def record_connectivity(self) -> None:
         """Record which nodes can reach the arbitrator, and whether all share a healthy ring.
@@ -126,7 +171,6 @@ class KnownLimitations:
         is_shared = ring.members == set(self.nodes) and all(other is ring for other in other_rings)
         if is_shared and ring.settled and not ring.stalled:
             self._first_active_fault = len(self.applied) - 1
-            self._healed_between_rings = False
 
     def _update_reachability(self, node: int) -> None:
         arbitrator = self.get_leader()
@@ -134,18 +178,32 @@ class KnownLimitations:
         if is_working and self.network.can_communicate(node, arbitrator.host):
             self._unreachable_since.pop(node, None)
         else:
-            self._last_unreachable_at[node] = self.engine.now
             self._unreachable_since.setdefault(node, self.engine.now)
 
-    def _has_staggered_ring_change(self) -> bool:
-        """Return whether the partitions may have changed rings at different times (case 2)."""
-        faults = self.applied[self._first_active_fault :]
-        # Only a loss between two nodes counts. Their hosts are above those of the arbitrators.
-        has_one_way_loss = any(
-            isinstance(fault, OneWayLoss) and min(fault.source, fault.target) > ARBITRATOR
-            for fault in faults
+    def _is_hidden(self, node: int) -> bool:
+        """Return whether TCP ACKs cannot show the arbitrator that the node's host is running."""
+        setup = self.setup
+        looks_like_proxy = (setup.through_proxy or setup.behind_nat) and not setup.tells_direct
+        return looks_like_proxy or not self.nodes[node].daemon.has_working_connection
+
+    def _has_majority(self, node: int) -> bool:
+        return len(self.nodes[node].corosync.report.members) >= quorum_threshold(self.setup)
+
+    def _reports_old_ring(self, node: int) -> bool:
+        ring = self.nodes[node].corosync.ring
+        return ring.stalled or not ring.settled
+
+    def _lags_after_one_way_loss(self, node: int, behind: int) -> bool:
+        """Return whether the node reports an old ring because its side's packets were lost."""
+        if self._token_is_configured or not self._reports_old_ring(node):
+            return False
+        receivers = self.nodes[behind].corosync.report.members
+        senders = self.nodes.keys() - receivers
+        return any(
+            fault.source in senders and fault.target in receivers
+            for fault in self.applied[self._first_active_fault :]
+            if isinstance(fault, OneWayLoss)
         )
-        return self._healed_between_rings or (has_one_way_loss and not self._token_is_configured)
 
     @property
     def _token_is_configured(self) -> bool:
@@ -154,44 +212,36 @@ class KnownLimitations:
         return self.setup.tells_token and all(change.token_ms is not None for change in changes)
 
     def _counts_delayed_vote(self, node: int) -> bool:
-        """Return whether the node's Corosync counts a delayed vote that is excused (case 3)."""
+        """Return whether the node's Corosync counts a delayed vote that is excused."""
         corosync = self.nodes[node].corosync
         return corosync.counts_delayed_vote and (
             node not in self.setup.own_daemons or corosync.delayed_vote_was_awaited
         )
 
-    def _failed_unseen(self, node: int) -> bool:
-        """Return whether a daemon's unnoticed failure prolongs the node's quorum (case 4)."""
+    def _failed_unseen(self, node: int, winner: int) -> bool:
+        """Return whether a failure that was hidden when `winner` got the vote prolongs quorum."""
+        grant = self._last_grants.get(winner)
+        if grant is None:
+            return False
         ring = self.nodes[node].corosync.ring
         # A new ring waits for every member's poll, so any member's daemon can prolong the node's
         # old quorum.
         if not ring.settled:
-            for member in ring.members:
+            for member in ring.members & grant.hidden_nodes:
                 daemon = self.nodes[member].daemon
-                if (
-                    self._hung_unseen(daemon, after=ring.since)
-                    or self._died_unseen(daemon)
-                    or self._restarted_unseen(daemon)
-                ):
+                has_hung = daemon.hung_at >= ring.since
+                if has_hung or self._died_unseen(daemon) or self._restarted_unseen(daemon):
                     return True
+        if node not in grant.hidden_nodes:
+            return False
 
         # The last vote counts until Corosync drops it, or a resumed daemon notices the silence.
         daemon = self.nodes[node].daemon
         now = self.engine.now
         vote_lifetime_s = max(2 * self.setup.heartbeat_s, self.setup.timeout_s)
-        if self._hung_unseen(daemon, after=now - vote_lifetime_s):
+        if daemon.hung_at >= now - vote_lifetime_s:
             return True
         return self._died_unseen(daemon) and daemon.died_at >= now - self.setup.timeout_s
-
-    def _hung_unseen(self, daemon: Daemon, after: float) -> bool:
-        """Return whether the daemon hung at or after that time, unknown to the arbitrator."""
-        if daemon.hung_at < after:
-            return False
-        looks_like_proxy = self.setup.behind_nat and not self.setup.tells_direct
-        if daemon.hung_unseen or self.setup.through_proxy or looks_like_proxy:
-            return True
-        self._update_reachability(daemon.node)
-        return daemon.hang_started_at <= self._last_unreachable_at.get(daemon.node, NEVER)
 
     def _died_unseen(self, daemon: Daemon) -> bool:
         """Return whether the daemon is dead, and the arbitrator missed it or has restarted."""
@@ -208,8 +258,8 @@ class KnownLimitations:
         has_exited_cleanly = daemon.previous_exited_at < inf
         return has_exited_cleanly and unreachable_since < daemon.previous_exited_at
 
-    def _was_granted_before_safe(self, pair: tuple[int, int]) -> bool:
-        """Return whether the latest grant predates the change to `safe` (case 5)."""
+    def _was_granted_before_safe(self, pair: Pair) -> bool:
+        """Return whether the latest grant predates the change to `safe`."""
         handover = self.setup.handover
         for fault in self.applied:
             if isinstance(fault, ChangeSettings):
@@ -219,18 +269,19 @@ class KnownLimitations:
         grants = [
             self._last_grants[member]
             for node in pair
-            for member in self.reports.latest[node].members
+            for member in self.nodes[node].corosync.report.members
             if member in self._last_grants
         ]
         latest = max(grants, key=lambda grant: grant.at, default=None)
         return latest is not None and not latest.under_safe
 
     def _awaits_slow_token(self, node: int) -> bool:
-        """Return whether the node waits for a token that is slower than assumed (case 6)."""
+        """Return whether the node waits for a token that is slower than assumed."""
         setup = self.setup
         token_is_known = self._token_is_configured or setup.tells_times or node in setup.own_daemons
         if token_is_known or setup.token_ms <= DEFAULT_TOKEN_MS:
             return False
         ring = self.nodes[node].corosync.ring
         is_waiting_for_token = not ring.settled and not ring.waiting
-        return is_waiting_for_token and len(self.applied[self._first_active_fault :]) > 1
+        faults = self.applied[self._first_active_fault :]
+        return is_waiting_for_token and sum(fault.at <= ring.since for fault in faults) > 1

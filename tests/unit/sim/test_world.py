@@ -17,14 +17,12 @@ from thirdvote.sim.corosync import QuorumReport
 from thirdvote.sim.daemon import CLUSTER
 from thirdvote.sim.engine import Engine
 from thirdvote.sim.faults import apply, run
-from thirdvote.sim.invariants import Invariant, OverlapTracker, grants_vote
+from thirdvote.sim.invariants import Invariant, grants_vote
 from thirdvote.sim.schedule import (
     HangArbitrator,
-    HangDaemon,
     Heal,
     JumpClock,
     KillArbitrator,
-    OneWayLoss,
     Schedule,
     Setup,
     SlowArbitrator,
@@ -98,36 +96,6 @@ def test_stock_handover_allows_overlap():
     assert world.measures.overlap_s == pytest.approx(0.5)
 
 
-@pytest.mark.parametrize(
-    ("partitions", "excused"),
-    [(((1, 0), (2,)), True), (((1,), (2,)), False)],
-    ids=["unseen", "seen"],
-)
-def test_overlap_from_unseen_hang_is_excused(partitions, excused):
-    world = start_world()
-    apply(world, HangDaemon(at=4.0, node=2, seconds=60.0))
-    apply(world, Split(at=4.0, sides=partitions))
-    world.limitations.record_connectivity()
-    world.engine.run(7.0)
-    assert not world.nodes[2].corosync.ring.settled
-
-    force_overlap(world)
-    world.engine.run(8.0)
-    world.update_overlap()
-    assert (world.failure is None) is excused
-    assert (world.measures.excused_overlap_s > 0.9) is excused
-
-
-@pytest.mark.parametrize(("is_configured", "fails"), [(False, False), (True, True)])
-def test_one_way_loss_is_excused_if_token_timeout_unknown(is_configured, fails):
-    world = start_world(Setup(tells_token=is_configured))
-    world.applied.append(OneWayLoss(at=4.0, source=1, target=2))
-    force_overlap(world)
-    world.engine.run(6.0)
-
-    assert (world.failure is not None) is fails
-
-
 def test_stalled_simulation_time_is_a_failure(monkeypatch):
     def reschedule_forever(world, fault):
         world.engine.after(0.0, lambda: reschedule_forever(world, fault))
@@ -147,19 +115,6 @@ def test_grant_is_detected_in_any_message():
     assert grants_vote(other + encode(NodeListReply(1, NodeListType.MEMBERSHIP, RING, Vote.ACK)))
     assert not grants_vote(denial + other)
     assert not grants_vote(b"")
-
-
-def test_tracker_detects_quorum_without_device_vote():
-    tracker = OverlapTracker(Setup(nodes=4))
-    tracker.record(4, QuorumReport(quorate=True, members=frozenset((1, 2, 3, 4))))
-    tracker.record(1, QuorumReport(quorate=True, members=frozenset((1, 2, 3))))
-    assert tracker.is_quorate_without_device((1, 4))
-
-    tracker.record(4, QuorumReport(quorate=True, members=frozenset((4,))))
-    assert not tracker.is_quorate_without_device((1, 4))
-
-    tracker.record(1, QuorumReport(quorate=True, members=frozenset((1, 2))))
-    assert not tracker.is_quorate_without_device((1, 4))
 
 
 def test_settings_supply_timeouts_nodes_do_not_send():
