@@ -567,6 +567,8 @@ class IncidentPlayer:
             token_ms=3_000,
             arbitrators=self._arbitrator_count,
             ha_guests=True,
+            # The failover times in the recorded stories depend on this value.
+            drift=2e-4,
         )
         site.world = World(Schedule(len(self._sites), setup, (), 0.0))
 
