@@ -19,7 +19,7 @@ from typing import NamedTuple
 from thirdvote.core.portable.quorum_device import DEFAULT_TOKEN_MS
 from thirdvote.sim.arbitrator import Arbitrator
 from thirdvote.sim.corosync import quorum_threshold
-from thirdvote.sim.daemon import Daemon, Host
+from thirdvote.sim.daemon import NEVER, Daemon, Host
 from thirdvote.sim.engine import Engine
 from thirdvote.sim.network import Network
 from thirdvote.sim.schedule import ChangeSettings, Fault, OneWayLoss, Setup
@@ -105,6 +105,8 @@ class KnownLimitations:
         self.nodes = nodes
         self.applied = applied
 
+        # When each node was last seen to be out of contact with a working arbitrator.
+        self._last_unreachable_at: dict[int, float] = {}
         # The nodes that are out of contact now, and since when.
         self._unreachable_since: dict[int, float] = {}
         # Faults before this index in `applied` are over: all nodes have shared a ring since.
@@ -178,13 +180,17 @@ class KnownLimitations:
         if is_working and self.network.can_communicate(node, arbitrator.host):
             self._unreachable_since.pop(node, None)
         else:
+            self._last_unreachable_at[node] = self.engine.now
             self._unreachable_since.setdefault(node, self.engine.now)
 
     def _is_hidden(self, node: int) -> bool:
         """Return whether TCP ACKs cannot show the arbitrator that the node's host is running."""
-        setup = self.setup
-        looks_like_proxy = (setup.through_proxy or setup.behind_nat) and not setup.tells_direct
-        return looks_like_proxy or not self.nodes[node].daemon.has_working_connection
+        return self._looks_proxied or not self.nodes[node].daemon.has_working_connection
+
+    @property
+    def _looks_proxied(self) -> bool:
+        is_indirect = self.setup.through_proxy or self.setup.behind_nat
+        return is_indirect and not self.setup.tells_direct
 
     def _has_majority(self, node: int) -> bool:
         return len(self.nodes[node].corosync.report.members) >= quorum_threshold(self.setup)
@@ -229,7 +235,7 @@ class KnownLimitations:
         if not ring.settled:
             for member in ring.members & grant.hidden_nodes:
                 daemon = self.nodes[member].daemon
-                has_hung = daemon.hung_at >= ring.since
+                has_hung = self._hung_unseen(daemon, after=ring.since)
                 if has_hung or self._died_unseen(daemon) or self._restarted_unseen(daemon):
                     return True
         if node not in grant.hidden_nodes:
@@ -239,9 +245,19 @@ class KnownLimitations:
         daemon = self.nodes[node].daemon
         now = self.engine.now
         vote_lifetime_s = max(2 * self.setup.heartbeat_s, self.setup.timeout_s)
-        if daemon.hung_at >= now - vote_lifetime_s:
+        if self._hung_unseen(daemon, after=now - vote_lifetime_s):
             return True
         return self._died_unseen(daemon) and daemon.died_at >= now - self.setup.timeout_s
+
+    def _hung_unseen(self, daemon: Daemon, after: float) -> bool:
+        """Return whether the daemon hung at or after that time, unknown to the arbitrator."""
+        if daemon.hung_at < after:
+            return False
+        if daemon.hung_unseen or self._looks_proxied:
+            return True
+        # It is no excuse that the arbitrator itself has closed the connection to a reachable host.
+        self._update_reachability(daemon.node)
+        return daemon.hang_started_at <= self._last_unreachable_at.get(daemon.node, NEVER)
 
     def _died_unseen(self, daemon: Daemon) -> bool:
         """Return whether the daemon is dead, and the arbitrator missed it or has restarted."""
