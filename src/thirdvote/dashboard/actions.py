@@ -397,9 +397,11 @@ def _form_route(handlers: ActionHandlers, action: Action) -> Route:
     async def submit(request: Request) -> Response:
         form = parse_qs((await request.body()).decode("latin-1"), keep_blank_values=True)
         session = get_session(request)
+        # Only a program with the write token has no session. As in the API, it need not confirm.
+        checks_confirmation = session is not None or "confirmation" in form
         try:
             arguments = parse_form(action.operation, form)
-            if action.confirmations is not None:
+            if action.confirmations is not None and checks_confirmation:
                 _require_confirmations(form, action.confirmations(handlers, **arguments))
             result = await action.handler(handlers, get_principal(request), **arguments)
             notice = action.notice(result)
