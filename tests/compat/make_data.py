@@ -1,11 +1,13 @@
-"""Create a data directory with votes, certificates, tokens and history, and two backups of it.
+"""Create a data directory and two backups of it.
+
+It has votes, certificates, tokens, history, a node that may be off, and a queued notification.
 
 To create them with the program in CHECKOUT:
 
     PYTHONPATH=CHECKOUT/src:CHECKOUT python tests/compat/make_data.py DIRECTORY
 
-The stored files of each release were created this way, with that release's version of this
-script. The private keys in them are used only by tests.
+The stored files of each release were created this way, with that release's program.
+The private keys in them are used only by tests.
 """
 
 import asyncio
@@ -19,8 +21,14 @@ from tests.support.fakes.node_pair import connect_fake_pairs
 from tests.support.ports import free_port
 from tests.support.samples.certificate_requests import make_csr
 from tests.support.servers.arbitrator_process import ArbitratorProcess
+from tests.support.waiting import poll_until
+from thirdvote.control_client import ControlClient
+from thirdvote.dashboard.notify.outbox import Outbox
 
 PASSPHRASE = "correct horse battery"
+
+# Nothing listens here, so messages stay in the queue. The recorded queues have this URL's hash.
+NOTIFY_URL = "json://127.0.0.1:1"
 
 
 def thirdvote(*arguments, text=""):
@@ -37,7 +45,11 @@ def thirdvote(*arguments, text=""):
 async def split_and_heal(arbitrator):
     async with connect_fake_pairs(arbitrator, "office") as (pair,):
         await pair.split()
+        outbox = Outbox(arbitrator.data)
+        await asyncio.to_thread(poll_until, outbox.next_attempt_at, "a notification has failed")
         await pair.heal()
+        with ControlClient(arbitrator.control_path) as client:
+            client.request({"command": "may-be-off", "cluster": "office", "node": 2})
         await asyncio.sleep(3)  # Let the history and the dashboard store the events.
 
 
@@ -50,6 +62,8 @@ def main(output_dir):
             "THIRDVOTE_DASHBOARD": f"127.0.0.1:{free_port()}",
             "THIRDVOTE_ENROLL_SSH": f"127.0.0.1:{free_port()}",
             "THIRDVOTE_ENROLL_HTTPS": f"127.0.0.1:{free_port()}",
+            "THIRDVOTE_NOTIFY": NOTIFY_URL,
+            "THIRDVOTE_NOTIFY_DELAY": "1s",
         }
         arbitrator.start()
         arbitrator.wait_for_log("dashboard", "prints the link")

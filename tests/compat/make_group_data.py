@@ -25,6 +25,11 @@ from tests.support.servers.etcd import run_etcd
 GROUP = "recorded"
 
 
+async def join_and_leave(arbitrator):
+    async with connect_fake_pairs(arbitrator, "office"):
+        pass
+
+
 async def split_and_kill(arbitrator):
     async with connect_fake_pairs(arbitrator, "office") as (pair,):
         await pair.split()
@@ -47,6 +52,8 @@ def main(output_dir):
         with arbitrator_process(Path(temp_dir), *options) as arbitrator:
             arbitrator.wait_for_log("https listens")
             thirdvote("enroll", "token", "branch", "--for", "24h", "--data", arbitrator.data)
+            # An empty ledger would never count as complete.
+            asyncio.run(join_and_leave(arbitrator))
             # Wait out the recovery period, during which an unrecorded vote could still count.
             while etcd.ctl("get", f"/thirdvote/{GROUP}/doubt"):
                 time.sleep(5)

@@ -1,4 +1,4 @@
-"""Tests that the switch *may be off* survives a restore, and does not prevent a downgrade."""
+"""Tests that the switch *may be off* survives an upgrade or a restore, and allows a downgrade."""
 
 import subprocess
 import sys
@@ -6,6 +6,7 @@ import sys
 import pytest
 
 from tests.compat.archives import unpack
+from tests.compat.releases import COMPAT_DIR, RELEASES_SINCE_0_6
 from tests.style.tree import ROOT
 from tests.support.servers.arbitrator_process import arbitrator_process, ring
 from thirdvote.control_client import ControlClient
@@ -39,6 +40,14 @@ def test_switch_survives_backup_and_restore(directory, tmp_path):
         subprocess.run([sys.executable, "-m", "thirdvote", *arguments], check=True)
 
     with arbitrator_process(tmp_path / "b") as arbitrator:
+        (offline,) = request(arbitrator, "snapshot")["snapshot"]["absent"]
+    assert offline["may_be_off"] == [2]
+
+
+@pytest.mark.parametrize("release", RELEASES_SINCE_0_6)
+def test_switch_survives_upgrade(release, tmp_path):
+    unpack((COMPAT_DIR / release / "data.tar.gz").read_bytes(), tmp_path)
+    with arbitrator_process(tmp_path) as arbitrator:
         (offline,) = request(arbitrator, "snapshot")["snapshot"]["absent"]
     assert offline["may_be_off"] == [2]
 
