@@ -31,6 +31,12 @@ from bench.targets import TARGET_MET
 
 RESULTS_DIRECTORY = Path(__file__).with_name("figures")
 ABUSE_PATH = RESULTS_DIRECTORY / "abuse.json"
+
+ABUSE_HEADER = (
+    "| what | how much | votes | echoes, ms: median / 99 % / longest | processor | memory, MiB: "
+    "before → most → after | lines of log |\n"
+    "|---|---|---|---|---|---|---|"
+)
 APART_PATH = RESULTS_DIRECTORY / "apart.json"
 HANDOVER_PATH = RESULTS_DIRECTORY / "handover.json"
 LOOP_TURNS_PATH = RESULTS_DIRECTORY / "loop_turns.json"
@@ -200,8 +206,25 @@ def _format_soak() -> str:
     return soak_report.format_report(_load_json(SOAK_PATH))
 
 
-def _format_abuse(section: str) -> str:
-    return "\n".join(_load_json(ABUSE_PATH)[section])
+def _format_abuse(table: str) -> str:
+    runs = _load_json(ABUSE_PATH)[table].values()
+    return "\n".join([ABUSE_HEADER, *(run["row"] for run in runs)])
+
+
+def _format_abuse_summary() -> str:
+    runs = {name: run for table in _load_json(ABUSE_PATH).values() for name, run in table.items()}
+    failed = {name: run["failures"] for name, run in runs.items() if run["failures"]}
+    slowest = max(runs, key=lambda name: runs[name]["longest_echo_s"])
+    loads = [run["load"] for run in runs.values()]
+    environments = sorted({run["environment"] for run in runs.values()})
+    lines = [
+        f"{len(runs) - len(failed)} of {len(runs)} runs passed",
+        *(f"Failed: {name} ({'; '.join(failures)})" for name, failures in failed.items()),
+        f"The longest echo took {runs[slowest]['longest_echo_s']:.1f} s: {slowest}",
+        f"The machine's load average was between {min(loads):.0f} and {max(loads):.0f}",
+        *(f"Measured on {environment}" for environment in environments),
+    ]
+    return "\n".join(f"- {line}." for line in lines)
 
 
 # Keyed by the name in the `<!-- make docs: NAME -->` marker.
@@ -218,7 +241,7 @@ PARTS: dict[str, Callable[[], str]] = {
     "apart": _format_apart,
     "loop-turns": _format_loop_turns,
     "soak": _format_soak,
-    "abuse-summary": partial(_format_abuse, "summary"),
+    "abuse-summary": _format_abuse_summary,
     "abuse-network": partial(_format_abuse, "network"),
     "abuse-machine": partial(_format_abuse, "machine"),
 }

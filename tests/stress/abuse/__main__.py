@@ -1,21 +1,20 @@
-"""Tries out on a real arbitrator what must not hurt anybody, and prints a table:
-python -m tests.stress.abuse [--seconds 10] [PART OF A NAME…]
+"""Run attacks and host faults against a new local arbitrator, and print a table of the results.
 
-All of it takes some five minutes; --write then has it in bench/README.md. It needs root, and a C
-compiler.
-The exit status is 1 when a vote was lost, or something could not be done.
+All of them together take over half an hour. They need root and a C compiler. The exit status is 1
+if a vote was lost, a limit was exceeded, or a fault could not be run.
 """
 
 from __future__ import annotations
 
 import argparse
-import shlex
 import sys
 import tempfile
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 
+from bench import documents
+from bench.measurements import ABUSE_HEADER
 from tests.stress.abuse import (
     in_tls,
     insiders,
@@ -26,13 +25,13 @@ from tests.stress.abuse import (
     report,
     unauthenticated,
 )
-from tests.stress.abuse.harness import TABLE_HEADER, running_harness
+from tests.stress.abuse.harness import running_harness
 from tests.stress.abuse.machine import Fault, Setup, with_fault_injection
 
-MAX_RETRIES = 4
-
-# Each of about fifty faults runs twice. With the waits in between, that takes under six minutes.
-SECONDS = 1.0
+# Longer than a node waits for an echo (8 s), and than the arbitrator waits for INIT (10 s) or for a
+# silent node (12 s). A shorter fault could block the arbitrator completely, and cost no vote.
+SECONDS = 30.0
+WARM_UP_S = 1.0
 
 
 def as_fault(attack):
@@ -62,38 +61,14 @@ TABLES: Mapping[str, Faults] = {
 }
 
 
-def run_faults(faults, seconds):
-    """Yield the result of each fault. Errors go to standard error, and do not end the run."""
-    for setup in dict.fromkeys(setup for setup, _ in faults.values()):
-        try:
-            with tempfile.TemporaryDirectory() as directory, setup(Path(directory)) as harness:
-                for name, (required_setup, fault) in faults.items():
-                    if required_setup is setup:
-                        yield from run_with_retries(
-                            name, partial(harness.run_trial, name, partial(fault, harness, seconds))
-                        )
-        except Exception as error:
-            print(
-                f"an arbitrator could not be had, or did not end well: {error!r}", file=sys.stderr
-            )
-
-
-def run_with_retries(name, attempt):
-    """Yield one result, retrying if a stall of the whole machine made the echoes slow.
-
-    If an attempt raises, print the error and yield nothing.
-    """
-    try:
-        result = attempt()
-        for _ in range(MAX_RETRIES):
-            if not report.is_slow(result) or not report.was_stalled(result):
-                break
-            result = attempt()
-    except Exception as error:
-        print(f"{name}: {error!r}", file=sys.stderr)
-    else:
-        print(result.row(), flush=True)
-        yield result
+def run_fault(name, setup, fault, seconds):
+    """Measure a fault on a new arbitrator, so that no result depends on an earlier fault."""
+    with tempfile.TemporaryDirectory() as directory, setup(Path(directory)) as harness:
+        # At a low priority, the attacker would hardly run while the machine has other work.
+        harness.attacker_nice = 0
+        return harness.run_trial(
+            name, partial(fault, harness, seconds), warm_up=partial(fault, harness, WARM_UP_S)
+        )
 
 
 def main():
@@ -104,34 +79,44 @@ def main():
     parser.add_argument(
         "--seconds", type=float, default=SECONDS, help="for each of them (default: %(default)s)"
     )
-    parser.add_argument("--write", action="store_true", help="put the tables into bench/README.md")
-    parser.add_argument("names", nargs="*")
+    parser.add_argument("--write", action="store_true", help="update the rows in bench/README.md")
+    parser.add_argument("names", nargs="*", help="run only faults whose name contains one of these")
     arguments = parser.parse_args()
-    if arguments.write and arguments.names:
-        parser.error("--write needs all of them")
-    environment = report.about(shlex.join(["python", "-m", "tests.stress.abuse", *sys.argv[1:]]))
-    selected = {
-        table: {name: fault for name, fault in faults.items() if is_selected(name, arguments.names)}
+    if arguments.write and arguments.seconds < SECONDS:
+        parser.error(f"--write needs runs of at least {SECONDS:.0f} s")
+    selected = [
+        (table, name)
         for table, faults in TABLES.items()
-    }
-    print(TABLE_HEADER, flush=True)
-    tables = {
-        table: list(run_faults(faults, arguments.seconds)) for table, faults in selected.items()
-    }
-    results = [result for table in tables.values() for result in table]
-    done = {result.name for result in results}
-    skipped = [name for faults in selected.values() for name in faults if name not in done]
-    summary = report.summary(results, skipped)
-    print(f"\n{summary}")
+        for name in faults
+        if is_selected(name, arguments.names)
+    ]
+    if not selected:
+        parser.error("no fault has such a name")
+
+    print(ABUSE_HEADER, flush=True)
+    status = 0
+    for table, name in selected:
+        try:
+            result = run_fault(name, *TABLES[table][name], arguments.seconds)
+            print(result.row(), flush=True)
+            assert result.seconds >= arguments.seconds, "the fault ended early"
+            if arguments.write:
+                report.save(table, result)
+            result.check()
+        except Exception as error:
+            print(f"{name}: {error!r}", file=sys.stderr)
+            status = 1
+    if arguments.write and status:
+        print("Faults that did not complete keep their earlier rows.", file=sys.stderr)
     if arguments.write:
-        report.write(tables, f"{environment}\n\n{summary}")
-    return 1 if skipped or any(result.errors for result in results) else 0
+        documents.main()
+    return status
 
 
 def is_selected(name, parts):
     """Return whether `name` contains one of `parts`, or `parts` is empty."""
     parts = list(parts)
-    return not parts or any(part in name for part in parts)
+    return not parts or any(part.lower() in name.lower() for part in parts)
 
 
 if __name__ == "__main__":

@@ -47,6 +47,8 @@ class Bystander(FakeNode):
         self.name = f"{cluster} node {node_id}"
         self.errors: list[str] = []
         self.round_trips: list[float] = []
+        # Once the node has settled, WAIT_FOR_REPLY and ASK_LATER cost its vote just as NACK does.
+        self.must_have_vote = False
         self._is_echoing = False
         self._loop = asyncio.get_running_loop()
 
@@ -64,7 +66,9 @@ class Bystander(FakeNode):
             case EchoAnswered(sent_at) if self._is_echoing:
                 self.round_trips.append(self._loop.time() - sent_at)
                 self._loop.call_later(PAUSE_S, self._send_echo)
-            case VoteReceived(Vote.NACK):
+            case VoteReceived(vote) if vote is Vote.NACK or (
+                self.must_have_vote and self.vote is not Vote.ACK
+            ):
                 self.errors.append(f"{self.name} was told that it has no vote")
             case Close(_, _, reason):
                 self.errors.append(f"{self.name} lost the arbitrator: {reason}")
@@ -115,6 +119,8 @@ async def main(port, authority, directory):
         await connect_survivor(cluster, port, authority, directory) for cluster in DEGRADED_CLUSTERS
     ]
     nodes = [*survivors, *await connect_pair(HEALTHY_CLUSTER, port, authority, directory)]
+    for node in nodes:
+        node.must_have_vote = True
     reader = asyncio.StreamReader()
     await asyncio.get_running_loop().connect_read_pipe(
         lambda: asyncio.StreamReaderProtocol(reader), sys.stdin

@@ -1,4 +1,4 @@
-"""Drive many connections that all misbehave in the same way, from a low-priority process.
+"""Drive many connections that all misbehave in the same way, from a separate process.
 
 A *behaviour* is a generator function that takes a connection. Each `yield` lets the other
 connections run. A connection that finishes or is dropped is replaced by a new one.
@@ -24,6 +24,9 @@ CONNECT_TIMEOUT_S = 2.0
 
 # Extra time for a busy machine to open all connections.
 MAX_OVERTIME_S = 20.0
+
+# A loopback address that no well-behaved node uses.
+DEFAULT_SOURCES = ("127.1.0.1",)
 
 # An SO_LINGER value that makes `close` send a reset.
 RESET = struct.pack("ii", 1, 0)
@@ -103,8 +106,8 @@ def client_context(target):
 Behaviour = Callable[[Connection], Iterator[None]]
 
 
-def crowd(target, seconds, behaviour, size, addresses=1):
-    """Run up to `size` connections at a time from `addresses` addresses, and return a summary.
+def crowd(target, seconds, behaviour, size, sources=DEFAULT_SOURCES):
+    """Run up to `size` connections at a time from the addresses in `sources`, and summarize that.
 
     On a busy machine, the attack is extended by up to `MAX_OVERTIME_S`, until `size` connections
     have been opened.
@@ -117,14 +120,14 @@ def crowd(target, seconds, behaviour, size, addresses=1):
     ):
         for _ in range(min(size - len(active), len(active) // 2 + 1)):
             with suppress(OSError):
-                connection = Connection(target, opened, address(opened % addresses))
+                connection = Connection(target, opened, sources[opened % len(sources)])
                 active.append((connection, behaviour(connection)))
                 opened += 1
         active = [entry for entry in active if _advance(*entry)]
     for connection, _ in active:
         connection.close()
-    sources = "" if addresses == 1 else f" from {addresses:,} addresses"
-    return f"{opened:,} connections{sources}"
+    origin = "" if len(sources) == 1 else f" from {len(sources):,} addresses"
+    return f"{opened:,} connections{origin}"
 
 
 def _advance(connection, behaviour):
@@ -142,10 +145,6 @@ def address(number):
     return f"127.{1 + number // 62_500}.{number // 250 % 250}.{1 + number % 250}"
 
 
-def attack_with(behaviour, size, addresses=1):
+def attack_with(behaviour, size, sources=DEFAULT_SOURCES):
     """Return an `Attack` that runs a behaviour on `size` connections."""
-    return partial(_attack, behaviour=behaviour, size=size, addresses=addresses)
-
-
-def _attack(target, seconds, behaviour, size, addresses):
-    return crowd(target, seconds, behaviour, size, addresses)
+    return partial(crowd, behaviour=behaviour, size=size, sources=sources)

@@ -18,7 +18,6 @@ FORGED = (198 << 24) + (18 << 16)
 # Reserved for benchmarks (RFC 2544), so no real host has such an address.
 FORGED_NETWORK = "198.18.0.0/15"
 
-MAX_PACKETS = 500_000
 PACKETS_PER_BURST = 200
 
 # The SYN flag in the TCP header.
@@ -56,9 +55,8 @@ def syn_flood(target, seconds):
     deadline = time.monotonic() + seconds
     hard_deadline = deadline + WAIT_TIMEOUT_S
     with socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW) as raw:
-        while sent < MAX_PACKETS and (
-            (now := time.monotonic()) < deadline
-            or (now < hard_deadline and cookies_sent() == cookies)
+        while (now := time.monotonic()) < deadline or (
+            now < hard_deadline and cookies_sent() == cookies
         ):
             for number in range(sent, sent + PACKETS_PER_BURST):
                 with suppress(BlockingIOError):

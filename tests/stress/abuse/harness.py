@@ -28,7 +28,7 @@ from tests.stress.abuse.bystanders import DEGRADED_CLUSTERS, HEALTHY_CLUSTER, HE
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S, arbitrator_process
 from thirdvote.errors import UserError
 
-# Echoes per node that are measured before and after a fault: about half a second's worth.
+# Echoes per node to wait for before and after a fault: about half a second's worth.
 ECHOES = 100
 
 # The limit for the median echo: a quarter of a heartbeat, even with ten other tests running.
@@ -57,7 +57,7 @@ SECONDS = 0.5
 # The cluster whose certificate the attackers have.
 OWN_CLUSTER = "insider"
 
-# Attackers run at low priority, so that the arbitrator is tested and not the kernel's scheduler.
+# In tests, attackers run at low priority, so that they do not disturb the tests next to them.
 NICE = 10
 
 
@@ -134,18 +134,18 @@ class TrialResult:
     seconds: float
     # Votes and connections that the bystanders lost.
     errors: tuple[str, ...]
-    # Before, during and after the fault.
-    echoes: tuple[EchoStats, EchoStats, EchoStats]
+    # During the fault.
+    echoes: EchoStats
     before: ProcessStats
     after: ProcessStats
     peak_kib: int
     # The arbitrator's CPU time during the fault.
     cpu_used_s: float
-    # CPU time that the hypervisor gave to other guests.
-    stolen_s: float = 0.0
+    # The machine's load average over the last minute.
+    load: float
 
     def row(self):
-        """Format the result as a Markdown table row under `TABLE_HEADER`."""
+        """Format the result as a Markdown table row under `ABUSE_HEADER`."""
         votes = "; ".join(self.errors) or "kept"
         memory = " → ".join(
             f"{kib / 1_024:.1f}"
@@ -154,7 +154,7 @@ class TrialResult:
         lines = self.after.log_lines - self.before.log_lines
         cpu = f"{self.cpu_used_s / self.seconds:.0%}"
         return (
-            f"| {self.name} | {self.summary}, {self.seconds:.0f} s | {votes} | {self.echoes[1]} | "
+            f"| {self.name} | {self.summary}, {self.seconds:.0f} s | {votes} | {self.echoes} | "
             f"{cpu} | {memory} | {lines} |"
         )
 
@@ -164,8 +164,13 @@ class TrialResult:
 
     def check(self):
         """Assert the limits that hold on any machine, however busy."""
+        failures = self.find_failures()
+        assert not failures, f"{self.name} ({self.summary}): {'; '.join(failures)}"
+
+    def find_failures(self):
+        """Describe each lost vote or connection, and each limit that was exceeded."""
         failures = list(self.errors)
-        if self.echoes[1].median > MAX_MEDIAN_ECHO_S:
+        if self.echoes.median > MAX_MEDIAN_ECHO_S:
             failures.append(
                 f"half of the echoes took longer than {1_000 * MAX_MEDIAN_ECHO_S:.0f} ms"
             )
@@ -183,14 +188,7 @@ class TrialResult:
         line = self.after.longest_log_line
         if len(line) > MAX_LOG_LINE_LENGTH:
             failures.append(f"a log line has {len(line)} characters: {line[:200]}")
-        assert not failures, f"{self.name} ({self.summary}): {'; '.join(failures)}"
-
-
-TABLE_HEADER = (
-    "| what | how much | votes | echoes, ms: median / 99 % / longest | processor | memory, MiB: "
-    "before → most → after | lines of log |\n"
-    "|---|---|---|---|---|---|---|"
-)
+        return failures
 
 
 class Harness:
@@ -207,6 +205,9 @@ class Harness:
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
         self.target = Target(arbitrator.port, self.authority, self.certificate(OWN_CLUSTER))
+        # All votes and connections that the bystanders have lost so far.
+        self.errors: tuple[str, ...] = ()
+        self.attacker_nice = NICE
         self._attackers: ProcessPoolExecutor | None = None
 
     @property
@@ -220,8 +221,8 @@ class Harness:
     def attack(self, attack, seconds):
         """Run an attack in the dedicated attacker process, and return its summary."""
         if self._attackers is None:
-            self._attackers = ProcessPoolExecutor(1, get_context("spawn"), _init_attacker)
-            self._attackers.submit(_init_attacker).result()
+            self._attackers = ProcessPoolExecutor(1, get_context("spawn"))
+            self._attackers.submit(_init_attacker, self.attacker_nice).result()
         return self._attackers.submit(attack, self.target, seconds).result()
 
     def close(self):
@@ -235,12 +236,13 @@ class Harness:
             self._bystanders.kill()
             self._bystanders.wait()
 
-    def run_trial(self, name, fault):
+    def run_trial(self, name, fault, warm_up=None):
         """Warm up, then measure `fault`, repeating the measurement if memory has grown.
 
-        `fault` blocks until it is over, and returns the summary for the table.
+        `fault` blocks until it is over, and returns the summary for the table. `warm_up` is a
+        shorter version of it.
         """
-        fault()
+        (warm_up or fault)()
         for _ in range(MAX_MEASUREMENTS):
             result = self._measure(name, fault)
             if result.errors or not result.has_grown:
@@ -249,31 +251,27 @@ class Harness:
 
     def _measure(self, name, fault):
         self.settle()
-        _, errors_before = self.collect()
-        echoes_before, _ = self.collect(ECHOES)
+        self.collect(ECHOES)
         before = ProcessStats.read(self.arbitrator)
         reset_peak_memory(self.arbitrator.pid)
-        stolen_before_s = read_steal_time_s()
         started_at = time.monotonic()
         summary = str(fault())
         seconds = time.monotonic() - started_at
         used_s = read_cpu_time_s(self.arbitrator.pid) - before.cpu_s
-        echoes_during, errors = self.collect(1)
-        steal_s = read_steal_time_s() - stolen_before_s
+        echoes = self.collect(1)
         peak_kib = memory_kib(self.arbitrator.pid, "VmHWM")
         self.settle()
         self._await_memory(before.resident_kib)
         open_descriptors = self._await_files(before.descriptors)
-        echoes_after, errors_after = self.collect(ECHOES)
-        echoes = (echoes_before, echoes_during, echoes_after)
-        all_errors = (*errors_before, *errors, *errors_after)
+        self.collect(ECHOES)
+        load = os.getloadavg()[0]
         after = replace(ProcessStats.read(self.arbitrator), descriptors=open_descriptors)
         return TrialResult(
-            name, summary, seconds, all_errors, echoes, before, after, peak_kib, used_s, steal_s
+            name, summary, seconds, self.errors, echoes, before, after, peak_kib, used_s, load
         )
 
     def collect(self, echoes=1):
-        """Wait for more echoes, then return the bystanders' timings and errors since last time."""
+        """Wait for more echoes, update `errors`, and return the timings since the last call."""
         assert self._bystanders.stdin is not None
         assert self._bystanders.stdout is not None
         self._bystanders.stdin.write(f"{echoes}\n")
@@ -284,14 +282,13 @@ class Harness:
             f"{self.arbitrator.log()[-4_000:]}"
         )
         observations = json.loads(line)
-        return EchoStats.from_round_trips(observations["round_trips"] or [WAIT_TIMEOUT_S]), tuple(
-            observations["troubles"]
-        )
+        self.errors += tuple(observations["troubles"])
+        return EchoStats.from_round_trips(observations["round_trips"] or [WAIT_TIMEOUT_S])
 
     def settle(self):
-        """Wait until only the bystanders are connected."""
+        """Wait until only bystanders are connected. Those that are missing report it themselves."""
         deadline = time.monotonic() + WAIT_TIMEOUT_S
-        while (count := self._connections()) != NODES:
+        while (count := self._connections()) is None or count > NODES:
             assert time.monotonic() < deadline, (
                 f"{count} connections are left, {NODES} of them well-behaved; "
                 f"the arbitrator said:\n{self.arbitrator.log()[-4_000:]}"
@@ -345,8 +342,8 @@ def running_harness(directory, *options, limits=None, prefix=()):
             harness.close()
 
 
-def _init_attacker():
-    os.setpriority(os.PRIO_PROCESS, 0, NICE)
+def _init_attacker(nice):
+    os.setpriority(os.PRIO_PROCESS, 0, nice)
     raise_file_limit()
 
 
@@ -360,11 +357,6 @@ def read_cpu_time_s(pid):
     """Return the user and system CPU time of a process."""
     fields = Path(f"/proc/{pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
-def read_steal_time_s():
-    """Return the steal time of all CPUs since boot."""
-    return int(Path("/proc/stat").read_text(encoding="ascii").split()[8]) / os.sysconf("SC_CLK_TCK")
 
 
 def reset_peak_memory(pid):

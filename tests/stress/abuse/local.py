@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 
 from tests.stress.abuse.harness import POLL_INTERVAL_S, Harness
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
@@ -31,6 +31,12 @@ class ClientBehaviour:
     stays: bool = True
 
 
+@cache
+def _fill_chunk(request):
+    """Repeat a request. Without the cache, the clients of a long run would need gigabytes."""
+    return request * (1 + CHUNK_BYTES // len(request))
+
+
 class Client:
     """A non-blocking client. Raises OSError if the socket's backlog is full."""
 
@@ -38,7 +44,7 @@ class Client:
         self.socket = socket.socket(socket.AF_UNIX)
         self.socket.setblocking(False)
         self._behaviour = behaviour
-        self._payload = behaviour.request * (1 + CHUNK_BYTES // len(behaviour.request))
+        self._payload = _fill_chunk(behaviour.request)
         self.bytes_sent = self.bytes_received = 0
         try:
             self.socket.connect(str(path))
@@ -85,7 +91,7 @@ def crowd(path, behaviour, target, seconds):
         client.socket.close()
     sent_kib = sum(client.bytes_sent for client in all_clients) >> 10
     received_kib = sum(client.bytes_received for client in all_clients) >> 10
-    return f"{len(all_clients)} clients, {sent_kib} KiB said, {received_kib} KiB heard"
+    return f"{len(all_clients):,} clients, {sent_kib:,} KiB sent, {received_kib:,} KiB received"
 
 
 def _line(**request):

@@ -243,15 +243,20 @@ def time_vote_with_retries(harness):
 
 
 def slow_disk(harness, seconds):
-    """Delay each fsync, and check that a new vote waits for its ledger record."""
+    """Delay each fsync, and check that each new vote waits for its ledger record."""
     get_injector(harness).inject(fsync_ms=FSYNC_MS)
+    deadline = time.monotonic() + seconds
     try:
-        waited = time_new_vote(harness)
-        time.sleep(max(0.0, seconds - waited))
+        waits = [time_new_vote(harness)]
+        while time.monotonic() < deadline:
+            waits.append(time_new_vote(harness))
     finally:
         get_injector(harness).inject()
-    assert waited >= FSYNC_MS / 1_000, "a vote left before its record was on the disk"
-    return f"each fsync takes {FSYNC_MS} ms more, a new vote came after {waited:.1f} s"
+    assert min(waits) >= FSYNC_MS / 1_000, "a vote left before its record was on the disk"
+    return (
+        f"each fsync takes {FSYNC_MS} ms more, "
+        f"{len(waits)} new votes came after at most {max(waits):.1f} s"
+    )
 
 
 def full_disk(harness, seconds):

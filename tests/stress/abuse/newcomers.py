@@ -25,7 +25,7 @@ NODE_ADDRESS = "127.0.0.1"
 SLOTS = 1_000
 SLOTS_PER_ADDRESS = 800
 
-# The number of additional idle connections in the second phase.
+# The idle connections of the second phase that exceed the number of slots.
 IDLE_CONNECTIONS = 500
 
 
@@ -61,9 +61,9 @@ def hold_slots(harness, seconds, slots, sources):
             held.callback(Connection(harness.target, number, sources[number % len(sources)]).close)
         await_occupied(harness, slots)
         waited = time_vote_with_retries(harness)
-        flood = time_votes_during(
-            harness, attack_with(stay_idle, IDLE_CONNECTIONS, len(sources)), seconds
-        )
+        # The arbitrator closes the held connections within 10 s, so the flood must replace them.
+        attack = attack_with(stay_idle, slots + IDLE_CONNECTIONS, sources)
+        flood = time_votes_during(harness, attack, seconds)
         return f"{slots:,} places, a new vote came after {waited:.1f} s; {flood}"
 
 

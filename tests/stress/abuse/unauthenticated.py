@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import cache
 
-from tests.stress.abuse.crowd import attack_with, client_context
+from tests.stress.abuse.crowd import address, attack_with, client_context
 from tests.stress.abuse.harness import OWN_CLUSTER, Attack
 from thirdvote.common.net.tls import SERVER_CERTIFICATE_NAME, TlsStream, create_client_context
 from thirdvote.core.protocol.codec import HEADER, encode
@@ -89,7 +89,9 @@ def client_hello(target):
 
 ATTACKS: Mapping[str, Attack] = {
     "connections that come and go": attack_with(disconnect_at_once, 1),
-    "the same from many addresses": attack_with(disconnect_at_once, 1, 5_000),
+    "the same from many addresses": attack_with(
+        disconnect_at_once, 1, tuple(map(address, range(5_000)))
+    ),
     "half an introduction, byte by byte": attack_with(trickle_preinit, 2_000),
     "half a TLS hello, byte by byte": attack_with(trickle_client_hello, 2_000),
     "every beginning of an introduction": attack_with(truncated_opening, 16),
