@@ -15,7 +15,7 @@ from collections import Counter
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
-MUTATED_DIRECTORY = ROOT / "build/mutants/src/thirdvote/core/voting"
+MUTATED_DIRECTORY = ROOT / "build/mutants/src/thirdvote"
 EQUIVALENTS_DIRECTORY = ROOT / "tests/mutants"
 
 # mutmut names its copies of a function like x_step__mutmut_3, or xǁClassǁstep__mutmut_3.
@@ -88,7 +88,7 @@ def report_module(source: Path) -> tuple[int, int]:
 
 
 def main() -> None:
-    sources = [path.with_suffix("") for path in sorted(MUTATED_DIRECTORY.glob("*.py.meta"))]
+    sources = [path.with_suffix("") for path in sorted(MUTATED_DIRECTORY.rglob("*.py.meta"))]
     counts = [report_module(source) for source in sources]
     killed = sum(killed for killed, _ in counts)
     total = sum(map(sum, counts))
