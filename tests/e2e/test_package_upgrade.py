@@ -133,10 +133,16 @@ def test_daemon_waits_for_corosync_to_restart(lab, node):
 
 def test_start_is_repeated_until_the_daemon_can_run(lab, node):
     """The new version may need a library that the same upgrade unpacks later."""
+
+    def count_failed_starts():
+        log = node.run("journalctl")
+        return log.count(f"Job for {DAEMON}.service failed")
+
+    earlier_count = count_failed_starts()
     options = f"/etc/default/{DAEMON}"
     try:
         upgrade(node, after_stop=f"echo COROSYNC_QDEVICE_OPTIONS=-X > {options}")
-        wait_until(lambda: node.property("ActiveState", DAEMON) == "failed", "systemd gives up")
+        wait_until(lambda: count_failed_starts() >= earlier_count + 2, "the hook has tried twice")
     finally:
         node.run("rm", "-f", options)
 
