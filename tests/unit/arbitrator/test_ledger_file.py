@@ -14,6 +14,7 @@ import sqlite3
 import stat
 from contextlib import closing, contextmanager
 from dataclasses import asdict, replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -117,6 +118,15 @@ def test_kill_between_generation_updates_is_harmless(path):
     assert load(path).incomplete_reason == ""
 
 
+@pytest.mark.parametrize(("lead", "is_stale"), [(-1, True), (0, False), (1, False), (2, True)])
+def test_database_may_only_be_one_generation_ahead(path, lead, is_stale):
+    create_ledger_file(path)
+    number = read_generation(path.with_suffix(".generation")).number
+    write_generation(path.with_suffix(".generation"), Generation(number - lead, closed=True))
+
+    assert load(path).is_stale is is_stale
+
+
 def test_ledger_stays_incomplete_until_marked_complete(path):
     path.touch()
     assert load(path).is_first_start
@@ -150,6 +160,14 @@ def test_failed_close_is_treated_like_a_kill(path):
 
     assert read_generation(path.with_suffix(".generation")) == Generation(4, closed=False)
     assert load(path).records == {WEB: make_record(1, 2), DB: make_record(4)}
+
+
+def test_has_records_tells_a_used_ledger_from_a_new_one(path):
+    load(path)
+    assert not ledger_file.has_records(path)
+
+    create_ledger_file(path)
+    assert ledger_file.has_records(path)
 
 
 def test_removed_ledger_is_detected(path):
@@ -207,6 +225,18 @@ def test_rolled_back_ledger_is_loaded_as_stale(path):
     assert "or ledger.generation was removed" in load(path).incomplete_reason
 
 
+def test_second_rollback_is_detected_too(path):
+    """If the first rollback reused generations, the second copy would look current."""
+    copies = []
+    for _ in range(2):
+        create_ledger_file(path)
+        copies.append(path.read_bytes())
+
+    for copy in copies:
+        path.write_bytes(copy)
+        assert load(path).is_stale
+
+
 def test_live_backup_from_finished_run_is_outdated(path):
     create_ledger_file(path)
     with open_ledger(path) as (ledger, _):
@@ -234,6 +264,20 @@ def test_rollback_while_open_is_detected(path):
     assert load(path).incomplete_reason
 
 
+@pytest.mark.parametrize(
+    ("name", "change"),
+    [("ledger.db-wal", replace_with_copy), ("ledger.db", lambda path: os.utime(path, (0, 0)))],
+    ids=["log replaced", "file modified"],
+)
+def test_write_fails_after_an_outside_change(path, name, change):
+    """SQLite would report success, although the next start may not find the record."""
+    with open_ledger(path) as (ledger, _):
+        change(path.with_name(name))
+
+        with pytest.raises(LedgerError, match="was removed, replaced or changed"):
+            ledger.write({WEB: make_record(1)})
+
+
 def test_missing_wal_is_detected(path):
     create_ledger_file(path)
     run_and_crash(path, "ledger.write({DB: make_record(4)})")
@@ -247,6 +291,26 @@ def test_missing_wal_is_detected(path):
     path.with_name("ledger.db-wal").unlink()
     reason = load(path).incomplete_reason
     assert reason == "the ledger's log (-wal) was removed, and the latest records with it"
+
+
+def fail_to_open(path):
+    """Fail before the first write, and return what could be read. SQLite then merges the log."""
+    ledger = LedgerFile(path)
+    ledger._configure = Mock(side_effect=OSError(errno.ENOSPC, "No space left on device"))
+    with pytest.raises(LedgerError) as caught:
+        ledger.open()
+    return caught.value.recovered
+
+
+@pytest.mark.parametrize("is_wal_removed", [False, True])
+def test_failed_open_tells_a_merged_wal_from_a_removed_one(path, is_wal_removed):
+    create_ledger_file(path)
+    run_and_crash(path, "ledger._database.execute('PRAGMA wal_checkpoint')")
+    if is_wal_removed:
+        path.with_name("ledger.db-wal").unlink()
+
+    assert fail_to_open(path).is_stale is is_wal_removed
+    assert load(path).is_stale is is_wal_removed
 
 
 def test_wal_of_another_ledger_is_ignored(path):
@@ -554,6 +618,15 @@ def test_health_check_restores_generation_unless_abandoned(path):
         assert read_generation(generation_path) == Generation(1, closed=False)
 
 
+def test_abandoned_ledger_is_trusted_again_after_a_write(path):
+    create_ledger_file(path)
+    with open_ledger(path) as (ledger, _):
+        ledger.defer({WEB: LONE})
+        ledger.write({WEB: LONE})
+
+    assert load(path) == LedgerLoadResult({WEB: LONE})
+
+
 def test_unreadable_ledger_is_not_abandoned(path):
     create_ledger_file(path)
     path.write_bytes(b"x")
@@ -579,6 +652,21 @@ def test_lone_node_can_reboot_on_a_read_only_disk(tmp_path):
         assert caught.value.recovered.records[WEB] == LONE
         assert ledger.defer({WEB: with_holder(ring=13)})
         assert not ledger.defer({WEB: make_record(2)})
+
+
+@needs_mount
+def test_ledger_in_memory_is_stale_after_a_reboot(tmp_path):
+    """An overlay brings back the file from the disk below it, with the same inode."""
+    path = tmp_path / "memory" / "ledger.db"
+    with mount_tmpfs(path.parent):
+        create_ledger_file(path)
+        with closing(sqlite3.connect(path, isolation_level=None)) as database:
+            database.execute("UPDATE about SET inode = ?", (path.stat().st_ino,))
+
+        result = load(path)
+
+    assert result.is_stale
+    assert not result.is_moved
 
 
 def test_schema_migration_is_atomic(path, monkeypatch):
@@ -690,6 +778,13 @@ def test_row_stores_nodes_with_stale_configuration():
 )
 def test_row_stores_warnings(fields):
     assert_round_trip(replace(RECORD, **fields))
+
+
+@pytest.mark.parametrize(
+    "fields", [{"presumed": True}, {"ring": 1 << 40}, {"lease": LEASE, "ring": 12}]
+)
+def test_row_stores_details_of_a_holder(fields):
+    assert_round_trip(with_holder(**fields))
 
 
 def test_row_stores_takeover_mark():

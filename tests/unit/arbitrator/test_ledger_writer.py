@@ -265,6 +265,17 @@ def test_reopen_restores_records_before_mark_complete():
     assert harness.error_changes == ["it is damaged", None]
 
 
+def test_failed_write_is_repeated_even_if_it_can_be_read():
+    """After a failed sync, the record may only be in the kernel's cache."""
+    harness = Harness(FakeLedgerStore(write_errors=[CORRUPT]))
+    harness.store.contents = LedgerLoadResult({WEB: make_record(1)})
+
+    assert harness.write(ticket=1) == SUCCESS
+    harness.writer.close()
+
+    assert harness.store.batches == [{WEB: make_record(1)}]
+
+
 def test_failed_open_is_retried_after_interval():
     harness = Harness(FakeLedgerStore(open_errors=[CORRUPT, CORRUPT]))
     assert harness.load_result == LedgerLoadResult(

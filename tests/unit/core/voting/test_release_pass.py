@@ -63,6 +63,15 @@ def test_longer_of_quorum_and_ha_wait_is_reported():
     assert [blocker.until for blocker in run_pass(scene)] == [None]
 
 
+def test_ha_wait_is_reported_if_neither_wait_has_an_end():
+    """Otherwise, the operator would not be offered the takeover."""
+    scene = make_survivor_scene(ha_guests=True, algorithm=Algorithm.TWO_NODE_LMS)
+    scene.lose_holder(2)
+
+    assert scene.rules.find_blocker(2).until is None
+    assert run_pass(scene) == [scene.ha_rules.find_blocker(2, WINNERS)]
+
+
 @pytest.mark.parametrize(
     ("heard_at", "facts", "is_probed"),
     [(999.5, {}, True), (999.51, {}, False), (990.0, {"last_activity_at": -inf}, False)],

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.samples.ledgers import NODE_1_RECORD, WEB
+from tests.support.samples.ledgers import DB, NODE_1_RECORD, WEB
 from tests.unit.extras.group.fake_etcd import GROUP, URL
 from thirdvote.arbitrator.ledger_file import LedgerError
 from thirdvote.core.settings import GROUP_KEY_FILE
@@ -42,6 +42,10 @@ def overwrite_record(etcd):
     etcd.store.execute(Transaction((), (Put(GROUP.ledger + WEB, b"corrupt"),)))
 
 
+def overwrite_seal(etcd, value):
+    etcd.store.execute(Transaction((), (Put(GROUP.key("changes"), value),)))
+
+
 def test_complete_ledger_is_trusted(ledger, create_ledger):
     reopened = create_ledger()
 
@@ -50,6 +54,20 @@ def test_complete_ledger_is_trusted(ledger, create_ledger):
     assert loaded.records == {WEB: NODE_1_RECORD}
     assert not loaded.incomplete_reason
     assert reopened.record_count == 1
+
+
+def test_new_ledger_is_incomplete_for_the_next_leader_too(create_ledger):
+    first = create_ledger().open()
+    second = create_ledger().open()
+
+    assert first.is_first_start
+    assert first.incomplete_reason == "no earlier votes are on record"
+    assert second.incomplete_reason == first.incomplete_reason
+
+
+def test_leader_never_votes_from_memory(ledger):
+    """The next leader would trust a ledger that lacks the vote."""
+    assert not ledger.defer({DB: NODE_1_RECORD})
 
 
 def test_records_are_discarded_after_restore(ledger, create_ledger, memory_etcd):
@@ -71,6 +89,21 @@ def test_records_are_discarded_after_unsigned_write(ledger, create_ledger, memor
 
     assert loaded.records == {}
     assert "without the group's key" in loaded.incomplete_reason
+
+
+@pytest.mark.parametrize("is_first_ledger_forged", [False, True])
+def test_records_are_discarded_if_the_signature_is_removed(
+    create_ledger, memory_etcd, tmp_path, is_first_ledger_forged
+):
+    (tmp_path / GROUP_KEY_FILE).write_text("ours" * 11)
+    if is_first_ledger_forged:
+        overwrite_seal(memory_etcd, b"1 forged")
+    ledger = create_ledger()
+    ledger.open()
+    ledger.write({WEB: NODE_1_RECORD})
+    overwrite_seal(memory_etcd, b"1")
+
+    assert create_ledger().open().records == {}
 
 
 def test_corrupt_record_is_reported_in_group_without_key(create_ledger, memory_etcd):

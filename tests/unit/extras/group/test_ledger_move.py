@@ -78,6 +78,17 @@ def test_records_move_to_etcd_and_back(fake_etcd, tmp_path):
     assert loaded.already_reported
 
 
+def test_stale_records_do_not_move_to_etcd(fake_etcd, tmp_path):
+    write_local_ledger(tmp_path / LEDGER_FILE, {WEB: NODE_1_RECORD})
+    (tmp_path / "ledger.generation").unlink()
+    _, ledger = become_leader(fake_etcd, tmp_path)
+
+    loaded = ledger.open()
+
+    assert loaded.records == {}
+    assert loaded.incomplete_reason
+
+
 def test_records_are_discarded_if_two_ledgers_exist(fake_etcd, tmp_path):
     """Either ledger may lack the other's latest votes, as after an interrupted move."""
     _, ledger = become_leader(fake_etcd, tmp_path)
