@@ -241,8 +241,10 @@ class LedgerFile:
             return self._translate_errors(self._open)
         except LedgerError as error:
             self._close_connection()
-            self._record_wal_checkpoint()
             error.recovered = self._try_read_only()
+            # A copy of a running ledger would otherwise pass for one that was closed and moved.
+            if error.recovered is None or not error.recovered.is_stale:
+                self._record_wal_checkpoint()
             raise
 
     def write(self, batch: Batch) -> None:

@@ -313,6 +313,17 @@ def test_failed_open_tells_a_merged_wal_from_a_removed_one(path, is_wal_removed)
     assert load(path).is_stale is is_wal_removed
 
 
+def test_failed_open_does_not_make_a_live_copy_look_moved(path, monkeypatch):
+    """The arbitrator may have granted more votes after the copy was made."""
+    monkeypatch.setattr(ledger_file, "detect_memory_storage", lambda directory: None)
+    create_ledger_file(path)
+    run_and_crash(path, "pass")
+    replace_with_copy(path)
+
+    assert not fail_to_open(path).is_moved
+    assert not load(path).is_moved
+
+
 def test_wal_of_another_ledger_is_ignored(path):
     create_ledger_file(path)
     run_and_crash(path, "ledger.write({DB: make_record(4)})")
