@@ -629,6 +629,15 @@ def test_health_check_restores_generation_unless_abandoned(path):
         assert read_generation(generation_path) == Generation(1, closed=False)
 
 
+def test_deleted_record_does_not_cover_a_later_grant(path):
+    with open_ledger(path) as (ledger, _):
+        ledger.write({WEB: LONE})
+        ledger.write({WEB: None})
+        assert ledger.defer({WEB: LONE})
+
+    assert load(path).is_stale
+
+
 def test_abandoned_ledger_is_trusted_again_after_a_write(path):
     create_ledger_file(path)
     with open_ledger(path) as (ledger, _):
