@@ -748,4 +748,14 @@ REGRESSION_SCHEDULES = {
         ),
         until=70.395,
     ),
+    "daemon hangs behind a slow link, then the nodes split": Schedule(
+        seed=1,
+        setup=Setup(),
+        faults=(
+            Delay(at=2.0, host=0, other=2, seconds=0.1),
+            HangDaemon(at=30.0, node=2, seconds=300.0),
+            Split(at=31.0, sides=((1,), (2,))),
+        ),
+        until=200.0,
+    ),
 }

@@ -69,7 +69,7 @@ class LivenessProber:
             if node.behind_since is None or not seems_up:
                 continue
             is_first_probe = node.vote_info_sent_at < node.behind_since
-            if is_first_probe or now >= node.vote_info_sent_at + LAGGING_PROBE_INTERVAL_S:
+            if is_first_probe or now >= _get_next_lagging_probe(node):
                 self._context.outbox.probe(node)
 
     def check_tcp_acks(self, blocking_nodes: Collection[NodeId]) -> None:
@@ -143,8 +143,17 @@ def get_probe_deadlines(node: Node) -> list[float]:
         deadlines.append(node.unanswered_since + node.probe_timeout)
     deadlines.append(node.vote_info_sent_at + node.probe_timeout)
     if node.behind_since is not None:
-        deadlines.append(node.vote_info_sent_at + LAGGING_PROBE_INTERVAL_S)
+        deadlines.append(_get_next_lagging_probe(node))
     return deadlines
+
+
+def _get_next_lagging_probe(node: Node) -> float:
+    """Return when to probe a node again that still reports an old ring."""
+    interval_s = LAGGING_PROBE_INTERVAL_S
+    if node.unanswered_since is not None:
+        # Each probe postpones the TCP ACK check, without which the node is never released.
+        interval_s = max(interval_s, 2 * node.probe_timeout)
+    return node.vote_info_sent_at + interval_s
 
 
 def get_echo_deadline(node: Node) -> float | None:
