@@ -33,7 +33,9 @@ def describe_mutants(mutated_source: str) -> dict[str, str]:
     descriptions = {}
     counts = Counter[str]()
     for node in ast.walk(ast.parse(mutated_source)):
-        if not isinstance(node, ast.FunctionDef) or not (match := COPY_NAME.fullmatch(node.name)):
+        if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+            continue
+        if not (match := COPY_NAME.fullmatch(node.name)):
             continue
         function = match["function"].replace("ǁ", ".")
         lines = ast.unparse(node).replace(node.name, "", 1).splitlines()
