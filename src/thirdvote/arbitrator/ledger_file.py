@@ -26,10 +26,10 @@ The generation is stored twice: in the database, and with the word "open" or "cl
 A ledger that cannot be written would go out of date without showing it. It is therefore *abandoned*
 as soon as it would be wrong about who has the vote, or for how long: `ledger.generation` is
 deleted, which needs no space on most file systems. The next start would then distrust every record,
-so it is safe to vote from memory. The next successful write brings the records up to date, and
-restores the generation file.
+and wait as if the ledger were lost, so votes can be given from memory. The next successful write
+brings the records up to date, and restores the generation file.
 
-An unusable file is never deleted or overwritten, because an administrator may want to inspect it.
+A file that cannot be opened is left as it is, because an administrator may want to inspect it.
 """
 
 from __future__ import annotations
@@ -277,7 +277,7 @@ class LedgerFile:
     def check_writable(self) -> None:
         """Raise an error if the file was removed or changed, or its disk is read-only or full.
 
-        This writes nothing unless space is low or the generation file is missing.
+        This writes nothing while the files are intact and there is enough space.
         """
         self._translate_errors(self._check_writable)
 
