@@ -262,8 +262,7 @@ def slow_disk(harness, seconds):
 def full_disk(harness, seconds):
     """Fill the disk while a new cluster connects.
 
-    The vote waits for free space unless the ledger file has some left. The records themselves are
-    checked in tests/e2e/test_ledger_votes.py.
+    The arbitrator votes from memory. tests/e2e/test_ledger_votes.py checks the records.
     """
     assert harness.arbitrator.data.is_mount(), "it would be the disk of this machine"
     filler = harness.arbitrator.data / "filler"
