@@ -17,7 +17,7 @@ from tests.e2e.lab.faults import cut_paths_to_arbitrator, kill_daemon, power_cut
 from tests.e2e.lab.scene import Scene
 from tests.e2e.lab.settings import QUICK_TOKEN_MS, Settings
 from tests.support.waiting import pause_after_poll
-from thirdvote.explain.incidents import MAX_EVENT_DELAY_S, RECONNECT_GRACE_S, SETTLE_TIME_S
+from thirdvote.explain.history.incidents import MAX_EVENT_DELAY_S, RECONNECT_GRACE_S, SETTLE_TIME_S
 
 pytestmark = pytest.mark.slow
 

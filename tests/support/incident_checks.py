@@ -1,6 +1,6 @@
 """Check the incidents that are built from sample events or from simulated ones."""
 
-from thirdvote.explain.incidents import build_incidents
+from thirdvote.explain.history.incidents import build_incidents
 
 NODE_NAMES = {1: "pve1", 2: "pve2"}
 # When the incidents are built, in seconds since the first event.

@@ -41,7 +41,7 @@ from thirdvote.dashboard.store_file import (
     to_api_event,
 )
 from thirdvote.errors import UserError
-from thirdvote.explain.incidents import Incident, build_incidents, merge_recurrences
+from thirdvote.explain.history.incidents import Incident, build_incidents, merge_recurrences
 
 T = TypeVar("T")
 

@@ -30,7 +30,7 @@ from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.node_names import names_by_id
 from thirdvote.errors import UserError
 from thirdvote.explain.cluster_health import configured_nodes
-from thirdvote.explain.incidents import INCIDENT_EVENTS
+from thirdvote.explain.history.incidents import INCIDENT_EVENTS
 from thirdvote.explain.reasons import render_event
 from thirdvote.types import LogLevel
 

@@ -30,7 +30,7 @@ from thirdvote.dashboard.context import DashboardContext
 from thirdvote.dashboard.event_counters import EventCounters
 from thirdvote.dashboard.live_state import LiveState
 from thirdvote.dashboard.store_file import ClusterRecord, ReadCursor
-from thirdvote.explain.incidents import build_incidents
+from thirdvote.explain.history.incidents import build_incidents
 
 
 def stored_clusters(file):

@@ -9,8 +9,8 @@ from tests.support.incident_checks import BUILT_AT_S, NODE_NAMES, assert_nothing
 from tests.support.samples.clusters import build_log_event
 from thirdvote.core.model.event_details import DisconnectKind, EventDetails, from_legacy_text
 from thirdvote.core.model.events import EventKind
-from thirdvote.explain.incident_texts import format_entry
-from thirdvote.explain.incidents import IncidentKind, TimelineEntry, build_incidents
+from thirdvote.explain.history.incidents import IncidentKind, TimelineEntry, build_incidents
+from thirdvote.explain.history.texts import format_entry
 
 BOTH = (1, 2)
 

@@ -15,7 +15,7 @@ from thirdvote.explain.cluster_health import (
     assess_offline_cluster,
     needs_attention,
 )
-from thirdvote.explain.incidents import build_incidents
+from thirdvote.explain.history.incidents import build_incidents
 from thirdvote.types import LogLevel, NodeId
 
 BOTH = (1, 2)

@@ -12,8 +12,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from math import inf
 
-from thirdvote.explain.incident_texts import MAX_FAILOVER_S
-from thirdvote.explain.incidents import (
+from thirdvote.explain.history.incidents import (
     CAUSES,
     INTERVENTIONS,
     LOSSES,
@@ -23,6 +22,7 @@ from thirdvote.explain.incidents import (
     IncidentKind,
     TimelineEntry,
 )
+from thirdvote.explain.history.texts import MAX_FAILOVER_S
 
 
 @dataclass(slots=True)

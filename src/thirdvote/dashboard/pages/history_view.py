@@ -25,12 +25,12 @@ from thirdvote.dashboard.pages.timeline import Lane, LaneState, LastSeen, Span, 
 from thirdvote.dashboard.pages.window import TimeWindow
 from thirdvote.dashboard.store_file import DAY_S, HistoryGap
 from thirdvote.explain.cluster_health import list_nodes_by_id
-from thirdvote.explain.incident_texts import (
+from thirdvote.explain.history.incidents import INTERVENTIONS, IncidentKind, TimelineEntry
+from thirdvote.explain.history.texts import (
     IMMEDIATE_THRESHOLD_S,
     format_entry,
     format_title,
 )
-from thirdvote.explain.incidents import INTERVENTIONS, IncidentKind, TimelineEntry
 
 # The number of bars in the cluster list. Each covers 24 hours, and the last one ends now.
 DAY_BARS = 7

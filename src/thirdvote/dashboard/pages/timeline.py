@@ -29,7 +29,7 @@ from thirdvote.dashboard.pages.episodes import (
     find_shutdowns,
 )
 from thirdvote.dashboard.store_file import ClusterRecord, HistoryGap
-from thirdvote.explain.incidents import (
+from thirdvote.explain.history.incidents import (
     INCIDENT_EVENTS,
     RESTART_EVENTS,
     SETTLE_TIME_S,

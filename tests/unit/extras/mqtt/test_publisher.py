@@ -26,7 +26,7 @@ from thirdvote.api.shapes import Absent, Certificates, ClusterView, OwnCertifica
 from thirdvote.core.settings.invalid_setting import WrongSetting
 from thirdvote.errors import UserError
 from thirdvote.explain.cluster_health import assess_cluster, assess_offline_cluster
-from thirdvote.explain.incidents import Incident, IncidentKind, TimelineEntry
+from thirdvote.explain.history.incidents import Incident, IncidentKind, TimelineEntry
 from thirdvote.extras.mqtt import publisher
 from thirdvote.extras.mqtt.messages import (
     ARBITRATOR_ID,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from thirdvote.core.model.node_names import NodeNames, format_node, join_words
-from thirdvote.explain.incidents import IncidentKind, TimelineEntry
+from thirdvote.explain.history.incidents import IncidentKind, TimelineEntry
 
 _SINGULAR_PLURAL_TEXTS: dict[IncidentKind, tuple[str, str]] = {
     IncidentKind.LOST: (
