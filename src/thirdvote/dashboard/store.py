@@ -29,19 +29,19 @@ from thirdvote.common.storage.private_file import open_private
 from thirdvote.core.model.events import LogEvent, event_from_json
 from thirdvote.dashboard.store_file import (
     DAY_S,
-    RECORD_EVENTS,
-    ClusterRecord,
     EventQuery,
     HistoryGap,
     ReadCursor,
     RoundTripSample,
+    StoredHistory,
     StoreFile,
     latest_round_trips,
     parse_timestamp,
     to_api_event,
 )
 from thirdvote.errors import UserError
-from thirdvote.explain.history.incidents import Incident, build_incidents, merge_recurrences
+from thirdvote.explain.history.incidents import Incident, list_all_incidents, merge_recurrences
+from thirdvote.explain.history.record import RECORD_EVENTS
 
 T = TypeVar("T")
 
@@ -122,21 +122,20 @@ class Store:
 
     async def incidents(self, cluster: str, since: float) -> tuple[Incident, ...]:
         """Return the cluster's incidents that had not ended before `since`, oldest first."""
-        events = await self.incident_events(cluster)
-        all_incidents = await asyncio.to_thread(build_incidents, events, time.time())
+        stored = await self.read_history(cluster)
+        now = time.time()
+        all_incidents = await asyncio.to_thread(
+            lambda: list_all_incidents(stored.build_record(now))
+        )
         return tuple(
             incident
             for incident in merge_recurrences(all_incidents)
             if incident.ended is None or incident.ended >= since
         )
 
-    async def incident_events(self, cluster: str) -> tuple[LogEvent, ...]:
-        """Return the events from which the cluster's incidents are derived, oldest first."""
-        return await self._with_file(lambda file: file.incident_events(cluster))
-
-    async def read_record(self, cluster: str) -> ClusterRecord:
-        """Return the cluster's record. A gap that is not stored yet has no end."""
-        return await self._with_file(partial(self._read_record, cluster))
+    async def read_history(self, cluster: str) -> StoredHistory:
+        """Return the cluster's events and gaps. A gap that is not stored yet has no end."""
+        return await self._with_file(partial(self._read_history, cluster))
 
     def get_revision(self, cluster: str) -> int:
         """Return a number that grows whenever something is added to the cluster's record."""
@@ -165,12 +164,12 @@ class Store:
     async def _run_in_worker(self, operation: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._executor, operation)
 
-    def _read_record(self, cluster: str, file: StoreFile) -> ClusterRecord:
-        record = file.read_record(cluster)
+    def _read_history(self, cluster: str, file: StoreFile) -> StoredHistory:
+        stored = file.read_history(cluster)
         gap = self._pending_gap
         if gap is None:
-            return record
-        return replace(record, gaps=(*record.gaps, replace(gap, until=inf)))
+            return stored
+        return replace(stored, gaps=(*stored.gaps, replace(gap, until=inf)))
 
     def _add(
         self, events: Sequence[Mapping[str, Any]], gaps: Sequence[HistoryGap], cursor: ReadCursor

@@ -18,7 +18,7 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from itertools import groupby, pairwise
+from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
 
@@ -30,7 +30,8 @@ from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.node_names import names_by_id
 from thirdvote.errors import UserError
 from thirdvote.explain.cluster_health import configured_nodes
-from thirdvote.explain.history.incidents import INCIDENT_EVENTS
+from thirdvote.explain.history.record import RECORD_EVENTS, build_record
+from thirdvote.explain.history.states import Record
 from thirdvote.explain.reasons import render_event
 from thirdvote.types import LogLevel
 
@@ -38,11 +39,6 @@ DAY_S = 86_400.0
 
 # The newest gaps are retained. A start after a long downtime adds at most one.
 MAX_GAPS = 1_000
-
-# The events in a `ClusterRecord`.
-RECORD_EVENTS = INCIDENT_EVENTS | {EventKind.OPERATOR}
-
-CRASH_TEXT = "the arbitrator was killed, or its host failed, at some time in this period"
 
 DEFAULT_PAGE_SIZE = 100
 MAX_PAGE_SIZE = 1_000
@@ -212,12 +208,17 @@ class HistoryGap:
 
 
 @dataclass(frozen=True, slots=True)
-class ClusterRecord:
+class StoredHistory:
     """Everything that is stored about a cluster's incidents, and what may be missing from it."""
 
     # Oldest first.
     events: Sequence[LogEvent]
     gaps: Sequence[HistoryGap] = ()
+    # Times at which the arbitrator ran, according to the round trips.
+    signs_of_life: Sequence[float] = ()
+
+    def build_record(self, now: float) -> Record:
+        return build_record(self.events, now, [gap.since for gap in self.gaps], self.signs_of_life)
 
 
 class StoreFile(HistoryFile):
@@ -463,24 +464,14 @@ class StoreFile(HistoryFile):
             for event in events
         ]
 
-    def incident_events(self, cluster: str) -> tuple[LogEvent, ...]:
-        """Return the cluster's and the arbitrator's incident-related events, oldest first."""
+    def read_history(self, cluster: str) -> StoredHistory:
+        """Return the events of a cluster and of the arbitrator from which a record is built."""
         values = (" ".join(f" {name} " for name in RECORD_EVENTS), cluster)
-        return tuple(
-            row_to_event(row) for row in self._database.execute(_INCIDENT_EVENTS_SQL, values)
-        )
-
-    def read_record(self, cluster: str) -> ClusterRecord:
-        """Return the cluster's record, with a gap for each crash of the arbitrator."""
-        events = self.incident_events(cluster)
+        events = [row_to_event(row) for row in self._database.execute(_INCIDENT_EVENTS_SQL, values)]
         gaps = [HistoryGap(*row) for row in self._database.execute("SELECT * FROM gaps")]
-        for previous, event in pairwise(
-            event for event in events if event.event in INCIDENT_EVENTS
-        ):
-            if event.event == EventKind.STARTED and previous.event != EventKind.STOPPED:
-                alive_at = max(previous.at, self._find_last_sample_time(event.at))
-                gaps.append(HistoryGap(min(alive_at, event.at), event.at, CRASH_TEXT))
-        return ClusterRecord(events, gaps)
+        # Earlier releases did not store their last sign of life before a crash in an event.
+        starts = (event.at for event in events if event.event == EventKind.STARTED)
+        return StoredHistory(events, gaps, [self._find_last_sample_time(at) for at in starts])
 
     def _find_last_sample_time(self, before: float) -> float:
         """Return the start of the last bucket of round trips that ended before a time, or 0."""

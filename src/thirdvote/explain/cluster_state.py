@@ -119,6 +119,9 @@ def rank_node_causes(node: KnownNode, *, is_reachable: bool) -> tuple[OutageCaus
     """Return `rank_causes` for a node from the arbitrator's status."""
     # A newer arbitrator may report a kind of disconnect that this version does not know.
     ending = next((kind for kind in DisconnectKind if kind == node.ending), None)
+    if ending is DisconnectKind.STOPPED and not node.stopped_cleanly and not is_reachable:
+        # The node has run since its daemon was stopped, so that stop explains nothing.
+        ending = None
     return rank_causes(ending, is_reachable=is_reachable, has_returned=node.returned)
 
 
@@ -318,10 +321,20 @@ class LastKnownCluster:
                 for other in self.nodes.values():
                     other.set_in_ring(False, now)
         else:
-            node.ring = frozenset(details.members)
-            self.configured = frozenset((*details.members, *details.configured))
-            # Start a record for each configured node that has none yet.
-            self.nodes = {other: LastKnownNode() for other in self.configured} | self.nodes
+            members = frozenset[int](details.members)
+            # A change of the node's heuristics has no members.
+            if members:
+                self.on_ring(node_id, members, members.union(details.configured), now)
+        self._update_reachability(now)
+
+    def on_ring(
+        self, node_id: int, members: frozenset[int], configured: frozenset[int], now: float
+    ) -> None:
+        """Record that a node is connected, and can reach `members`."""
+        self.configured = configured
+        for other in (configured | members | {node_id}) - self.nodes.keys():
+            self.nodes[other] = LastKnownNode()
+        self.nodes[node_id] = LastKnownNode(self.nodes[node_id].host, ring=members)
         self._update_reachability(now)
 
     def list_disconnected(self, now: float) -> tuple[KnownNode, ...]:
@@ -374,6 +387,10 @@ class LastKnownCluster:
         for node_id, node in self.nodes.items():
             if node.is_connected:
                 continue
+            has_dropped_out = node.is_in_ring and node_id not in reachable
+            if has_dropped_out and was_running(node.to_known_node(node_id, now)):
+                # The end of its connection was too long ago to explain this.
+                node.ending = None
             node.set_in_ring(node_id in reachable, now)
             if node_id in reachable:
                 node.reachable_since = min(node.reachable_since, now)

@@ -14,6 +14,7 @@ from typing import Any
 from argon2 import PasswordHasher
 from starlette.testclient import TestClient
 
+from tests.support.incident_checks import build_incidents
 from tests.support.ports import free_port
 from tests.support.samples.clusters import (
     build_cluster,
@@ -29,8 +30,7 @@ from thirdvote.dashboard import listener
 from thirdvote.dashboard.context import DashboardContext
 from thirdvote.dashboard.event_counters import EventCounters
 from thirdvote.dashboard.live_state import LiveState
-from thirdvote.dashboard.store_file import ClusterRecord, ReadCursor
-from thirdvote.explain.history.incidents import build_incidents
+from thirdvote.dashboard.store_file import ReadCursor, StoredHistory
 
 
 def stored_clusters(file):
@@ -103,16 +103,11 @@ class FakeHistoryStore:
         )
 
     async def incidents(self, cluster, since):
-        return build_incidents(
-            self.happened,
-            max((event.at for event in self.happened), default=0.0) + 60,
-        )
+        now = max((event.at for event in self.happened), default=0.0) + 60
+        return build_incidents(self.happened, now)
 
-    async def incident_events(self, cluster):
-        return self.happened
-
-    async def read_record(self, cluster):
-        return ClusterRecord(await self.incident_events(cluster))
+    async def read_history(self, cluster):
+        return StoredHistory(self.happened)
 
     def get_revision(self, cluster):
         return len(self.happened)

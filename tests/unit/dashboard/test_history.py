@@ -164,8 +164,8 @@ async def test_shutdown_that_costs_quorum_is_an_incident(load):
 
     history = await load(script.start(ago(2.25), 2).events)
 
-    assert history.longest_without_quorum_s == pytest.approx(6 * HOUR_S, abs=2)
-    assert history.days.count(Health.BAD) == len(history.episodes) == 1
+    assert history.longest_without_quorum == "6 h"
+    assert history.days.count(Health.BAD) == len(history.incidents) == 1
     assert state_at(history, 1, ago(2.4)) is LaneState.NO_QUORUM
 
 
@@ -181,14 +181,14 @@ async def test_long_wait_after_planned_start_is_an_incident(load, wait_s, today)
 async def test_split_from_boot_on_is_not_planned(load, alone_s, count):
     script = EventScript(ago(9)).shut_down(ago(3), 2).add(ago(2), "joined", 2)
     history = await load(script.split(ago(2), alone_s).events)
-    assert [episode.length_s(NOW) for episode in history.episodes] == [alone_s] * count
+    assert [incident.ended - incident.began for incident in history.incidents] == [alone_s] * count
 
 
 async def test_outage_lasts_while_returned_node_has_no_quorum(load):
     script = EventScript(ago(9)).add(ago(2.5), "left", 1).add(ago(2.5), "left", 2)
     script.running.clear()
     history = await load(script.start(ago(2.4), 1, quorate=False).events, NODE_2_AWAY)
-    assert len(history.episodes) == 1
+    assert len(history.incidents) == 1
     assert history.days[4:] == (Health.BAD,) * 3
 
 
@@ -313,7 +313,7 @@ async def test_cache_lasts_until_the_next_event(tmp_path, store, monkeypatch, is
 
 def test_unreadable_history_claims_nothing(tmp_path):
     class FakeUnreadableStore(FakeHistoryStore):
-        async def read_record(self, cluster):
+        async def read_history(self, cluster):
             raise UserError("the file is locked", "unlock it")
 
     page = make_browser(tmp_path, FakeUnreadableStore()).get("/history").text

@@ -5,11 +5,17 @@ from random import Random
 import pytest
 
 from tests.support.hypothesis_examples import scale_examples
-from tests.support.incident_checks import BUILT_AT_S, NODE_NAMES, assert_nothing_is_rewritten
+from tests.support.incident_checks import (
+    BUILT_AT_S,
+    NODE_NAMES,
+    build_incidents,
+    build_incidents_after_each,
+)
 from tests.support.samples.clusters import build_log_event
 from thirdvote.core.model.event_details import DisconnectKind, EventDetails, from_legacy_text
 from thirdvote.core.model.events import EventKind
-from thirdvote.explain.history.incidents import IncidentKind, TimelineEntry, build_incidents
+from thirdvote.core.model.reasons import Reason, ReasonCode
+from thirdvote.explain.history.incidents import IncidentKind, TimelineEntry
 from thirdvote.explain.history.texts import format_entry
 
 BOTH = (1, 2)
@@ -24,8 +30,9 @@ def left(at, node, kind=DisconnectKind.SILENT, silent_s=0.0):
     return build_log_event(at, EventKind.LEFT, node, details)
 
 
-def ring(at, node, members, configured=BOTH):
-    details = EventDetails(members=members, configured=configured)
+def ring(at, node, members, configured=BOTH, ring_id="1.5"):
+    reason = Reason(ReasonCode.RING, members, detail=ring_id)
+    details = EventDetails(members=members, configured=configured, reason=reason)
     return build_log_event(at, EventKind.CHANGED, node, details)
 
 
@@ -53,7 +60,7 @@ def test_failover_wording_depends_on_outage_length(seconds, line):
     ("times", "ordinal"), [(2, "2nd"), (3, "3rd"), (11, "11th"), (21, "21st"), (112, "112th")]
 )
 def test_repetition_count_includes_first_occurrence(times, ordinal):
-    entry = TimelineEntry(0.0, IncidentKind.RECURRED, (), count=times)
+    entry = TimelineEntry(0.0, IncidentKind.RECURRED, (), occurrences=times)
     assert (
         format_entry(entry, NODE_NAMES) == f"the same thing happened again, for the {ordinal} time"
     )
@@ -87,9 +94,9 @@ def random_events(rng):
                         yield quorum(at, other, quorate=True)
 
 
-def test_timeline_is_append_only():
+def test_contradictory_events_give_an_ordered_timeline():
     for seed in range(scale_examples(300)):
-        assert_nothing_is_rewritten([*random_events(Random(seed))])
+        build_incidents_after_each([*random_events(Random(seed))])
 
 
 @pytest.mark.parametrize(("offline_s", "entry_count"), [(1.0, 0), (8.0, 2)])

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests.support.incident_checks import build_incidents
 from tests.support.samples.clusters import build_cluster, build_node, build_split_cluster
 from thirdvote.api.shapes import Absent, Health, KnownNode, ProblemKind
 from thirdvote.common.history.replay import replay_events
@@ -15,7 +16,6 @@ from thirdvote.explain.cluster_health import (
     assess_offline_cluster,
     needs_attention,
 )
-from thirdvote.explain.history.incidents import build_incidents
 from thirdvote.types import LogLevel, NodeId
 
 BOTH = (1, 2)
@@ -222,7 +222,7 @@ NOTABLE = UNPLANNED | {
 @pytest.mark.parametrize("name", ROUTINE)
 def test_planned_night_is_no_incident(name):
     events, now = ROUTINE[name]
-    (incident,) = build_incidents([*START, *events], now, include_pending=True)
+    (incident,) = build_incidents([*START, *events], now)
     assert incident.is_routine(may_be_off=(2,))
     assert not incident.is_routine(may_be_off=(1,))
     # Otherwise, a new leader would announce the end of an alert that was never sent.
@@ -232,5 +232,5 @@ def test_planned_night_is_no_incident(name):
 @pytest.mark.parametrize("name", NOTABLE)
 def test_other_absence_is_an_incident(name):
     events, now = NOTABLE[name]
-    (incident,) = build_incidents([*START, *events], now, include_pending=True)
+    (incident,) = build_incidents([*START, *events], now)
     assert not incident.is_routine(may_be_off=(2,))

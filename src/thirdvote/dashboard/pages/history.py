@@ -14,19 +14,19 @@ from typing import NamedTuple
 from thirdvote.api.shapes import ClusterView
 from thirdvote.dashboard.context import DashboardContext
 from thirdvote.dashboard.pages.history_view import ClusterHistory, find_connect_times
-from thirdvote.dashboard.pages.timeline import MAX_WAIT_AFTER_START_S, Timeline, build_timeline
+from thirdvote.dashboard.pages.timeline import Timeline, build_timeline
 from thirdvote.dashboard.pages.window import parse_window
-from thirdvote.dashboard.store_file import DAY_S, ClusterRecord, parse_timestamp
+from thirdvote.dashboard.store_file import DAY_S, StoredHistory, parse_timestamp
 from thirdvote.errors import UserError
 from thirdvote.explain.cluster_health import list_nodes_by_id
-from thirdvote.explain.cluster_state import MAX_DAEMON_START_S, MAX_SHUTDOWN_S
+from thirdvote.explain.cluster_state import MAX_SHUTDOWN_S
 
 # Old events are deleted this often.
 CACHE_TTL_S = 3_600.0
 
 # For this long after the last event, an ongoing incident can change through time alone. For
 # example, a stopped daemon no longer counts as a shutdown. Its timeline is cached only briefly.
-UNSETTLED_S = max(MAX_SHUTDOWN_S, MAX_DAEMON_START_S, MAX_WAIT_AFTER_START_S)
+UNSETTLED_S = MAX_SHUTDOWN_S
 UNSETTLED_CACHE_TTL_S = 5.0
 
 # Enough for a page of the cluster list.
@@ -66,7 +66,7 @@ class HistoryLoader:
         try:
             timeline = await self._load_timeline(view)
         except UserError:
-            timeline = build_timeline(ClusterRecord(()), time.time(), is_fully_connected=False)
+            timeline = build_timeline(StoredHistory(()), time.time())
             return replace(self._select(view, timeline, query or {}), is_readable=False)
         return self._select(view, timeline, query or {})
 
@@ -115,19 +115,17 @@ class HistoryLoader:
             return cached
         # Take the key first, so that an event during the computation invalidates the result.
         key = self._get_key(view)
-        record = await self._context.history.read_record(view.name)
+        stored = await self._context.history.read_history(view.name)
         now = time.time()
         is_fully_connected = _is_fully_connected(view)
-        timeline = await asyncio.to_thread(
-            build_timeline, record, now, is_fully_connected=is_fully_connected
-        )
+        timeline = await asyncio.to_thread(build_timeline, stored, now)
         if timeline.known_since is None and is_fully_connected:
-            # A healthy cluster has no events, and its old ones expire.
+            # A healthy cluster has no new events, and earlier releases deleted all its old ones.
             expired_at = now - self._context.settings.history_days * DAY_S
             known_since = max(expired_at, *find_connect_times(view).values())
             timeline = replace(timeline, known_since=known_since)
 
-        is_recent = bool(record.events) and now <= record.events[-1].at + UNSETTLED_S
+        is_recent = bool(stored.events) and now <= stored.events[-1].at + UNSETTLED_S
         ttl_s = UNSETTLED_CACHE_TTL_S if is_recent and not is_fully_connected else CACHE_TTL_S
         self._cache.pop(view.name, None)
         self._cache[view.name] = _CacheEntry(key, now, ttl_s, timeline)

@@ -67,8 +67,8 @@ class HistoryPages:
         later = window.until + timedelta(hours=window.hours)
         url = partial(_history_url, name, hours=window.hours, until=until)
         more_url = None
-        if len(history.episodes) > MAX_LISTED_INCIDENTS:
-            more_url = url(until=format_iso_ms(history.episodes[MAX_LISTED_INCIDENTS].since + 1))
+        if len(history.incidents) > MAX_LISTED_INCIDENTS:
+            more_url = url(until=format_iso_ms(history.incidents[MAX_LISTED_INCIDENTS].began + 1))
         query = EventQuery(name, until=until, limit=MAX_LISTED_EVENTS)
         return self._render(
             request,

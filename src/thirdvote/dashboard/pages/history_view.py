@@ -5,14 +5,14 @@ This module does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cached_property
 from math import inf
+from typing import NamedTuple
 
 from thirdvote.api.shapes import ClusterView, Health
-from thirdvote.common.system.formatting import format_duration
 from thirdvote.core.model.node_names import (
     NodeNames,
     format_count,
@@ -20,15 +20,23 @@ from thirdvote.core.model.node_names import (
     join_words,
     names_by_id,
 )
-from thirdvote.dashboard.pages.episodes import Episode, Period, Shutdown
-from thirdvote.dashboard.pages.timeline import Lane, LaneState, LastSeen, Span, Timeline
+from thirdvote.dashboard.pages.timeline import Lane, LaneState, Span, Timeline
 from thirdvote.dashboard.pages.window import TimeWindow
 from thirdvote.dashboard.store_file import DAY_S, HistoryGap
 from thirdvote.explain.cluster_health import list_nodes_by_id
-from thirdvote.explain.history.incidents import INTERVENTIONS, IncidentKind, TimelineEntry
+from thirdvote.explain.history.incidents import (
+    INTERVENTIONS,
+    QUORUM_LOSSES,
+    Incident,
+    IncidentKind,
+    TimelineEntry,
+)
+from thirdvote.explain.history.states import LastSeen
 from thirdvote.explain.history.texts import (
     IMMEDIATE_THRESHOLD_S,
     format_entry,
+    format_length,
+    format_seconds,
     format_title,
 )
 
@@ -39,9 +47,20 @@ DAY_BARS = 7
 MAX_RESTART_S = 600.0
 
 
+class Period(NamedTuple):
+    """A period in Unix time."""
+
+    since: float
+    until: float
+
+    def overlaps(self, since: float, until: float | None) -> bool:
+        """Return whether another period overlaps this one. It has no end if `until` is None."""
+        return since < self.until and (until is None or until >= self.since)
+
+
 @dataclass(frozen=True, slots=True)
 class IncidentRow:
-    """An episode in words."""
+    """An incident in words."""
 
     anchor: str
     began_at: float
@@ -83,15 +102,15 @@ class ClusterHistory:
     @property
     def last_incident_at(self) -> float | None:
         """When the latest incident ended, or began if it is ongoing. It may precede the window."""
-        if not self.timeline.episodes:
+        if not self.timeline.incidents:
             return None
-        last = self.timeline.episodes[-1]
-        return last.since if last.until == inf else last.until
+        last = self.timeline.incidents[-1]
+        return last.ended or last.began
 
     @property
     def last_failover(self) -> TimelineEntry | None:
         """The latest failover. It may precede the window."""
-        failovers = (episode.find_failover() for episode in reversed(self.timeline.episodes))
+        failovers = (incident.failover for incident in reversed(self.timeline.incidents))
         return next(filter(None, failovers), None)
 
     @cached_property
@@ -101,19 +120,23 @@ class ClusterHistory:
         return Period(self.window.since.timestamp(), until)
 
     @cached_property
-    def episodes(self) -> list[Episode]:
-        episodes = reversed(self.timeline.episodes)
-        return [episode for episode in episodes if episode.overlaps(self._period)]
+    def incidents(self) -> list[Incident]:
+        incidents = reversed(self.timeline.incidents)
+        return [
+            incident
+            for incident in incidents
+            if self._period.overlaps(incident.began, incident.ended)
+        ]
 
     @cached_property
-    def shutdowns(self) -> list[Shutdown]:
+    def shutdowns(self) -> list[TimelineEntry]:
         shutdowns = reversed(self.timeline.shutdowns)
-        return [shutdown for shutdown in shutdowns if shutdown.overlaps(self._period)]
+        return [entry for entry in shutdowns if self._period.overlaps(entry.at, entry.until)]
 
     @cached_property
     def gaps(self) -> list[HistoryGap]:
         gaps = reversed(self.timeline.gaps)
-        return [gap for gap in gaps if Period(gap.since, gap.until).overlaps(self._period)]
+        return [gap for gap in gaps if self._period.overlaps(gap.since, gap.until)]
 
     @property
     def is_recorded(self) -> bool:
@@ -121,12 +144,20 @@ class ClusterHistory:
         return self.known_since is not None and self.known_since < self._period.until
 
     @property
-    def longest_without_quorum_s(self) -> float | None:
-        """The longest time without quorum, or None if no node could report it in an incident."""
-        if any(episode.offline for episode in self.episodes):
-            return None
-        periods = (period for episode in self.episodes for period in episode.without_quorum)
-        return max((period.length_s(self.now) for period in periods), default=0.0)
+    def longest_without_quorum(self) -> str:
+        """The longest time without quorum in any incident, such as "up to 3 min"."""
+        kinds = QUORUM_LOSSES | {IncidentKind.QUORATE}
+        entries = (entry for incident in self.incidents for entry in incident.timeline)
+        longest = self._find_longest(entry for entry in entries if entry.kind in kinds)
+        return format_seconds(0) if longest is None else format_length(longest)
+
+    def _find_longest(self, entries: Iterable[TimelineEntry]) -> TimelineEntry | None:
+        # The timeline may be cached, so the length of an ongoing state is out of date.
+        current = (
+            entry._replace(seconds=max(0.0, self.now - entry.at)) if entry.until == inf else entry
+            for entry in entries
+        )
+        return max(current, key=lambda entry: entry.seconds, default=None)
 
     @property
     def days(self) -> tuple[Health | None, ...]:
@@ -135,13 +166,16 @@ class ClusterHistory:
         return tuple(map(self._assess_day, map(Period, starts, [*starts[1:], inf])))
 
     def _assess_day(self, day: Period) -> Health | None:
-        episodes = [episode for episode in self.episodes if episode.overlaps(day)]
-        if episodes:
-            outages = (outage for episode in episodes for outage in episode.find_outages(self.now))
-            return Health.BAD if any(outage.overlaps(day) for outage in outages) else Health.ODD
+        incidents = [
+            incident for incident in self.incidents if day.overlaps(incident.began, incident.ended)
+        ]
+        if incidents:
+            outages = (outage for incident in incidents for outage in incident.outages)
+            has_outage = any(day.overlaps(outage.at, outage.until) for outage in outages)
+            return Health.BAD if has_outage else Health.ODD
         if self.known_since is None or not self.known_since < day.until <= self.known_until:
             return None
-        is_unknown = any(period.overlaps(day) for period in self._unknown_periods)
+        is_unknown = any(day.overlaps(*period) for period in self._unknown_periods)
         return None if is_unknown else Health.GOOD
 
     @cached_property
@@ -159,9 +193,9 @@ class ClusterHistory:
         """The spans of each node in the window, and then those of the arbitrator (None)."""
         nodes = set(list_nodes_by_id(self.view))
         # A node may have been removed from the cluster since.
-        failures = (failure for episode in self.episodes for failure in episode.failures)
-        for period in (*failures, *self.shutdowns):
-            nodes.update(period.nodes)
+        entries = (entry for incident in self.incidents for entry in incident.timeline)
+        for entry in (*entries, *self.shutdowns):
+            nodes.update(entry.nodes)
         connected_since = find_connect_times(self.view)
         lanes: dict[int | None, list[Span]] = {
             node: self._list_spans(node, connected_since.get(node)) for node in sorted(nodes)
@@ -181,39 +215,39 @@ class ClusterHistory:
 
     def build_rows(self, limit: int) -> list[IncidentRow]:
         """Return the rows of the newest incidents."""
-        return [self._build_row(episode) for episode in self.episodes[:limit]]
+        return [self._build_row(incident) for incident in self.incidents[:limit]]
 
-    def _build_row(self, episode: Episode) -> IncidentRow:
-        length_s = episode.length_s(self.now)
-        has_outage = bool(episode.find_outages(self.now))
-        has_intervention = any(entry.kind in INTERVENTIONS for entry in episode.entries)
+    def _build_row(self, incident: Incident) -> IncidentRow:
+        cause = next(entry for entry in incident.timeline if entry.is_problem)
+        length_s = max(0.0, (incident.ended or self.now) - incident.began)
+        has_outage = bool(incident.outages)
+        has_intervention = any(entry.kind in INTERVENTIONS for entry in incident.timeline)
         return IncidentRow(
-            anchor=f"incident-{episode.since * 1_000:.0f}",
-            began_at=episode.since,
-            is_ongoing=episode.until == inf,
+            anchor=f"incident-{incident.began * 1_000:.0f}",
+            began_at=incident.began,
+            is_ongoing=incident.ended is None,
             health=Health.BAD if has_outage else Health.ODD,
-            title=self._capitalize(format_title(episode.cause, self.names)),
-            outcome=self._capitalize(self._describe_outcome(episode)),
+            title=self._capitalize(format_title(cause, self.names)),
+            outcome=self._capitalize(self._describe_outcome(incident)),
             is_outcome_serious=has_outage or has_intervention,
-            length=_format_length(length_s),
+            length=format_seconds(length_s),
             steps=[
                 (entry.at, self._capitalize(format_entry(entry, self.names)) + ".")
-                for entry in episode.entries
+                for entry in incident.timeline
             ],
         )
 
-    def _describe_outcome(self, episode: Episode) -> str:
-        by_kind = {entry.kind: entry for entry in episode.entries}
+    def _describe_outcome(self, incident: Incident) -> str:
+        by_kind = {entry.kind: entry for entry in incident.timeline}
         if takeover := by_kind.get(IncidentKind.TOOK_OVER):
             return f"takeover on {self.format_nodes(takeover.nodes)}"
         if release := by_kind.get(IncidentKind.RELEASED):
             return f"{self.format_nodes(release.nodes)} was released"
-        if episode.offline:
-            return ""
-        if outages := episode.find_outages(self.now):
-            longest_s = max(outage.length_s(self.now) for outage in outages)
-            return f"no quorum for {_format_length(longest_s)}"
-        failover = episode.find_failover()
+        if longest := self._find_longest(incident.outages):
+            if longest.kind is IncidentKind.QUORUM_UNKNOWN:
+                return f"possibly no quorum for {format_length(longest)}"
+            return f"no quorum for {format_length(longest)}"
+        failover = incident.failover
         if failover is not None and failover.seconds >= IMMEDIATE_THRESHOLD_S:
             return f"failover in {failover.seconds:.0f} s"
         quorate = by_kind.get(IncidentKind.QUORATE)
@@ -225,12 +259,12 @@ class ClusterHistory:
         count = format_count(len(self.shutdowns), "planned shutdown")
         return f"{count} of {self.format_nodes(nodes)}"
 
-    def describe_shutdown(self, shutdown: Shutdown) -> str:
+    def describe_shutdown(self, shutdown: TimelineEntry) -> str:
         if shutdown.until == inf:
-            return f"{self._capitalize(format_entry(shutdown.last_entry, self.names))}."
-        verb = "was" if len(shutdown.nodes) == 1 else "were"
-        subject = f"{self._capitalize(self.format_nodes(shutdown.nodes))} {verb}"
-        return f"{subject} off for {_format_length(shutdown.length_s(self.now))}."
+            return f"{self._capitalize(format_entry(shutdown, self.names))}."
+        node = self._capitalize(self.format_nodes(shutdown.nodes))
+        state = "off" if shutdown.kind is IncidentKind.SHUT_DOWN else "off, or had no daemon,"
+        return f"{node} was {state} for {format_length(shutdown)}."
 
     def format_nodes(self, nodes: Sequence[int]) -> str:
         return join_words(format_node(node, self.names) for node in nodes)
@@ -246,8 +280,3 @@ def find_connect_times(view: ClusterView) -> dict[int, float]:
     seen_at = datetime.fromisoformat(view.seen_at).timestamp()
     nodes = () if view.cluster is None else view.cluster.nodes
     return {node.node: seen_at - node.connected_for_s for node in nodes}
-
-
-def _format_length(seconds: float) -> str:
-    """Format a duration, rounded to minutes unless it is shorter than one."""
-    return format_duration(seconds if seconds < 60 else round(seconds / 60) * 60)

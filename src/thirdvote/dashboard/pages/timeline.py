@@ -1,4 +1,4 @@
-"""Compute a cluster's timeline from its record: episodes, shutdowns, gaps and lanes.
+"""Compute a cluster's timeline from its record: incidents, shutdowns, gaps and lanes.
 
 Every count, row, day bar and chart of the history is a view of one `Timeline`, so they agree.
 
@@ -10,38 +10,35 @@ This module does no I/O.
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right, insort
-from collections import defaultdict
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from enum import StrEnum
 from math import inf
-from operator import attrgetter
 from typing import NamedTuple
 
-from thirdvote.core.model.event_details import DisconnectKind
-from thirdvote.core.model.events import EventKind, LogEvent
-from thirdvote.dashboard.pages.episodes import (
-    Episode,
-    Period,
-    Shutdown,
-    find_episodes,
-    find_shutdowns,
-)
-from thirdvote.dashboard.store_file import ClusterRecord, HistoryGap
+from thirdvote.dashboard.store_file import HistoryGap, StoredHistory
 from thirdvote.explain.history.incidents import (
-    INCIDENT_EVENTS,
-    RESTART_EVENTS,
-    SETTLE_TIME_S,
-    IncidentKind,
+    MAX_FAILOVER_S,
+    Incident,
     TimelineEntry,
-    build_incidents,
+    list_entries,
+    list_incidents,
+    to_clock_times,
 )
-from thirdvote.types import strip_port
+from thirdvote.explain.history.states import (
+    NOT_ABSENT,
+    PLANNED,
+    Arbitrator,
+    LastSeen,
+    Presence,
+    Quorum,
+    Record,
+    State,
+    find_runs,
+)
 
-# After a shutdown of all nodes, the first to start may have to wait for another one. A longer wait
-# than the difference between two boots is an incident.
-MAX_WAIT_AFTER_START_S = 300.0
+CRASH_TEXT = "the arbitrator was killed, or its host failed, at some time in this period"
 
 
 class LaneState(StrEnum):
@@ -57,7 +54,7 @@ class LaneState(StrEnum):
     DOWN = "down"
 
 
-_OUTAGE_STATES = {LaneState.ONLINE: LaneState.NO_QUORUM, LaneState.FAILED: LaneState.DOWN}
+_ARBITRATOR_STATES = {Arbitrator.RUNNING: LaneState.ONLINE, Arbitrator.STOPPED: LaneState.SHUT_DOWN}
 
 
 class Span(NamedTuple):
@@ -113,148 +110,62 @@ class Lane:
         yield Span(state, since, until)
 
 
-class LastSeen(NamedTuple):
-    """When a node was last heard from before it left, and its address, which may be empty."""
-
-    at: float
-    address: str
-
-
 @dataclass(frozen=True, slots=True)
 class Timeline:
     """All that is known about a cluster's past. Sequences are sorted oldest first."""
 
     # The time of the cluster's oldest event, or None if it has none.
     known_since: float | None
-    episodes: Sequence[Episode]
-    shutdowns: Sequence[Shutdown]
+    incidents: Sequence[Incident]
+    shutdowns: Sequence[TimelineEntry]
     gaps: Sequence[HistoryGap]
     # By node ID. The key None is the arbitrator.
     lanes: Mapping[int | None, Lane]
     last_seen: Mapping[int, LastSeen]
 
 
-def build_timeline(record: ClusterRecord, now: float, *, is_fully_connected: bool) -> Timeline:
-    """Build the timeline. `is_fully_connected` describes the cluster's current state."""
-    gaps = sorted(record.gaps, key=lambda gap: gap.until)
-    incidents = list(build_incidents(record.events, now, include_pending=True))
-    if is_fully_connected and incidents and gaps:
-        last = incidents[-1]
-        if last.ended is None and last.timeline[-1].at <= gaps[-1].until:
-            # The events that ended the incident are missing.
-            incidents[-1] = replace(last, ended=min(gaps[-1].until, now))
-    episodes = [episode for incident in incidents for episode in find_episodes(incident)]
-
-    events = [event for event in record.events if event.event in INCIDENT_EVENTS]
-    for wait in _find_waits(events, gaps):
-        if wait.length_s(now) > MAX_WAIT_AFTER_START_S:
-            _add_wait(episodes, wait)
-    lanes = _trace_connections(events, gaps)
-    for episode in episodes:
-        _mark_episode(lanes, episode, now)
-
-    last_events = {event.node: event for event in events if event.node is not None}
-    times = (_get_time(event) for event in events if event.node is not None)
+def build_timeline(stored: StoredHistory, now: float) -> Timeline:
+    record = stored.build_record(now)
+    entries = list_entries(record)
+    crashes = [
+        HistoryGap(record.to_clock_time(run.since), record.to_clock_time(run.until), CRASH_TEXT)
+        for run in find_runs(record.states, lambda state: state.arbitrator)
+        if run.value in (Arbitrator.CRASHED, Arbitrator.LEADERLESS)
+    ]
     return Timeline(
-        known_since=min(times, default=None),
-        episodes=episodes,
-        shutdowns=[period for incident in incidents for period in find_shutdowns(incident)],
-        gaps=gaps,
-        lanes=dict(lanes),
-        last_seen={
-            node: LastSeen(_get_time(event), strip_port(event.address))
-            for node, event in last_events.items()
-            if event.event == EventKind.LEFT
-        },
+        known_since=record.to_clock_time(record.states[0].at) if record.states else None,
+        incidents=list_incidents(record, entries),
+        shutdowns=[to_clock_times(record, entry) for entry in entries if entry.is_planned],
+        gaps=sorted([*stored.gaps, *crashes], key=lambda gap: gap.until),
+        lanes=_draw_lanes(record),
+        last_seen=record.last_seen,
     )
 
 
-def _get_time(event: LogEvent) -> float:
-    """Return the time of an event or, if it reports a silence, when that began."""
-    return event.at - event.details.silent_s
-
-
-def _find_waits(events: Sequence[LogEvent], gaps: Sequence[HistoryGap]) -> Iterator[Period]:
-    """Yield the periods in which nodes were connected, and all reported having no quorum."""
-    is_quorate: dict[int, bool] = {}
-    since = None
-    for event in events:
-        if event.node is None:
-            is_quorate.clear()
-        elif event.event == EventKind.QUORUM:
-            is_quorate[event.node] = bool(event.details.quorate)
-        elif event.event == EventKind.LEFT:
-            is_quorate.pop(event.node, None)
-        is_waiting = bool(is_quorate) and not any(is_quorate.values())
-        if is_waiting and since is None:
-            since = event.at
-        elif since is not None and not is_waiting:
-            yield _end_at_gap(Period(since, event.at), gaps)
-            since = None
-    if since is not None:
-        yield _end_at_gap(Period(since), gaps)
-
-
-def _end_at_gap(period: Period, gaps: Sequence[HistoryGap]) -> Period:
-    ends = [gap.since for gap in gaps if gap.until > period.since]
-    return Period(period.since, min([period.until, *ends]))
-
-
-def _add_wait(episodes: list[Episode], wait: Period) -> None:
-    """Add a wait for quorum, unless it follows a loss of quorum, which an episode already has."""
-    overlapping = [episode for episode in episodes if episode.overlaps(wait)]
-    known = (period for episode in overlapping for period in episode.without_quorum)
-    if any(period.since < wait.until <= period.until for period in known):
-        return
-    cause = TimelineEntry(wait.since, IncidentKind.WAITING, ())
-    if overlapping:
-        episode = overlapping[0]
-    else:
-        episode = Episode(wait.since, wait.until, cause=cause, entries=[])
-        insort(episodes, episode, key=attrgetter("since"))
-    if wait.since + SETTLE_TIME_S < episode.since:
-        # The episode is a consequence, such as the release that ends the wait.
-        episode.cause = cause
-        episode.since = wait.since
-    episode.until = max(episode.until, wait.until)
-    episode.without_quorum.append(Period(max(wait.since, episode.since), wait.until))
-    insort(episode.entries, cause, key=attrgetter("at"))
-
-
-def _trace_connections(
-    events: Sequence[LogEvent], gaps: Sequence[HistoryGap]
-) -> defaultdict[int | None, Lane]:
-    """Return lanes that show when each node was connected, and when it was shut down."""
-    lanes: defaultdict[int | None, Lane] = defaultdict(Lane)
-    for event in events:
-        if event.event in RESTART_EVENTS or event.event == EventKind.REMOVED:
-            # All connections have ended, without an event for each.
-            for lane in lanes.values():
-                if lane.states[-1] is LaneState.ONLINE:
-                    lane.append(_get_time(event), LaneState.UNKNOWN)
-        elif event.event == EventKind.LEFT:
-            is_clean = event.details.likely_ending is DisconnectKind.STOPPED
-            state = LaneState.SHUT_DOWN if is_clean else LaneState.UNKNOWN
-            lanes[event.node].append(_get_time(event), state)
-        else:
-            lanes[event.node].append(event.at, LaneState.ONLINE)
-        has_stopped = event.event == EventKind.STOPPED
-        lanes[None].append(event.at, LaneState.SHUT_DOWN if has_stopped else LaneState.ONLINE)
-
-    for lane in lanes.values():
-        event_times = [*lane.times, inf]
-        for gap in gaps:
-            # The state may have changed during the gap, so it is unknown until the next event.
-            next_event_at = event_times[bisect_left(event_times, gap.until)]
-            lane.fill(gap.since, next_event_at, LaneState.UNKNOWN)
+def _draw_lanes(record: Record) -> dict[int | None, Lane]:
+    nodes = set[int]().union(*(state.nodes for state in record.states))
+    lanes = {node: Lane() for node in (*nodes, None)}
+    for run in find_runs(record.states, lambda state: state.quorum in (Quorum.NO, Quorum.PARTLY)):
+        is_outage = run.value and run.length_s(record.now) >= MAX_FAILOVER_S
+        for state in run.states:
+            for node, lane in lanes.items():
+                colour = _choose_colour(state, node, is_outage=is_outage)
+                if colour is not lane.states[-1]:
+                    lane.append(record.to_clock_time(state.at), colour)
     return lanes
 
 
-def _mark_episode(lanes: defaultdict[int | None, Lane], episode: Episode, now: float) -> None:
-    for failure in episode.failures:
-        for node_id in failure.nodes:
-            lanes[node_id].fill(failure.since, failure.until, LaneState.FAILED)
-    for outage in episode.find_outages(now):
-        for node, lane in lanes.items():
-            if node is not None:
-                lane.recolour(outage.since, outage.until, _OUTAGE_STATES)
+def _choose_colour(state: State, node: int | None, *, is_outage: bool) -> LaneState:
+    if node is None:
+        return _ARBITRATOR_STATES.get(state.arbitrator, LaneState.UNKNOWN)
+    value = state.nodes.get(node, Presence.UNKNOWN)
+    if value in PLANNED:
+        return LaneState.UNKNOWN if node in state.maybe_back else LaneState.SHUT_DOWN
+    if value not in NOT_ABSENT:
+        return LaneState.DOWN if is_outage and state.quorum is Quorum.NO else LaneState.FAILED
+    if value is Presence.UNKNOWN:
+        return LaneState.UNKNOWN
+    if is_outage:
+        return LaneState.NO_QUORUM if state.quorum is Quorum.NO else LaneState.UNKNOWN
+    has_lost_split = node in state.split and state.quorate and node not in state.quorate
+    return LaneState.FAILED if has_lost_split else LaneState.ONLINE

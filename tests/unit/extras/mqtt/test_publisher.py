@@ -140,7 +140,7 @@ def test_last_incident_is_published():
     )
     lost = TimelineEntry(at=0.0, kind=IncidentKind.LOST, nodes=(2,))
     recovered = TimelineEntry(at=9.0, kind=IncidentKind.QUORATE, nodes=(1,), seconds=9.0)
-    incident = Incident(began=0.0, ended=None, timeline=(lost, recovered), without_quorum_s=9.0)
+    incident = Incident(began=0.0, ended=None, timeline=(lost, recovered))
 
     state = json.loads(build_cluster_state(view, incident))
 
@@ -265,7 +265,7 @@ async def test_last_incident_is_reloaded_after_delay(tmp_path, monkeypatch):
     assert await cache.fetch(view) is None
 
     lost = TimelineEntry(at=0.0, kind=IncidentKind.LOST, nodes=(2,))
-    recorded.append(Incident(began=0.0, ended=None, timeline=(lost,), without_quorum_s=0.0))
+    recorded.append(Incident(began=0.0, ended=None, timeline=(lost,)))
     assert await cache.fetch(view) is None
 
     later = time.monotonic() + publisher.INCIDENT_DELAY_S

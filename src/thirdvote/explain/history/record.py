@@ -1,0 +1,331 @@
+"""Replay a cluster's events into its record, from which every statement about the past is read.
+
+1. The events are cut into *stretches*, wherever some are missing or the cluster was removed.
+   Nothing is carried over from one stretch to the next.
+2. Each event is dated to when it happened, which for a silence is earlier than it was noticed.
+3. `_Replay` feeds them to `LastKnownCluster`, which also explains the present, and keeps the state
+   after each one.
+4. `hindsight` corrects these states. An ongoing incident can therefore still change.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
+from itertools import takewhile
+from math import inf
+from operator import itemgetter
+
+from thirdvote.core.model.events import EventKind, LogEvent
+from thirdvote.explain.cluster_state import (
+    LastKnownCluster,
+    OutageCause,
+    rank_node_causes,
+    was_running,
+)
+from thirdvote.explain.history import hindsight
+from thirdvote.explain.history.states import (
+    SETTLE_TIME_S,
+    Arbitrator,
+    Intervention,
+    LastSeen,
+    NodeState,
+    Presence,
+    Quorum,
+    Record,
+    Report,
+    State,
+)
+from thirdvote.types import strip_port
+
+_NODE_EVENTS = frozenset({EventKind.JOINED, EventKind.LEFT, EventKind.CHANGED, EventKind.QUORUM})
+_RESTART_EVENTS = frozenset({EventKind.STARTED, EventKind.STOPPED})
+
+# The events from which a record is built.
+RECORD_EVENTS = (
+    _NODE_EVENTS | _RESTART_EVENTS | {EventKind.REMOVED, EventKind.OPERATOR, EventKind.HISTORY}
+)
+
+# An event that is this much older than the one before it shows that the clock was set back, as it
+# is when a Raspberry Pi boots. The clocks in a group of arbitrators differ by less.
+MIN_BACKWARD_STEP_S = 60.0
+
+# A node's event or the arbitrator's new state, and when it happened.
+_Change = tuple[float, LogEvent | Arbitrator]
+
+
+def build_record(
+    events: Iterable[LogEvent],
+    now: float,
+    gaps_since: Iterable[float] = (),
+    signs_of_life: Iterable[float] = (),
+) -> Record:
+    """Build the record of one cluster.
+
+    Args:
+        events: The stored events of the cluster and of the arbitrator itself, in order.
+        gaps_since: The times after which events may be missing.
+        signs_of_life: Further times at which the arbitrator ran, which help to date a crash.
+    """
+    ordered, to_clock_time = undo_clock_steps(list(events))
+    alive_at = list(signs_of_life)
+    interventions = []
+    last_events = {}
+    for event in ordered:
+        if event.node is None:
+            if event.event == EventKind.HISTORY and event.details.silent_s:
+                alive_at.append(event.at - event.details.silent_s)
+        elif event.details.action is not None:
+            interventions.append(Intervention(event.at, event.details.action, event.node))
+        elif event.event in _NODE_EVENTS:
+            last_events[event.node] = event
+    alive_at.sort()
+
+    states: list[State] = []
+    for stretch, until in _cut_into_stretches(ordered, gaps_since):
+        replay = _Replay(not_before=states[-1].at if states else -inf)
+        if replayed := replay.run(_date_changes(stretch, alive_at)):
+            hindsight.correct(replayed, min(until, now))
+            states += replayed
+            if until < inf:
+                end = max(until, states[-1].at)
+                states.append(State(end, {}, Quorum.UNKNOWN, Arbitrator.UNKNOWN, reports={}))
+
+    last_seen = {
+        node: LastSeen(to_clock_time(event.at) - event.details.silent_s, strip_port(event.address))
+        for node, event in last_events.items()
+        if event.event == EventKind.LEFT
+    }
+    return Record(now, states, interventions, last_seen, to_clock_time)
+
+
+def undo_clock_steps(events: Sequence[LogEvent]) -> tuple[list[LogEvent], Callable[[float], float]]:
+    """Move all events before a backward step of the clock, so that times are in the real order.
+
+    Return the events, and a function that converts a moved time back to the recorded one.
+    """
+    moved = list(events)
+    # For each step, oldest first: its moved time, and how far the events before it were moved.
+    steps: list[tuple[float, float]] = []
+    shift_s = 0.0
+    for index in reversed(range(len(events) - 1)):
+        event = events[index]
+        following = events[index + 1]
+        if event.at - following.at > MIN_BACKWARD_STEP_S:
+            # The following event may report a silence, which must also begin after the step.
+            resumed_at = following.at - following.details.silent_s
+            steps.insert(0, (resumed_at - shift_s - 0.5, shift_s + event.at - resumed_at + 1))
+            _, shift_s = steps[0]
+        if shift_s:
+            moved[index] = replace(event, at=event.at - shift_s)
+
+    def to_clock_time(moved_at: float) -> float:
+        index = bisect_left(steps, (moved_at,))
+        return moved_at + steps[index][1] if index < len(steps) else moved_at
+
+    return moved, to_clock_time
+
+
+def _cut_into_stretches(
+    events: Iterable[LogEvent], gaps_since: Iterable[float]
+) -> Iterator[tuple[list[LogEvent], float]]:
+    """Yield the events of each stretch, which begin with that of a node, and when it ends."""
+    gaps = iter(sorted(gaps_since))
+    next_gap_at = next(gaps, inf)
+    stretch: list[LogEvent] = []
+    is_removed = False
+    for event in events:
+        while event.at > next_gap_at:
+            yield stretch, next_gap_at
+            stretch = []
+            next_gap_at = next(gaps, inf)
+        if event.event == EventKind.REMOVED:
+            # The daemons are stopped around this time to remove the device. No node is lost.
+            yield [old for old in stretch if old.at < event.at - SETTLE_TIME_S], event.at
+            stretch = []
+            is_removed = True
+        elif event.event in _NODE_EVENTS and event.node is not None:
+            is_removed = is_removed and event.event not in (EventKind.JOINED, EventKind.CHANGED)
+            if not is_removed:
+                stretch.append(event)
+        elif event.event in _RESTART_EVENTS and stretch:
+            stretch.append(event)
+    yield stretch, next_gap_at
+
+
+def _date_changes(events: Iterable[LogEvent], alive_at: Sequence[float]) -> list[_Change]:
+    """Return the changes in the order in which they happened, including crashes."""
+    changes: list[_Change] = []
+    latest_at = -inf
+    latest_by_node: dict[int, float] = {}
+    is_stopped = False
+    for event in events:
+        at = max(latest_at, event.at)
+        silent_since = at - event.details.silent_s
+        if event.node is not None:
+            # Rounding must not put a silence before the node's last message.
+            changes.append((max(silent_since, latest_by_node.get(event.node, -inf)), event))
+            latest_by_node[event.node] = at
+        elif event.event == EventKind.STOPPED:
+            changes.append((at, Arbitrator.STOPPED))
+        else:
+            if not is_stopped and event.details.silent_s:
+                changes.append((max(latest_at, silent_since), Arbitrator.LEADERLESS))
+            elif not is_stopped:
+                earlier = bisect_left(alive_at, at)
+                last_alive_at = alive_at[earlier - 1] if earlier else -inf
+                changes.append((max(latest_at, last_alive_at), Arbitrator.CRASHED))
+            changes.append((at, Arbitrator.RUNNING))
+        is_stopped = event.event == EventKind.STOPPED
+        latest_at = at
+    return sorted(changes, key=itemgetter(0))
+
+
+class _Replay:
+    """Turns the changes of one stretch into states, using only what was known at the time."""
+
+    def __init__(self, not_before: float) -> None:
+        self._at = not_before
+        self._states: list[State] = []
+        self._cluster = LastKnownCluster()
+        self._arbitrator = Arbitrator.RUNNING
+        self._configured: frozenset[int] = frozenset()
+        self._split: frozenset[int] = frozenset()
+        self._reports: dict[int, Report] = {}
+        # A node that runs heuristics reports its quorum before its first ring.
+        self._early_quorum: dict[int, bool] = {}
+
+    def run(self, changes: Sequence[_Change]) -> list[State]:
+        self._assume_earlier_state(changes)
+        for at, change in changes:
+            if isinstance(change, Arbitrator):
+                self._arbitrator = change
+                self._cluster.on_arbitrator_restart()
+                self._reports.clear()
+                self._add_state(at)
+            else:
+                self._on_node_event(change, at)
+        return self._states
+
+    def _assume_earlier_state(self, changes: Sequence[_Change]) -> None:
+        """Make up for deleted events: nodes that have not just joined were connected and well."""
+        first_kinds: dict[int, str] = {}
+        members: set[int] = set()
+        for _, event in takewhile(lambda change: isinstance(change[1], LogEvent), changes):
+            if isinstance(event, LogEvent) and event.node is not None:
+                first_kinds.setdefault(event.node, event.event)
+                members.update((event.node, *event.details.members))
+        joined = {node for node, kind in first_kinds.items() if kind == EventKind.JOINED}
+        if joined == first_kinds.keys():
+            return
+        at, _ = changes[0]
+        self._configured = frozenset(members)
+        for node in members - joined:
+            self._cluster.on_ring(node, self._configured, self._configured, at)
+            self._reports[node] = Report(self._configured, ring_id="", is_quorate=True)
+        self._add_state(at)
+
+    def _on_node_event(self, event: LogEvent, at: float) -> None:
+        node = event.node
+        assert node is not None
+        report = self._reports.get(node)
+        if event.event == EventKind.JOINED:
+            self._early_quorum.pop(node, None)
+        elif event.event == EventKind.CHANGED and event.details.members:
+            self._on_ring(event, node, at)
+        elif event.event == EventKind.QUORUM:
+            # Versions before 0.5 stored no value for an inquorate node.
+            is_quorate = bool(event.details.quorate)
+            if report is None:
+                self._early_quorum[node] = is_quorate
+            elif is_quorate is not report.is_quorate:
+                self._reports[node] = Report(report.members, report.ring_id, is_quorate)
+                self._add_state(at)
+        elif event.event == EventKind.LEFT and report is not None:
+            self._cluster.on_event(event, node, at + event.details.silent_s, host=None)
+            del self._reports[node]
+            self._split = self._find_split()
+            self._add_state(at)
+
+    def _on_ring(self, event: LogEvent, node: int, at: float) -> None:
+        details = event.details
+        members = frozenset[int](details.members)
+        # Version 0.1 stored neither the configured nodes nor any report on quorum.
+        self._configured = frozenset(details.configured) or self._configured | members
+        self._cluster.on_ring(node, members, self._configured, at)
+
+        previous = self._reports.get(node)
+        departed = frozenset() if previous is None else previous.members - members
+        is_quorate = self._early_quorum.pop(node, None)
+        # A quorate node whose ring only grows does not always report its quorum again.
+        stays_quorate = previous is not None and previous.is_quorate and not departed
+        if stays_quorate or members >= self._configured or not details.configured:
+            is_quorate = True
+        ring_id = "" if details.reason is None else details.reason.detail
+        self._reports[node] = Report(members, ring_id, is_quorate)
+
+        if departed:
+            # The old ring is gone for its other members too, whatever they have reported so far.
+            for other, report in self._reports.items():
+                if node in report.members and not departed.isdisjoint(report.members):
+                    self._reports[other] = Report(report.members, report.ring_id, None)
+            is_failure = not all(self._cluster.nodes[other].stopped_cleanly for other in departed)
+            if is_failure and departed.isdisjoint(self._reports):
+                # The ring has been stuck since the failure, until Corosync detected it.
+                at -= details.detection_s
+        has_reunited = self._split <= members and len(members) > 1
+        if has_reunited or not self._split:
+            self._split = self._find_split()
+        self._add_state(at)
+
+    def _find_split(self) -> frozenset[int]:
+        rings = {report.members for report in self._reports.values()}
+        if len(rings) == 1:
+            return frozenset()
+        sides = [ring for ring in rings if any(map(ring.isdisjoint, rings))]
+        lone_sides = [side for side in sides if len(side) == 1]
+        return lone_sides[0] if len(lone_sides) == 1 else frozenset[int]().union(*sides)
+
+    def _add_state(self, at: float) -> None:
+        self._at = max(self._at, at)
+        reports = dict(self._reports)
+        if not reports and not self._states:
+            return
+        if reports or self._states[-1].reports:
+            nodes = {
+                node: Presence.CONNECTED if node in reports else self._explain_absence(node)
+                for node in self._configured
+            }
+        else:
+            # Nothing new is learned about the nodes while the arbitrator is blind.
+            nodes = dict(self._states[-1].nodes)
+        quorate = frozenset[int]().union(
+            *[report.members for report in reports.values() if report.is_quorate]
+        )
+        quorum = Quorum.YES if quorate else Quorum.NO
+        self._states.append(
+            State(self._at, nodes, quorum, self._arbitrator, reports, quorate, self._split)
+        )
+
+    def _explain_absence(self, node_id: int) -> NodeState:
+        node = self._cluster.nodes[node_id].to_known_node(node_id, self._at)
+        is_stopping = node.stopped_cleanly and not was_running(node)
+        if self._reports:
+            if node.reached and is_stopping:
+                return Presence.STOPPING
+            return rank_node_causes(node, is_reachable=node.reached)[0]
+
+        last_state = self._states[-1]
+        if node_id not in last_state.reachable:
+            return last_state.nodes[node_id]
+        if node.ending is None:
+            return Presence.UNKNOWN
+        if is_stopping:
+            return Presence.OFF
+        # No witness has lost this node, so only its connection is known to have failed.
+        cause = rank_node_causes(node, is_reachable=True)[0]
+        if cause is not OutageCause.CUT_OFF:
+            return cause
+        was_alone = len(last_state.reachable) == 1 and last_state.needs_vote
+        return rank_node_causes(node, is_reachable=False)[0] if was_alone else Presence.AWAY
