@@ -1,0 +1,135 @@
+"""Draw stories from the life of a home cluster: two nodes, one arbitrator and one switch.
+
+A story has one to three *events*, such as a power cut. An event consists of *disruptions*, each of
+which takes one thing away for a time. Times are in whole seconds since the start of the story.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from enum import StrEnum
+from random import Random
+
+from thirdvote.sim.schedule import ARBITRATOR
+
+NODES = (1, 2)
+HOSTS = (ARBITRATOR, *NODES)
+
+# The node that is shut down at night, and that has the switch "May be off" in some stories.
+SPARE_NODE = 2
+
+FIRST_EVENT_AT = 90
+
+# Ranges of durations.
+RESTART_S = (2, 8)
+NODE_BOOT_S = (30, 70)
+NAS_BOOT_S = (60, 200)
+SHORT_S = (40, 200)
+# Longer than `notify-delay`, and often longer than the slowest shutdown that is allowed for.
+LONG_S = (420, 900)
+PAUSE_S = (150, 300)
+
+# Some alerts take an hour. Such stories are rare, because they are slow to play.
+VERY_LONG_S = (3_700, 4_000)
+VERY_LONG_PROBABILITY = 0.04
+
+
+class Kind(StrEnum):
+    """What a disruption does to its host."""
+
+    SHUTDOWN = "shutdown"
+    POWER_CUT = "power cut"
+    UNPLUG = "unplug"
+    # The nodes cannot reach each other, but both can reach the arbitrator.
+    SPLIT = "split"
+    # A clean stop of corosync-qdevice on a node, or of thirdvote on the arbitrator.
+    STOP = "stop"
+    STOP_DASHBOARD = "stop dashboard"
+
+
+@dataclass(frozen=True)
+class Disruption:
+    kind: Kind
+    host: int
+    since: int
+    until: int
+
+
+@dataclass(frozen=True)
+class Story:
+    seed: int
+    # Whether the pasted command connected the cluster. `pvecm qdevice setup` leaves the timeout at
+    # 10 s, and lets a node stop its daemon before its guests.
+    is_pasted: bool
+    # With HA guests, a node resets itself after a minute without quorum.
+    has_ha_guests: bool
+    may_be_off: bool
+    events: tuple[str, ...]
+    has_overlap: bool
+    disruptions: tuple[Disruption, ...] = field(repr=False)
+
+    @property
+    def ends_at(self):
+        return max(disruption.until for disruption in self.disruptions)
+
+
+def _draw_events(random):
+    """Return each possible event, as a list of (kind, host, delay, duration)."""
+    node, other = random.sample(NODES, 2)
+    restart_s = random.randint(*RESTART_S)
+    short_s = random.randint(*SHORT_S)
+    long_s = random.randint(*(VERY_LONG_S if random.random() < VERY_LONG_PROBABILITY else LONG_S))
+    any_s = random.choice((short_s, long_s))
+    boot_s = {host: random.randint(*NODE_BOOT_S) for host in NODES}
+    boot_s[ARBITRATOR] = random.randint(*NAS_BOOT_S)
+
+    def cut_power(*hosts):
+        return [(Kind.POWER_CUT, host, 0, any_s + boot_s[host]) for host in hosts]
+
+    return {
+        "night": [(Kind.SHUTDOWN, SPARE_NODE, 0, long_s)],
+        "node reboot": [(Kind.SHUTDOWN, node, 0, 100 + boot_s[node])],
+        # As in the manual, the node that was shut down last is started first.
+        "holiday": [(Kind.SHUTDOWN, node, 0, long_s + 180), (Kind.SHUTDOWN, other, 120, long_s)],
+        "node power cut": cut_power(node),
+        "power cut of both nodes": cut_power(*NODES),
+        "power cut of all three": cut_power(*HOSTS),
+        "node unplugged": [(Kind.UNPLUG, node, 0, any_s)],
+        "split": [(Kind.SPLIT, node, 0, any_s)],
+        "switch reboot": [(Kind.UNPLUG, host, 0, short_s) for host in HOSTS],
+        "arbitrator restart": [(Kind.STOP, ARBITRATOR, 0, restart_s)],
+        "arbitrator reboot": [(Kind.SHUTDOWN, ARBITRATOR, 0, boot_s[ARBITRATOR])],
+        "arbitrator power cut": cut_power(ARBITRATOR),
+        "arbitrator unplugged": [(Kind.UNPLUG, ARBITRATOR, 0, any_s)],
+        "dashboard restart": [(Kind.STOP_DASHBOARD, ARBITRATOR, 0, restart_s)],
+        "daemon restart": [(Kind.STOP, node, 0, restart_s)],
+        "daemon stop": [(Kind.STOP, node, 0, any_s)],
+    }
+
+
+EVENTS = tuple(_draw_events(Random(0)))
+
+
+def draw_story(seed, events=(), **choices):
+    """Draw a story. `events` and `choices`, which are fields of `Story`, replace random values."""
+    random = Random(seed)
+    switches = ("is_pasted", "has_ha_guests", "may_be_off", "has_overlap")
+    choices = {name: random.random() < 0.5 for name in switches} | choices
+    drawn_events = random.choices(EVENTS, k=1 + seed % 3)
+    if choices["has_overlap"] and len(drawn_events) > 1 and random.random() < 0.5:
+        # Nights are long, so they are what other events most often fall into.
+        drawn_events[0] = "night"
+    events = tuple(events or drawn_events)
+    choices["has_overlap"] &= len(events) > 1
+
+    disruptions = []
+    at = FIRST_EVENT_AT + random.randrange(30)
+    for event in events:
+        for kind, host, delay_s, duration_s in _draw_events(random)[event]:
+            disruptions.append(Disruption(kind, host, at + delay_s, at + delay_s + duration_s))
+        ends_at = max(disruption.until for disruption in disruptions)
+        if choices["has_overlap"]:
+            at = random.randrange(at, ends_at)
+        else:
+            at = ends_at + random.randint(*PAUSE_S)
+    return Story(seed, events=events, disruptions=tuple(disruptions), **choices)

@@ -1,0 +1,118 @@
+"""Read what the dashboard, the terminal, Home Assistant and the notifications tell a user."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from dataclasses import dataclass, replace
+from datetime import datetime
+
+from tests.sim.reports.processes import CLUSTER_NAME
+from tests.sim.reports.simulated_time import EPOCH
+from thirdvote.cli import history as history_command
+from thirdvote.cli.status import find_unhealthy_clusters
+from thirdvote.dashboard.pages import banner
+from thirdvote.dashboard.pages.history_view import IncidentRow
+from thirdvote.dashboard.pages.node_rows import build_node_rows
+from thirdvote.dashboard.pages.readiness import assess_readiness
+from thirdvote.dashboard.pages.timeline import Span
+from thirdvote.extras.mqtt.messages import build_cluster_state
+
+TIMELINE_LINE_RE = re.compile(r"(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d) \S+: (.*)")
+
+# Pairs of a time in the story and a sentence.
+Lines = list[tuple[float, str]]
+
+
+@dataclass(frozen=True)
+class Message:
+    """One item of a notification."""
+
+    at: int
+    is_about_cluster: bool
+    # Whether it reaches a target that wants only urgent alerts and their ends.
+    is_urgent: bool
+    is_emergency: bool
+    is_good_news: bool
+    title: str
+    timeline: Lines
+
+
+@dataclass(frozen=True)
+class Look:
+    """All surfaces at one moment."""
+
+    at: int
+    state: banner.State
+    headline: str
+    second_line: str
+    sentence: str
+    node_rows: dict[int, str]
+    readiness: list[str]
+    steps: list[str]
+    # The cluster's problem in `thirdvote status`, or "".
+    status_command: str
+    mqtt: dict
+    rows: list[IncidentRow]
+    shutdowns: Lines
+    lanes: dict[int | None, list[Span]]
+    longest_without_quorum: str
+    history_command: Lines
+
+
+def read_message(item):
+    matches = filter(None, map(TIMELINE_LINE_RE.fullmatch, item.lines))
+    return Message(
+        at=int(time.time() - EPOCH),
+        is_about_cluster=bool(item.cluster),
+        is_urgent=item.is_urgent,
+        is_emergency=item.is_emergency,
+        is_good_news=item.is_well,
+        title=item.title,
+        timeline=_to_story_time(
+            (datetime.fromisoformat(match[1]).timestamp(), match[2]) for match in matches
+        ),
+    )
+
+
+async def take_look(arbitrator, dashboard):
+    view = dashboard.state.all_clusters[CLUSTER_NAME]
+    history = await dashboard.history_loader.load(view)
+    readiness = assess_readiness(view, dashboard.state.status, ())
+    checks = () if readiness is None else readiness.checks
+    snapshot = (await arbitrator.request({"command": "snapshot"}))["snapshot"]
+    events = (await arbitrator.request({"command": "history"}))["events"]
+    return Look(
+        at=round(time.time() - EPOCH),
+        state=banner.rate_cluster(view),
+        headline=banner.headline(view),
+        second_line=banner.second_line(view),
+        sentence=view.condition.sentence,
+        node_rows={row.id: row.activity for row in build_node_rows(view, history.last_seen)},
+        readiness=[f"{check.label}: {check.value}" for check in checks],
+        steps=[step.title for step in view.condition.steps],
+        status_command="".join(state.sentence for _, state in find_unhealthy_clusters(snapshot)),
+        mqtt=json.loads(build_cluster_state(view)),
+        rows=[
+            replace(row, began_at=row.began_at - EPOCH, steps=_to_story_time(row.steps))
+            for row in reversed(history.build_rows(limit=100))
+        ],
+        shutdowns=_to_story_time(
+            (shutdown.at, history.describe_shutdown(shutdown)) for shutdown in history.shutdowns
+        ),
+        lanes={
+            node: [Span(state, since - EPOCH, until - EPOCH) for state, since, until in spans]
+            for node, spans in history.lanes.items()
+        },
+        longest_without_quorum=history.longest_without_quorum,
+        history_command=_to_story_time(
+            (line.timestamp, line.text)
+            for line in history_command._summarize(events, 0.0)
+            if line.cluster
+        ),
+    )
+
+
+def _to_story_time(lines):
+    return [(round(at - EPOCH, 1), text) for at, text in lines]
