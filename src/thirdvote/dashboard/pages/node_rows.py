@@ -66,7 +66,9 @@ def _rate_node(view: ClusterView, node_id: int, node: Node | None) -> tuple[Stat
     if is_off_as_planned(view, node_id):
         return State.OFF, "Off" if is_lost else "Stopping or starting"
     if is_lost:
-        return State.BAD if rate_cluster(view) is State.BAD else State.ODD, "Offline"
+        # Without a connected node, nobody can tell the arbitrator that a node is offline.
+        activity = "Not connected" if view.cluster is None else "Offline"
+        return State.BAD if rate_cluster(view) is State.BAD else State.ODD, activity
     if node is None:
         return State.ODD, "Not connected"
 
