@@ -26,10 +26,12 @@ from thirdvote.common.history.history_file import (
     EventTransform,
     HistoryFile,
     HistoryQuery,
+    read_last_sign_of_life,
     unchanged,
 )
 from thirdvote.common.storage.database import REOPEN_INTERVAL_S, ManagedDatabase
 from thirdvote.common.system.formatting import format_datetime, format_iso
+from thirdvote.core.model.event_details import NO_DETAILS, EventDetails
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.portable.quoting import escape_unprintable
 from thirdvote.core.settings import Limits
@@ -77,6 +79,7 @@ class History:
         report: Callable[[LogLevel, str], None],
         replica: ReplicatedHistory | None = None,
     ) -> None:
+        self._started_at = time.time()
         self._replica = replica
         self._limits = limits
 
@@ -214,17 +217,22 @@ class History:
         if last_event == EventKind.STOPPED:
             return
 
+        heard_at = read_last_sign_of_life(self._database.path.parent)
+        # A later time is from this run, or from before the clock was set back.
+        if heard_at < self._started_at:
+            last_alive_at = max(last_alive_at, heard_at)
         subject = "the arbitrator"
         if self._replica is not None:
             subject = f"the arbitrator {socket.gethostname()}"
         self._prepend_warning(
             f"{subject} was not shut down: it was killed, or its host failed, "
-            f"at {format_datetime(format_iso(last_alive_at))} or later"
+            f"at {format_datetime(format_iso(last_alive_at))} or later",
+            EventDetails(silent_s=max(0.0, time.time() - last_alive_at)),
         )
 
-    def _prepend_warning(self, text: str) -> None:
+    def _prepend_warning(self, text: str, details: EventDetails = NO_DETAILS) -> None:
         """Queue a warning about the history itself, ahead of the other events."""
-        self._events.appendleft(_make_warning(text))
+        self._events.appendleft(replace(_make_warning(text), details=details))
         self._has_work.set()
 
     def _flush(self) -> None:

@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from thirdvote.api.shapes import Cluster, Event, EventPage, NodeName, RoundTrip
+from thirdvote.common.history.history_file import DASHBOARD_FILE
 from thirdvote.common.storage.database import ManagedDatabase
 from thirdvote.common.storage.private_file import open_private
 from thirdvote.core.model.events import LogEvent, event_from_json
@@ -45,7 +46,6 @@ from thirdvote.explain.history.record import RECORD_EVENTS
 
 T = TypeVar("T")
 
-FILE_NAME = "dashboard.db"
 LOCK_NAME = "dashboard.lock"
 
 # How often expired history is deleted.
@@ -77,7 +77,7 @@ class Store:
 
         # Only the worker thread uses the remaining attributes.
         self._database = ManagedDatabase(
-            directory / FILE_NAME,
+            directory / DASHBOARD_FILE,
             self._open,
             lambda level, text: warn(text),
             self._on_file_replaced,

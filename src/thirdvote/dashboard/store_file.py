@@ -18,7 +18,7 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from itertools import groupby
+from itertools import groupby, pairwise
 from operator import itemgetter
 from pathlib import Path
 
@@ -121,6 +121,24 @@ _INCIDENT_EVENTS_SQL = f"""
 SELECT {COLUMNS} FROM events WHERE instr(?, ' ' || event || ' ') \
 AND (cluster = ? OR bucket = 'voter') ORDER BY id
 """  # noqa: S608
+
+# Old events that describe the current state must stay. For each cluster, they begin with the last
+# expired report of a ring by each of its nodes. The arbitrator's starts and stops since then stay
+# too. So does the newest event, because IDs continue from it.
+_DELETE_EXPIRED_EVENTS_SQL = """
+WITH last_rings AS (
+  SELECT cluster, max(events.id) AS id FROM events JOIN clusters ON name = cluster
+  WHERE time < :before AND event = 'changed' AND (fact IS NULL OR instr(fact, '"members"'))
+    AND node IN (SELECT value FROM json_each(nodes))
+  GROUP BY cluster, node
+), firsts AS (SELECT cluster, min(id) AS id FROM last_rings GROUP BY cluster)
+DELETE FROM events WHERE time < :before AND id < (SELECT max(id) FROM events) AND id NOT IN (
+  SELECT events.id FROM firsts JOIN events USING (cluster)
+  WHERE events.id >= firsts.id AND event IN ('joined', 'left', 'changed', 'quorum', 'removed')
+  UNION ALL SELECT id FROM events
+  WHERE event IN ('started', 'stopped') AND id > (SELECT min(id) FROM firsts)
+)
+"""
 
 _ADD_TRIP_SQL = """
 INSERT INTO trips VALUES (:span, :start, :cluster, :node, 1, :trip, :trip, :trip) \
@@ -332,17 +350,15 @@ class StoreFile(HistoryFile):
     def delete_expired(self, before: float, now: float) -> None:
         """Delete everything that is older than `before` or exceeds the size limits.
 
-        The newest event is retained, because IDs continue from it.
+        The events from which the state of a cluster at that time follows are retained.
         """
         with self.transaction():
-            self._database.execute(
-                "DELETE FROM events WHERE time < ? AND id < (SELECT max(id) FROM events)", (before,)
-            )
             self._database.execute(
                 "DELETE FROM gaps WHERE until < ? OR rowid <= (SELECT max(rowid) FROM gaps) - ?",
                 (before, MAX_GAPS),
             )
             self._database.execute("DELETE FROM clusters WHERE seen < ?", (before,))
+            self._database.execute(_DELETE_EXPIRED_EVENTS_SQL, {"before": before})
             self._database.execute(_DELETE_UNUSED_NAMES_SQL)
             fine_cutoff = max(before, now - FINE_RETENTION_S)
             for span, oldest in ((FINE_BUCKET_S, fine_cutoff), (COARSE_BUCKET_S, before)):
@@ -470,8 +486,13 @@ class StoreFile(HistoryFile):
         events = [row_to_event(row) for row in self._database.execute(_INCIDENT_EVENTS_SQL, values)]
         gaps = [HistoryGap(*row) for row in self._database.execute("SELECT * FROM gaps")]
         # Earlier releases did not store their last sign of life before a crash in an event.
-        starts = (event.at for event in events if event.event == EventKind.STARTED)
-        return StoredHistory(events, gaps, [self._find_last_sample_time(at) for at in starts])
+        starts = [event.at for event in events if event.event == EventKind.STARTED]
+        # A bucket can begin before the run whose samples it holds.
+        signs_of_life = [
+            max(previous, self._find_last_sample_time(start))
+            for previous, start in pairwise([0.0, *starts])
+        ]
+        return StoredHistory(events, gaps, signs_of_life)
 
     def _find_last_sample_time(self, before: float) -> float:
         """Return the start of the last bucket of round trips that ended before a time, or 0."""

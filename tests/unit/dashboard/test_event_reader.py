@@ -22,6 +22,7 @@ from tests.support.loop_clock import wait_until
 from tests.support.ports import free_port
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S, ArbitratorProcess
 from thirdvote.api.shapes import Event
+from thirdvote.common.history.history_file import DASHBOARD_FILE
 from thirdvote.common.storage import database
 from thirdvote.common.system.formatting import format_iso_ms
 from thirdvote.dashboard import event_reader
@@ -31,7 +32,7 @@ from thirdvote.dashboard.event_reader import (
     EventReader,
     find_gaps,
 )
-from thirdvote.dashboard.store import FILE_NAME, Store
+from thirdvote.dashboard.store import Store
 from thirdvote.dashboard.store_file import EventQuery, ReadCursor
 from thirdvote.errors import UserError
 
@@ -164,7 +165,7 @@ async def test_locked_database_loses_or_duplicates_no_event(tmp_path):
     async with running_reader(tmp_path, arbitrator) as harness:
         await harness.wait_for_stored(1)
     with (
-        closing(sqlite3.connect(tmp_path / FILE_NAME, isolation_level=None)) as other,
+        closing(sqlite3.connect(tmp_path / DASHBOARD_FILE, isolation_level=None)) as other,
         pytest.MonkeyPatch.context() as patched,
     ):
         patched.setattr(database, "BUSY_TIMEOUT_S", 0.01)

@@ -18,12 +18,13 @@ from tests.support.fakes.control_socket import HISTORY
 from tests.support.samples.clusters import build_cluster, build_node_names
 from tests.support.servers.dashboard import stored_clusters
 from thirdvote.api.shapes import Gap, Level
+from thirdvote.common.history.history_file import DASHBOARD_FILE
 from thirdvote.common.storage.database import stat_signature
 from thirdvote.core.model.events import event_from_json
 from thirdvote.core.model.reasons import Reason, ReasonCode, as_json
 from thirdvote.dashboard import store as store_module
 from thirdvote.dashboard import store_file
-from thirdvote.dashboard.store import FILE_NAME, MAX_PENDING_ROUND_TRIPS, Store
+from thirdvote.dashboard.store import MAX_PENDING_ROUND_TRIPS, Store
 from thirdvote.dashboard.store_file import (
     COARSE_BUCKET_S,
     DAY_S,
@@ -399,7 +400,7 @@ async def test_full_disk_becomes_a_gap(tmp_path):
 
 
 async def test_corrupt_file_is_replaced_and_leaves_gap(tmp_path):
-    (tmp_path / FILE_NAME).write_bytes(b"rubbish" * 1_000)
+    (tmp_path / DASHBOARD_FILE).write_bytes(b"rubbish" * 1_000)
     async with open_store(tmp_path) as (store, warnings):
         assert await store.read_cursor() is None
 
@@ -425,13 +426,13 @@ async def test_new_store_waits_for_previous_writer(tmp_path):
 
 def wal_signature(directory):
     """Return a value that changes with every write."""
-    return stat_signature(directory / f"{FILE_NAME}-wal")
+    return stat_signature(directory / f"{DASHBOARD_FILE}-wal")
 
 
 def count_round_trips(directory):
     """Return the number of round trips per node that would survive a power cut now."""
     query = "SELECT node, sum(count) FROM trips WHERE span = ? GROUP BY node"
-    with closing(sqlite3.connect(directory / FILE_NAME)) as database:
+    with closing(sqlite3.connect(directory / DASHBOARD_FILE)) as database:
         return dict(database.execute(query, (COARSE_BUCKET_S,)))
 
 
@@ -480,7 +481,7 @@ async def test_new_clusters_and_names_are_written_at_once(tmp_path):
     async with open_store(tmp_path) as (store, _):
         for names in ((), build_node_names("pve1", "pve2")):
             await store.record_snapshot([build_cluster(names=names)], NOON)
-            with open_store_file(tmp_path, name=FILE_NAME) as file:
+            with open_store_file(tmp_path, name=DASHBOARD_FILE) as file:
                 assert stored_clusters(file) == {"office": names}
 
 

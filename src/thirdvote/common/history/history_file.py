@@ -18,12 +18,18 @@ import json
 import sqlite3
 import time
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from thirdvote.common.history.replay import replay_events
-from thirdvote.common.storage.database import CorruptDatabaseError, DatabaseFile, NewerSchemaError
+from thirdvote.common.storage.database import (
+    CorruptDatabaseError,
+    DatabaseFile,
+    NewerSchemaError,
+    sqlite_uri,
+)
 from thirdvote.common.system.formatting import format_iso_ms
 from thirdvote.core.model import event_details
 from thirdvote.core.model.events import EventKind, LogEvent
@@ -53,6 +59,9 @@ CREATE UNIQUE INDEX events_of_bucket ON events (bucket, number);
 # The fraction of the total limit that is freed at once. Counting the events is slow, so it happens
 # only once for that many new events.
 TRIM_RATIO = 0.05
+
+# The dashboard's long-term copy of the events, next to the arbitrator's file.
+DASHBOARD_FILE = "dashboard.db"
 
 # How many events are read at a time. At this size, the event loop waits less than a millisecond
 # for the GIL.
@@ -368,6 +377,15 @@ def read_events(
         raise UserError(
             f"{path} cannot be read: {reason}", "see who owns it, and whether the disk is full"
         ) from None
+
+
+def read_last_sign_of_life(directory: Path) -> float:
+    """Return when the dashboard last noted that the arbitrator ran, or 0. It does that hourly."""
+    uri = sqlite_uri(directory / DASHBOARD_FILE)
+    with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True, timeout=0)) as database:
+        (heard_at,) = database.execute("SELECT max(heard) FROM position").fetchone()
+        return float(heard_at or 0.0)
+    return 0.0
 
 
 def choose_bucket(event: LogEvent) -> str:
