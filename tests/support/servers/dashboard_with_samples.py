@@ -21,6 +21,7 @@ from thirdvote.core.settings import Settings
 from thirdvote.dashboard.context import HeartbeatResult
 from thirdvote.dashboard.notify.outbox import Outbox
 from thirdvote.dashboard.notify.targets import load_targets
+from thirdvote.dashboard.store_file import StoredHistory
 from thirdvote.explain.node_commands import join_command, join_command_without_curl
 
 FOUR_NODE_IDS = (1, 2, 3, 4)
@@ -280,7 +281,10 @@ async def _fake_control_socket(path, responses):
 class FakeSampleHistory(FakeHistoryStore):
     """A history that leads to the state of each of the sample clusters."""
 
-    async def incident_events(self, cluster):
+    async def read_history(self, cluster):
+        return StoredHistory(self._list_events(cluster))
+
+    def _list_events(self, cluster):
         now = datetime.now(UTC)
         if cluster in ("branch-lyon", "datacenter"):
             return make_sample_log_events(now)

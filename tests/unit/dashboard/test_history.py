@@ -251,10 +251,10 @@ async def test_lanes_are_unknown_before_restart_after_crash(load, store, clock):
     assert history.days[4] is None
 
 
-async def test_days_are_unknown_until_nodes_reconnect(load):
+async def test_nodes_that_do_not_reconnect_are_an_incident(load):
     script = EventScript(ago(9)).add(ago(2.5), "stopped").add(ago(2.5) + 1, "started")
     history = await load(script.start(ago(1.5), *BOTH).events)
-    assert history.days[3:] == (Health.GOOD, None, None, Health.GOOD)
+    assert history.days[3:] == (Health.GOOD, Health.BAD, Health.BAD, Health.GOOD)
 
 
 async def test_node_may_have_left_during_a_gap(load):

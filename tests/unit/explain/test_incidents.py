@@ -99,7 +99,7 @@ def test_contradictory_events_give_an_ordered_timeline():
         build_incidents_after_each([*random_events(Random(seed))])
 
 
-@pytest.mark.parametrize(("offline_s", "entry_count"), [(1.0, 0), (8.0, 2)])
+@pytest.mark.parametrize(("offline_s", "entry_count"), [(1.0, 0), (8.0, 3)])
 def test_brief_reconnection_is_not_an_incident(offline_s, entry_count):
     """Nodes reconnect like this after a clean restart of the arbitrator."""
     events = [
@@ -183,7 +183,7 @@ NEW_LEADER = build_log_event(
 
 @pytest.mark.parametrize(
     ("reconnect_s", "expected"),
-    [(4.0, "regained quorum after 12 s"), (35.0, "regained quorum after 43 s")],
+    [(4.0, "regained quorum after up to 12 s"), (35.0, "regained quorum after up to 43 s")],
 )
 def test_outage_starting_with_leader_loss_is_reported(reconnect_s, expected):
     """The old leader's last events show a healthy cluster.
@@ -203,6 +203,8 @@ def test_outage_starting_with_leader_loss_is_reported(reconnect_s, expected):
     (incident,) = build_incidents(events, BUILT_AT_S)
 
     assert format_timeline(incident) == [
+        "the arbitrator failed",
+        "the cluster lost quorum, at this time or later",
         "pve2 went offline for an unknown reason",
         f"pve1 {expected}",
     ]
@@ -211,8 +213,14 @@ def test_outage_starting_with_leader_loss_is_reported(reconnect_s, expected):
 @pytest.mark.parametrize(
     ("quorum_reports", "lines"),
     [
-        ((False, True), ["the cluster lost quorum", "pve1 regained quorum after 11 s"]),
-        ((None, True), ["the cluster lost quorum", "pve1 regained quorum after 11 s"]),
+        (
+            (False, True),
+            ["the arbitrator failed", "the cluster lost quorum", "pve1 regained quorum after 11 s"],
+        ),
+        (
+            (None, True),
+            ["the arbitrator failed", "the cluster lost quorum", "pve1 regained quorum after 11 s"],
+        ),
         ((True,), []),
     ],
     ids=["quorum lost", "quorum lost, as stored by version 0.4", "quorum kept"],
@@ -294,12 +302,17 @@ def test_node_restarted_without_daemon_is_not_shut_down():
         assert [format_entry(entry, NODE_NAMES) for entry in entries] == expected[:count]
 
 
-@pytest.mark.parametrize(("was_killed", "seconds"), [(False, 51), (True, 21)])
-def test_node_lost_during_downtime_has_unknown_cause(was_killed, seconds):
+@pytest.mark.parametrize(
+    ("was_killed", "cause", "limit"),
+    [(False, "was stopped", "51 s"), (True, "failed, at this time or later", "2 min")],
+)
+def test_node_lost_during_downtime_has_unknown_cause(was_killed, cause, limit):
     """If the arbitrator was killed, the start of its downtime is unknown."""
     events = [*HEALTHY_EVENTS, *restart_events(quorate_after_s=20.0, was_killed=was_killed)]
     (incident,) = build_incidents(events, BUILT_AT_S)
     assert format_timeline(incident) == [
+        f"the arbitrator {cause}",
+        "the cluster lost quorum, at this time or later",
         "pve2 went offline for an unknown reason",
-        f"pve1 regained quorum after {seconds} s",
+        f"pve1 regained quorum after up to {limit}",
     ]

@@ -93,10 +93,9 @@ def _judge_blind_period(blind: Run[bool], seen_again: Sequence[State], now: floa
 
     quorum = _judge_quorum(blind, seen_again, has_same_ring=bool(survivors))
     has_new_ring = bool(new_reports) and not survivors and all(ring_id for _, ring_id in old_rings)
-    is_disturbed = has_new_ring or Presence.AWAY in blind.states[-1].nodes.values()
     for state in blind.states:
         state.quorum = quorum
-        state.is_disturbed = is_disturbed
+        state.has_new_ring_after = has_new_ring
         if quorum is Quorum.YES:
             state.quorate = survivors
 
@@ -126,7 +125,7 @@ def _judge_quorum(blind: Run[bool], seen_again: Sequence[State], *, has_same_rin
     assert blind.before is not None
     was_needed = blind.before.needs_vote
     is_needed = blind.after is not None and blind.after.needs_vote
-    if has_same_ring and (not was_needed or _is_first_report_quorate(seen_again)):
+    if has_same_ring and (not was_needed or _has_kept_vote(blind.before, seen_again)):
         return Quorum.YES
     if not has_same_ring and PLANNED.issuperset(blind.states[0].nodes.values()):
         return Quorum.NOT_NEEDED
@@ -135,10 +134,16 @@ def _judge_quorum(blind: Run[bool], seen_again: Sequence[State], *, has_same_rin
     return Quorum.PARTLY if was_needed or is_needed else Quorum.UNKNOWN
 
 
-def _is_first_report_quorate(states: Sequence[State]) -> bool:
-    """Return whether a node has kept its vote without the arbitrator, as on a lease."""
-    reports = (report.is_quorate for state in states for report in state.reports.values())
-    return next((is_quorate for is_quorate in reports if is_quorate is not None), False)
+def _has_kept_vote(before: State, seen_again: Sequence[State]) -> bool:
+    """Return whether a node has kept quorum without the arbitrator, as it does on a lease.
+
+    Otherwise, its first report would be that it has none.
+    """
+    for state in seen_again:
+        for node, report in state.reports.items():
+            if node in before.quorate and report.is_quorate is not None:
+                return report == before.reports.get(node)
+    return False
 
 
 def _find_unobserved_states(blind: Run[bool], quorum: Quorum) -> Sequence[State]:
@@ -187,7 +192,7 @@ def _get_tolerance_s(
     if run.value is Presence.STOPPING and connects_next:
         has_quorum = all(state.quorum is Quorum.YES for state in run.states)
         return MAX_DAEMON_RESTART_S if has_quorum else MIN_REPORTED_OUTAGE_S
-    if run.value is Presence.AWAY and connects_next:
+    if run.value is Presence.AWAY and next_value is not None:
         return MAX_RECONNECT_S
     is_unnoticed_loss = run.value in _IN_RING - PLANNED and next_value and not connects_next
     is_late = run.value is OutageCause.UNSEEN and connects_next

@@ -256,13 +256,13 @@ def _describe_splits(record: Record) -> Iterator[TimelineEntry]:
 def _describe_kept_quorum(record: Record) -> Iterator[TimelineEntry]:
     """Yield the all-clear for each time that the nodes only could not reach the arbitrator."""
     for state, following in pairwise(record.states):
-        if state.is_disturbed and state.quorate and following.reports:
+        if state.quorate and following.reports and not state.reports and state.has_away_nodes:
             yield TimelineEntry(following.at, IncidentKind.QUORATE, tuple(sorted(state.quorate)))
 
 
 def _may_lack_quorum(state: State) -> bool:
     if state.quorum is Quorum.UNKNOWN:
-        return state.is_disturbed
+        return state.has_new_ring_after or state.has_away_nodes
     return state.quorum in (Quorum.NO, Quorum.PARTLY)
 
 
@@ -295,8 +295,11 @@ def _describe_quorum_loss(run: Run[bool], now: float) -> Iterator[TimelineEntry]
         yield TimelineEntry(run.since, kind, (), seconds, run.until, is_exact, is_dated)
 
     quorate = frozenset() if run.after is None else run.after.quorate
-    is_failover = was_seen and not had_quorum <= quorate
-    if quorate and (is_reported or is_failover) and kind is not IncidentKind.QUORUM_UNKNOWN:
+    departed = had_quorum - quorate if was_seen else frozenset()
+    if quorate and (is_reported or departed) and kind is not IncidentKind.QUORUM_UNKNOWN:
+        if not is_reported and all(first.nodes.get(node) in PLANNED for node in departed):
+            # After a clean shutdown, Corosync keeps its quorum while it waits for the vote.
+            seconds = 0.0
         nodes = tuple(sorted(quorate))
         yield TimelineEntry(run.until, IncidentKind.QUORATE, nodes, seconds, is_exact=is_exact)
 

@@ -51,6 +51,9 @@ RECORD_EVENTS = (
 # is when a Raspberry Pi boots. The clocks in a group of arbitrators differ by less.
 MIN_BACKWARD_STEP_S = 60.0
 
+# Times are stored in milliseconds. A silence begins this long after the last message.
+RESOLUTION_S = 0.001
+
 # A node's event or the arbitrator's new state, and when it happened.
 _Change = tuple[float, LogEvent | Arbitrator]
 
@@ -164,8 +167,8 @@ def _date_changes(events: Iterable[LogEvent], alive_at: Sequence[float]) -> list
         at = max(latest_at, event.at)
         silent_since = at - event.details.silent_s
         if event.node is not None:
-            # Rounding must not put a silence before the node's last message.
-            changes.append((max(silent_since, latest_by_node.get(event.node, -inf)), event))
+            just_after_last = latest_by_node.get(event.node, -inf) + RESOLUTION_S
+            changes.append((min(at, max(silent_since, just_after_last)), event))
             latest_by_node[event.node] = at
         elif event.event == EventKind.STOPPED:
             changes.append((at, Arbitrator.STOPPED))
@@ -175,7 +178,9 @@ def _date_changes(events: Iterable[LogEvent], alive_at: Sequence[float]) -> list
             elif not is_stopped:
                 earlier = bisect_left(alive_at, at)
                 last_alive_at = alive_at[earlier - 1] if earlier else -inf
-                changes.append((max(latest_at, last_alive_at), Arbitrator.CRASHED))
+                changes.append(
+                    (min(at, max(latest_at + RESOLUTION_S, last_alive_at)), Arbitrator.CRASHED)
+                )
             changes.append((at, Arbitrator.RUNNING))
         is_stopped = event.event == EventKind.STOPPED
         latest_at = at
@@ -266,18 +271,35 @@ class _Replay:
         self._reports[node] = Report(members, ring_id, is_quorate)
 
         if departed:
-            # The old ring is gone for its other members too, whatever they have reported so far.
-            for other, report in self._reports.items():
-                if node in report.members and not departed.isdisjoint(report.members):
-                    self._reports[other] = Report(report.members, report.ring_id, None)
-            is_failure = not all(self._cluster.nodes[other].stopped_cleanly for other in departed)
-            if is_failure and departed.isdisjoint(self._reports):
-                # The ring has been stuck since the failure, until Corosync detected it.
-                at -= details.detection_s
+            self._break_ring(node, at)
+            at = self._date_departure(departed, at, details.detection_s)
         has_reunited = self._split <= members and len(members) > 1
         if has_reunited or not self._split:
             self._split = self._find_split()
         self._add_state(at)
+
+    def _break_ring(self, node: int, at: float) -> None:
+        """End a node's previous ring for its other members too, which report that a bit later."""
+        new = self._reports[node]
+        for other, report in self._reports.items():
+            if other in new.members:
+                self._reports[other] = new
+                self._cluster.on_ring(other, new.members, self._configured, at)
+            elif node in report.members:
+                self._reports[other] = Report(
+                    report.members, report.ring_id, None, is_outdated=True
+                )
+
+    def _date_departure(self, departed: frozenset[int], at: float, detection_s: float) -> float:
+        """Return when nodes left a ring. After a failure, it is stuck until Corosync notices."""
+        nodes = [self._cluster.nodes[node] for node in departed]
+        if any(node.is_connected for node in nodes) or all(node.stopped_cleanly for node in nodes):
+            return at
+        last_heard_at = min(at, *(node.ended_at for node in nodes))
+        # Old events lack the detection time.
+        if not detection_s and at - last_heard_at < SETTLE_TIME_S:
+            return last_heard_at
+        return at - detection_s
 
     def _find_split(self) -> frozenset[int]:
         rings = {report.members for report in self._reports.values()}

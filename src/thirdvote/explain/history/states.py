@@ -81,6 +81,8 @@ class Report(NamedTuple):
     ring_id: str
     # None until the node has reported on its quorum in this ring.
     is_quorate: bool | None
+    # Another member has formed a ring without this node, which has not reported since.
+    is_outdated: bool = False
 
 
 @dataclass(slots=True)
@@ -99,8 +101,12 @@ class State:
     split: frozenset[int] = frozenset()
     # While blind: the absent nodes that may be back already.
     maybe_back: frozenset[int] = frozenset()
-    # While blind: whether something shows that the nodes did not simply keep running.
-    is_disturbed: bool = False
+    # While blind: whether the nodes turned out not to have simply kept running.
+    has_new_ring_after: bool = False
+
+    @property
+    def has_away_nodes(self) -> bool:
+        return Presence.AWAY in self.nodes.values()
 
     @property
     def reachable(self) -> frozenset[int]:
@@ -110,7 +116,8 @@ class State:
     @property
     def needs_vote(self) -> bool:
         """Whether no witness is in a ring with a majority, assuming one vote for each node."""
-        return all(2 * len(report.members) <= len(self.nodes) for report in self.reports.values())
+        rings = (report.members for report in self.reports.values() if not report.is_outdated)
+        return all(2 * len(ring) <= len(self.nodes) for ring in rings)
 
 
 @dataclass(slots=True)
