@@ -53,6 +53,7 @@ from thirdvote.explain.cluster_state import (
     OfflineState,
     classify_offline_cluster,
     find_planned_absences,
+    find_shut_down_nodes,
     find_stopping_nodes,
 )
 from thirdvote.explain.offline_texts import NO_NODES_TEXT as NO_NODES_TEXT
@@ -188,20 +189,25 @@ def _assess_quorum(cluster: Cluster) -> Condition:
 def _is_planned_handover(
     cluster: Cluster, partitions: Sequence[PlannedPartition], lost: Sequence[NodeId]
 ) -> bool:
-    """Return whether the vote only waits for nodes that have just been shut down as planned.
+    """Return whether the vote only waits for nodes that have just been shut down.
 
     The other nodes keep their quorum meanwhile, because Corosync waits for the vote too.
     """
-    if len(partitions) != 1 or not lost or not find_planned_absences(cluster).issuperset(lost):
-        return False
-    if any(node.quorate is False for node in cluster.nodes):
+    is_clean = find_shut_down_nodes(cluster).issuperset(lost)
+    return is_clean and is_failing_over(cluster, partitions, lost)
+
+
+def is_failing_over(
+    cluster: Cluster, partitions: Sequence[PlannedPartition | Partition], lost: Sequence[int]
+) -> bool:
+    """Return whether the survivors are about to get the vote, and Corosync still waits for it."""
+    if len(partitions) != 1 or not lost or any(node.quorate is False for node in cluster.nodes):
         return False
     if cluster.waiting or cluster.waiting_until is not None:
         return cluster.waiting_until is not None
     # The wait is over, but the vote is sent only once the ledger has been written.
-    return all(
-        node.quorate is None and node.last_vote == "wait-for-reply" for node in cluster.nodes
-    )
+    survivors = [node for node in cluster.nodes if node.node not in lost]
+    return all(node.quorate is None and node.last_vote == "wait-for-reply" for node in survivors)
 
 
 def _is_as_planned(
@@ -306,6 +312,10 @@ def _summarize(
             f"{', and '.join(failures)}; {plans.format_nodes(survivors, names)} {verb} running",
         )
 
+    if is_failing_over(cluster, partitions, lost):
+        target = plans.format_nodes(partitions[0].nodes, names)
+        return _Summary(Health.ODD, f"{', and '.join(failures)}; failing over to {target}")
+
     sentence = f"{', '.join(failures)}, and the cluster has no quorum"
     awaited = [
         NodeId(holder.node)
@@ -351,8 +361,7 @@ def describe_failures(
         clauses.append("the nodes cannot reach each other")
 
     unsure = [node for node in lost if node in cluster.unsure]
-    # A restart can lose `cluster.stopped`, and it keeps a node that failed after its daemon's stop.
-    shut_down = set(cluster.stopped).difference(cluster.may_be_off) | find_planned_absences(cluster)
+    shut_down = find_shut_down_nodes(cluster)
     stopped = [node for node in lost if node in shut_down and node not in unsure]
     offline = [node for node in lost if node not in stopped and node not in unsure]
     if unsure:
@@ -478,6 +487,8 @@ def assess_offline_cluster(cluster: Absent) -> Condition:
 
 def _rate_offline_cluster(cluster: Absent, state: OfflineState) -> Health:
     match state:
+        case OfflineState.OFF if _is_planned_stop(cluster):
+            return Health.ODD if pmxcfs_divergence.describe_warnings(cluster) else Health.GOOD
         case OfflineState.AWAITED | OfflineState.OFF:
             return Health.ODD
         case OfflineState.REFUSED:

@@ -14,7 +14,7 @@ connected node. Other modules use these results instead of drawing their own con
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from enum import StrEnum, auto
 from math import inf
 
@@ -133,13 +133,6 @@ def rank_causes_in_cluster(
     if node is None:
         # If the others have lost a node whose connection has not timed out yet, it has gone silent.
         node = KnownNode(node=node_id, ending=None if is_reachable else DisconnectKind.SILENT)
-    if node_id in cluster.stopped:
-        # The ledger can show a clean stop from before a restart of the arbitrator.
-        node = replace(node, ending=DisconnectKind.STOPPED)
-    lacks_evidence = node_id in cluster.may_be_off and not node.stopped_cleanly
-    if lacks_evidence and node.ending == DisconnectKind.STOPPED:
-        # The node has run since its daemon was stopped, so that stop does not explain the alert.
-        node = replace(node, ending=None)
     return rank_node_causes(node, is_reachable=is_reachable)
 
 
@@ -173,9 +166,17 @@ def find_stopping_nodes(cluster: Cluster) -> set[int]:
     }
 
 
+def find_shut_down_nodes(cluster: Cluster) -> set[int]:
+    """Return the nodes that are shutting down, were shut down, or are starting after that.
+
+    `Cluster.stopped` is no substitute: it only says which nodes the vote need not wait for.
+    """
+    return {node.node for node in cluster.unconnected if _is_in_power_cycle(node)}
+
+
 def find_planned_absences(cluster: Cluster) -> set[int]:
     """Return the nodes that may be off, and are shutting down, are off or are starting."""
-    absent = {node.node for node in cluster.unconnected if _is_in_power_cycle(node)}
+    absent = find_shut_down_nodes(cluster)
     joining = {node.node for node in cluster.nodes if node.connected_for_s < JOIN_GRACE_S}
     rejected = {rejection.node for rejection in cluster.refused}
     return (absent | joining).intersection(cluster.may_be_off) - rejected

@@ -37,6 +37,7 @@ from thirdvote.core.portable.bootstrap_command import TUNE_HINT
 from thirdvote.core.portable.grammar import has_or_have, is_or_are
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.explain import manual
+from thirdvote.explain.cluster_state import find_shut_down_nodes
 from thirdvote.explain.node_advice import REPAIR_NETWORK_STEP, fallback_step
 from thirdvote.explain.plan import plans
 from thirdvote.explain.steps import StepAction, Steps, capitalize
@@ -359,7 +360,7 @@ def _advise_starting(cluster: Cluster, lost: Collection[int]) -> Steps:
     newest = _format_nodes(cluster, lost)
     waiting_nodes = _find_waiting_nodes(cluster)
     waiting = _format_nodes(cluster, waiting_nodes)
-    were_stopped = set(lost) <= set(cluster.stopped)
+    were_stopped = set(lost) <= find_shut_down_nodes(cluster)
     start = f"start {newest}" if were_stopped else f"start {newest}, or repair {_its(lost)} network"
 
     if _needs_safe_order(cluster):

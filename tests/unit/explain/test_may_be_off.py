@@ -219,10 +219,20 @@ NOTABLE = UNPLANNED | {
 }
 
 
+def with_quorum_reports(events):
+    """Let each node report quorum in each of its rings, and the arbitrator stop cleanly."""
+    for original in (*START, *events):
+        if original.event == EventKind.STARTED:
+            yield replace(original, event=EventKind.STOPPED)
+        yield original
+        if original.event == EventKind.CHANGED:
+            yield event(original.at, EventKind.QUORUM, original.node, quorate=True)
+
+
 @pytest.mark.parametrize("name", ROUTINE)
 def test_planned_night_is_no_incident(name):
     events, now = ROUTINE[name]
-    (incident,) = build_incidents([*START, *events], now)
+    (incident,) = build_incidents(with_quorum_reports(events), now)
     assert incident.is_routine(may_be_off=(2,))
     assert not incident.is_routine(may_be_off=(1,))
     # Otherwise, a new leader would announce the end of an alert that was never sent.
@@ -232,5 +242,5 @@ def test_planned_night_is_no_incident(name):
 @pytest.mark.parametrize("name", NOTABLE)
 def test_other_absence_is_an_incident(name):
     events, now = NOTABLE[name]
-    (incident,) = build_incidents([*START, *events], now)
+    (incident,) = build_incidents(with_quorum_reports(events), now)
     assert not incident.is_routine(may_be_off=(2,))

@@ -12,7 +12,11 @@ from thirdvote.api.shapes import Cluster, ClusterView, Health, ProblemKind
 from thirdvote.core.model.node_names import names_by_id
 from thirdvote.core.portable.grammar import has_or_have, is_or_are
 from thirdvote.dashboard.pages.cluster import describe_next_failure
-from thirdvote.explain.cluster_health import describe_failures, describe_online_nodes
+from thirdvote.explain.cluster_health import (
+    describe_failures,
+    describe_online_nodes,
+    is_failing_over,
+)
 from thirdvote.explain.plan import plans
 from thirdvote.explain.pmxcfs_divergence import find_awaited_holders
 from thirdvote.types import NodeId
@@ -50,6 +54,13 @@ def has_quorum(view: ClusterView) -> bool:
     return any(partition.quorate for partition in view.condition.partitions)
 
 
+def is_taking_over(view: ClusterView) -> bool:
+    """Return whether the surviving nodes are in the middle of a normal failover."""
+    if view.cluster is None or has_quorum(view):
+        return False
+    return is_failing_over(view.cluster, view.condition.partitions, view.condition.lost)
+
+
 def format_nodes(view: ClusterView, node_ids: Iterable[int], conjunction: str = "and") -> str:
     """List some of the cluster's nodes by name."""
     nodes = [NodeId(node_id) for node_id in node_ids]
@@ -71,7 +82,7 @@ def second_line(view: ClusterView) -> str:
     if condition.health is Health.GOOD:
         return ""
     has_failure = bool(condition.lost) or len(condition.partitions) > 1
-    if not has_failure:
+    if not has_failure or is_taking_over(view):
         return condition.sentence
     return _explain_wait(view, view.cluster) or describe_next_failure(view)
 
@@ -93,6 +104,8 @@ def describe_situation(view: ClusterView) -> str:
     if has_quorum(view):
         verb = "keeps" if len(nodes) == 1 else "keep"
         return f"{', and '.join(failures)}; {format_nodes(view, nodes)} {verb} running"
+    if is_taking_over(view):
+        return f"failing over to {format_nodes(view, nodes)}"
     if len(condition.partitions) == 1:
         failures.append(f"and {format_nodes(view, nodes)} {is_or_are(nodes)} waiting")
     return f"no quorum: {', '.join(failures)}"
@@ -103,7 +116,7 @@ def _describe_offline_cluster(view: ClusterView) -> str:
     if not problems:
         return "waiting for the nodes to reconnect"
     if problems[0].kind is ProblemKind.QUORUM:
-        return "no quorum: no node is connected"
+        return "probably no quorum: no node is connected"
     return "the cluster is not connected"
 
 
@@ -115,7 +128,7 @@ def _describe_complete_cluster(view: ClusterView, cluster: Cluster) -> str:
     if cluster.missing:
         nodes_are = f"{format_nodes(view, cluster.missing)} {is_or_are(cluster.missing)}"
         if rate_cluster(view) is State.OFF:
-            return f"{nodes_are} shutting down or starting"
+            return f"{nodes_are} shutting down, starting or without a daemon"
         return f"{nodes_are} not connected to the arbitrator"
     if view.condition.health is Health.GOOD or view.condition.warning:
         return online

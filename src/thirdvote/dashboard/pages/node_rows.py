@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from thirdvote.api.shapes import ClusterView, Node
 from thirdvote.core.model.node_names import names_by_id
-from thirdvote.dashboard.pages.banner import State, has_quorum, rate_cluster
+from thirdvote.dashboard.pages.banner import State, has_quorum, is_taking_over, rate_cluster
 from thirdvote.explain.causes import CAUSE_SUMMARIES
 from thirdvote.explain.cluster_health import is_off_as_planned, list_nodes_by_id
 from thirdvote.explain.cluster_state import rank_causes_in_cluster
@@ -64,7 +64,8 @@ def _rate_node(view: ClusterView, node_id: int, node: Node | None) -> tuple[Stat
     """Return a node's state and activity. `node` is None if it is not connected."""
     is_lost = view.cluster is None or node_id in view.condition.lost
     if is_off_as_planned(view, node_id):
-        return State.OFF, "Off" if is_lost else "Stopping or starting"
+        # Only another node can confirm that this one is off.
+        return State.OFF, "Off" if is_lost and view.cluster is not None else "Daemon stopped"
     if is_lost:
         # Without a connected node, nobody can tell the arbitrator that a node is offline.
         activity = "Not connected" if view.cluster is None else "Offline"
@@ -76,6 +77,8 @@ def _rate_node(view: ClusterView, node_id: int, node: Node | None) -> tuple[Stat
     partition = next((candidate for candidate in partitions if node_id in candidate.nodes), None)
     if partition is None:
         return State.ODD, "Connected"
+    if is_taking_over(view):
+        return State.ODD, "Taking over"
     if not partition.quorate or node.quorate is False:
         return State.ODD, "No quorum" if has_quorum(view) else "Waiting"
     return (State.GOOD, "Online") if node.has_vote else (State.ODD, "No vote")
