@@ -283,7 +283,7 @@ class IncidentPlayer:
         self._started_at = self._now
         self._notifications = None
         details = (
-            event_details.EventDetails(arbitrator="any")
+            event_details.EventDetails(arbitrator="any", silent_s=4.0)
             if self._arbitrator_count > 1
             else event_details.NO_DETAILS
         )

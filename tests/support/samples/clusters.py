@@ -16,6 +16,7 @@ from thirdvote.api.shapes import (
     Refused,
     Strangers,
 )
+from thirdvote.core.model.cluster import KnownNode
 from thirdvote.core.model.event_details import NO_DETAILS
 from thirdvote.core.model.events import LogEvent
 from thirdvote.explain.cluster_health import assess_cluster
@@ -78,6 +79,10 @@ def build_cluster(*nodes, **overrides):
         "bounds": Bounds(handover_s=18.4, overlap_s=0.0, advice=ADVICE, after_failure_s=16.2),
         "missing": tuple(sorted(configured - {node.node for node in nodes})),
         "holders": (),
+        "unconnected": tuple(
+            KnownNode(node=node, ending="stopped", stopped_cleanly=True)
+            for node in overrides.get("stopped", ())
+        ),
     }
     return Cluster(nodes=nodes, **(defaults | overrides))
 

@@ -328,7 +328,7 @@ def test_losing_last_node_reports_lost_quorum():
 )
 def test_cluster_that_was_stopped_or_is_awaited_needs_no_help(fields, expected):
     result = assess_offline_cluster(Absent(name="office", nodes=(1, 2), **fields))
-    assert result.health == Health.ODD
+    assert result.health == (Health.GOOD if "stopped" in fields else Health.ODD)
     assert problem_kinds(result) == expected
     assert needs_attention(result) is False
 

@@ -257,6 +257,9 @@ class ClusterHistory:
     def shutdowns_title(self) -> str:
         nodes = sorted({node for shutdown in self.shutdowns for node in shutdown.nodes})
         count = format_count(len(self.shutdowns), "planned shutdown")
+        if any(entry.kind is not IncidentKind.SHUT_DOWN for entry in self.shutdowns):
+            stops = "daemon stop" if len(self.shutdowns) == 1 else "daemon stops"
+            count = f"{format_count(len(self.shutdowns), 'shutdown')} or {stops}"
         return f"{count} of {self.format_nodes(nodes)}"
 
     def describe_shutdown(self, shutdown: TimelineEntry) -> str:

@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import zip_longest
 
+from thirdvote.core.settings import RECONNECT_GRACE_S
 from thirdvote.explain.cluster_state import MAX_DAEMON_START_S, MAX_SHUTDOWN_S, OutageCause
 from thirdvote.explain.history.states import (
     MIN_REPORTED_OUTAGE_S,
@@ -35,6 +36,10 @@ from thirdvote.explain.history.states import (
 
 # If all nodes are back this quickly, they have only reconnected.
 MAX_RECONNECT_S = 5.0
+
+# All running nodes connect within this time after the arbitrator starts. In a group, each may first
+# try the address of a host that is off.
+MAX_RECONNECT_AFTER_START_S = 120.0
 
 # A stopped daemon that is back this quickly was only restarted, as by `tune` or an upgrade.
 MAX_DAEMON_RESTART_S = 15.0
@@ -108,9 +113,10 @@ def _correct_nodes(blind: Run[bool], survivors: frozenset[int], now: float) -> N
     after = blind.after
     # A node cannot be missing from a new ring, or be alone in it, unless its Corosync has stopped.
     has_restarted = after is not None and len(after.reachable) == 1
+    grace_s = RECONNECT_GRACE_S if after is None else MAX_RECONNECT_AFTER_START_S
     for run in find_runs(blind.states, lambda state: state.arbitrator):
         length_s = run.length_s(min(blind.until, now))
-        is_overdue = run.value is Arbitrator.RUNNING and length_s >= SETTLE_TIME_S
+        is_overdue = run.value is Arbitrator.RUNNING and length_s >= grace_s
         for state in run.states:
             for node, value in state.nodes.items():
                 if value is Presence.UNKNOWN and is_overdue:
