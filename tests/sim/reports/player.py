@@ -2,36 +2,43 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from math import inf
 from random import Random
 from typing import NamedTuple
 from unittest.mock import patch
 
-from tests.sim.reports.processes import ArbitratorProcess, DashboardProcess
+from tests.sim.reports.processes import CLUSTER_NAME, ArbitratorProcess, DashboardProcess
 from tests.sim.reports.simulated_time import simulated_time
-from tests.sim.reports.stories import HOSTS, NODE_BOOT_S, NODES, SPARE_NODE, Disruption, Kind, Story
+from tests.sim.reports.stories import HOSTS, NODE_BOOT_S, NODES, Disruption, Kind, Story
 from tests.sim.reports.surfaces import Look, Message, read_message, take_look
 from thirdvote.core.settings import ReportedTimeouts, Settings
 from thirdvote.core.voting.interface import TimeoutsReported
 from thirdvote.dashboard.notify.outbox import Outbox
 from thirdvote.dashboard.notify.rules import FLAP_RESOLVE_DELAY_S
+from thirdvote.errors import UserError
 from thirdvote.sim import faults
 from thirdvote.sim.daemon import CLUSTER, ProcessState
 from thirdvote.sim.engine import Clock
 from thirdvote.sim.schedule import ARBITRATOR, Schedule, Setup
 from thirdvote.sim.world import World
+from thirdvote.types import LogLevel
 
 # What the pasted command sets and reports.
 PASTED_TIMEOUTS = ReportedTimeouts(
     3_000, 2_500, 30_000, False, True, config_version=1, proxmox=True, boot_guard_version=2
 )
+PASTED_SETUP = Setup(token_ms=3_000, timeout_ms=PASTED_TIMEOUTS.timeout_ms)
 
 # From the stop of the daemon to that of Corosync. After `pvecm`, the guests stop in between.
 PASTED_SHUTDOWN_S = (1, 3)
 PVECM_SHUTDOWN_S = (3, 90)
 
 WATCHDOG_S = 60
+
+# Even a virtual machine is off for this long when it reboots.
+MIN_OFF_S = 10
 
 # Somebody looks this long after each change.
 LOOK_DELAYS_S = (25, 50, 130, 400)
@@ -51,6 +58,8 @@ class NodeTruth(NamedTuple):
     is_connected: bool
     has_network: bool
     is_quorate: bool
+    # From the release of the other node until this one has marked its configuration.
+    is_taking_over: bool
 
 
 class Truth(NamedTuple):
@@ -70,6 +79,11 @@ class Recording:
     story: Story
     # One entry for each second.
     truths: list[Truth] = field(default_factory=list)
+    # For each second, the rings of the connected nodes, as pairs of an ID and a size.
+    rings: list[set[tuple]] = field(default_factory=list)
+    # When the arbitrator logged an event, and when it lost power.
+    event_times: list[int] = field(default_factory=list)
+    crash_times: list[int] = field(default_factory=list)
     looks: list[Look] = field(default_factory=list)
     messages: list[Message] = field(default_factory=list)
 
@@ -102,10 +116,9 @@ class Player:
         self._recording = Recording(story)
         self._disruptions = list(story.disruptions)
         self._now = 0
-        self._look_times = set()
+        self._look_times = set(story.extra_looks)
 
-        timeout_ms = PASTED_TIMEOUTS.timeout_ms if story.is_pasted else Setup().timeout_ms
-        setup = Setup(token_ms=3_000, timeout_ms=timeout_ms)
+        setup = PASTED_SETUP if story.is_pasted else Setup(token_ms=3_000)
         self._world = HomeWorld(Schedule(story.seed, setup, (), 0.0))
         self._host = self._world.arbitrator
         self._host.kill()
@@ -120,6 +133,9 @@ class Player:
         self._down_by = dict.fromkeys(NODES)
         self._shutdown_ends_at = dict.fromkeys(NODES, inf)
         self._reset_at = dict.fromkeys(NODES, inf)
+        self._tuned_nodes = set(NODES if story.is_pasted else ())
+        self._has_reported_timeouts = False
+        self._taking_over = set()
 
     def play(self):
         real_save = Outbox.save
@@ -129,7 +145,7 @@ class Player:
             real_save(outbox, changes, time, (), targets)
 
         with (
-            simulated_time(self._world.engine) as self._loop,
+            simulated_time(self._world.engine, self._story.clock_step) as self._loop,
             patch.object(Outbox, "save", save_without_sending),
         ):
             self._run_for(self._story.ends_at + AFTERMATH_S)
@@ -164,10 +180,13 @@ class Player:
             for node in NODES:
                 self._update_node(node)
                 self._update_watchdog(node)
+                self._update_takeover(node)
+            self._report_timeouts()
             self._now += 1
             self._world.engine.run(self._now)
             assert self._world.failure is None, self._world.failure
             self._recording.truths.append(self._read_truth())
+            self._recording.rings.append(self._read_rings())
 
     def _look(self):
         look = self._loop.finish(take_look(self._arbitrator, self._dashboard))
@@ -210,19 +229,31 @@ class Player:
         early_events = []
         self._host._handle_event = early_events.append
         self._host.start()
-        may_be_off = (SPARE_NODE,) if self._story.may_be_off else ()
+        may_be_off = self._story.nodes_that_may_be_off
         self._arbitrator = ArbitratorProcess(self._directory, self._host.state_machine, may_be_off)
         self._host._handle_event = self._arbitrator.server._handle_emit_event
+        self._arbitrator.server.feed = self._host._feed
+        event_times = self._recording.event_times
+        event_times.append(self._now)
+        events = self._arbitrator.server.events
+        events.subscribe(lambda _: event_times.append(self._now), LogLevel.INFO)
         for event in early_events:
             self._host._handle_event(event)
-        if self._story.is_pasted:
+        if self._has_reported_timeouts:
             self._host._feed(TimeoutsReported(CLUSTER, PASTED_TIMEOUTS))
         self._has_had_dashboard = False
+
+    def _report_timeouts(self):
+        is_tuned = len(self._tuned_nodes) == len(NODES) and not self._has(Kind.TUNE, *NODES)
+        if is_tuned and self._arbitrator and not self._has_reported_timeouts:
+            self._has_reported_timeouts = True
+            self._host._feed(TimeoutsReported(CLUSTER, PASTED_TIMEOUTS))
 
     def _end_arbitrator(self, *, is_clean):
         if is_clean:
             self._host.kill()
         else:
+            self._recording.crash_times.append(self._now)
             faults.cut_power(self._world, ARBITRATOR)
         self._end_dashboard(is_clean=is_clean)
         self._arbitrator.end(is_clean=is_clean)
@@ -246,15 +277,49 @@ class Player:
         elif self._down_by[node] is Kind.SHUTDOWN:
             if self._now >= self._shutdown_ends_at[node]:
                 faults._finish_shutdown(self._world, node)
+                boot = Disruption(Kind.SHUTDOWN, node, self._now, self._now + MIN_OFF_S)
+                self._disruptions.append(boot)
         elif self._has(Kind.SHUTDOWN, node):
             self._down_by[node] = Kind.SHUTDOWN
-            limits_s = PASTED_SHUTDOWN_S if self._story.is_pasted else PVECM_SHUTDOWN_S
+            limits_s = PASTED_SHUTDOWN_S if node in self._tuned_nodes else PVECM_SHUTDOWN_S
             self._shutdown_ends_at[node] = self._now + self._random.randint(*limits_s)
             host.daemon.terminate()
         elif self._has(Kind.STOP, node):
             host.daemon.terminate()
+        elif self._has(Kind.TUNE, node):
+            self._tune(node)
         elif host.daemon.stays_off:
             host.daemon.start()
+
+    def _tune(self, node):
+        host = self._world.nodes[node]
+        host.daemon.terminate()
+        host.daemon.setup = PASTED_SETUP
+        heartbeat_ms = round(PASTED_SETUP.heartbeat_s * 1_000)
+        host.daemon._identity = replace(host.daemon._identity, heartbeat_ms=heartbeat_ms)
+        host.corosync._setup = PASTED_SETUP
+        host.corosync.set_timeouts(PASTED_SETUP.timeout_s, PASTED_SETUP.sync_timeout_s)
+        self._tuned_nodes.add(node)
+
+    def _update_takeover(self, node):
+        if not self._has(Kind.TAKE_OVER, node):
+            self._taking_over.discard(node)
+            return
+        nodes = self._read_truth().nodes
+        is_alone = sum(other.is_running for other in nodes.values()) == 1
+        if not (is_alone and nodes[node].is_connected and self._arbitrator):
+            return
+        # The arbitrator refuses if the vote does not wait for the other node.
+        with suppress(UserError):
+            if node not in self._taking_over and not nodes[node].is_quorate:
+                self._request(command="release")
+                self._taking_over.add(node)
+            elif node in self._taking_over and nodes[node].is_quorate:
+                self._request(command="marked", node=node)
+                self._taking_over.remove(node)
+
+    def _request(self, **request):
+        self._loop.finish(self._arbitrator.request({"cluster": CLUSTER_NAME, **request}))
 
     def _update_watchdog(self, node):
         corosync = self._world.nodes[node].corosync
@@ -266,6 +331,11 @@ class Player:
             booted_at = self._now + self._random.randint(*NODE_BOOT_S)
             self._disruptions.append(Disruption(Kind.POWER_CUT, node, self._now, booted_at))
 
+    def _read_rings(self):
+        nodes = self._recording.truths[-1].nodes
+        hosts = (self._world.nodes[node] for node in NODES if nodes[node].is_connected)
+        return {(host.corosync.ring.ring_id, len(host.corosync.ring.members)) for host in hosts}
+
     def _read_truth(self):
         network = self._world.network
         nodes = {
@@ -276,6 +346,7 @@ class Player:
                 is_connected=host.daemon.connected and network.can_communicate(node, ARBITRATOR),
                 has_network=not self._has(Kind.UNPLUG, node),
                 is_quorate=host.corosync.report.quorate,
+                is_taking_over=node in self._taking_over,
             )
             for node, host in self._world.nodes.items()
         }

@@ -66,6 +66,12 @@ class FakeConnection(bytearray):
     async def write(self, data):
         self.extend(data)
 
+    async def send_json(self, reply):
+        self.extend(json.dumps(reply).encode())
+
+    def get_peer_credentials(self):
+        return 1, 0
+
     async def yield_turn(self):
         pass
 

@@ -14,10 +14,22 @@ EPOCH = datetime(2026, 3, 14, 3, 0, tzinfo=UTC).timestamp()
 class EngineLoop(asyncio.BaseEventLoop):
     """An event loop whose callbacks the simulator's engine runs. Work for threads runs at once."""
 
-    def __init__(self, engine):
+    def __init__(self, engine, clock_step):
         super().__init__()
         self._engine = engine
+        self._clock_step = clock_step
         self.errors = []
+
+    def read_wall_clock(self):
+        step = self._clock_step
+        return EPOCH + self.time() + (step.seconds if self.time() >= step.at else 0)
+
+    def to_story_time(self, timestamp):
+        """Return when the wall clock showed a Unix time, or jumped over it."""
+        step = self._clock_step
+        at = timestamp - EPOCH
+        follows_step = at < 0 if step.seconds < 0 else at > step.at
+        return max(step.at, at - step.seconds) if follows_step else at
 
     def time(self):
         return self._engine.now
@@ -46,18 +58,16 @@ class EngineLoop(asyncio.BaseEventLoop):
 
 
 @contextmanager
-def simulated_time(engine):
+def simulated_time(engine, clock_step):
     """Make all clocks follow the engine, and yield the running event loop."""
-
-    def read_wall_clock():
-        return EPOCH + engine.now
+    loop = EngineLoop(engine, clock_step)
+    read_wall_clock = loop.read_wall_clock
 
     class FakeDatetime(datetime):
         @classmethod
         def now(cls, tz=None):
             return datetime.fromtimestamp(read_wall_clock(), tz)
 
-    loop = EngineLoop(engine)
     replacements = {
         "time.time": read_wall_clock,
         "time.monotonic": loop.time,

@@ -28,6 +28,12 @@ SHORT_S = (40, 200)
 # Longer than `notify-delay`, and often longer than the slowest shutdown that is allowed for.
 LONG_S = (420, 900)
 PAUSE_S = (150, 300)
+# Together with the usual reboot, these cover every length up to that of a night.
+QUICK_REBOOT_S = (15, 130)
+SLOW_REBOOT_S = (170, 420)
+ANY_NAS_REBOOT_S = (10, 900)
+# From the stop of a daemon until its new package is configured.
+UPGRADE_S = (8, 40)
 
 # Some alerts take an hour. Such stories are rare, because they are slow to play.
 VERY_LONG_S = (3_700, 4_000)
@@ -45,6 +51,10 @@ class Kind(StrEnum):
     # A clean stop of corosync-qdevice on a node, or of thirdvote on the arbitrator.
     STOP = "stop"
     STOP_DASHBOARD = "stop dashboard"
+    # A stop of corosync-qdevice, after which the node has the settings of the pasted command.
+    TUNE = "tune"
+    # The owner runs `thirdvote-take-over`, provided that the node waits and the other one is off.
+    TAKE_OVER = "take over"
 
 
 @dataclass(frozen=True)
@@ -53,6 +63,14 @@ class Disruption:
     host: int
     since: int
     until: int
+
+
+@dataclass(frozen=True)
+class ClockStep:
+    """A jump of the wall clock. One back must exceed the story's length, to keep times unique."""
+
+    at: int = 0
+    seconds: int = 0
 
 
 @dataclass(frozen=True)
@@ -67,6 +85,16 @@ class Story:
     events: tuple[str, ...]
     has_overlap: bool
     disruptions: tuple[Disruption, ...] = field(repr=False)
+    # Whether `may_be_off` applies to both nodes, instead of only the spare one.
+    is_switch_on_all: bool = False
+    clock_step: ClockStep = field(default=ClockStep(), repr=False)
+    extra_looks: range = field(default=range(0), repr=False)
+
+    @property
+    def nodes_that_may_be_off(self):
+        if not self.may_be_off:
+            return ()
+        return NODES if self.is_switch_on_all else (SPARE_NODE,)
 
     @property
     def ends_at(self):
@@ -82,6 +110,8 @@ def _draw_events(random):
     any_s = random.choice((short_s, long_s))
     boot_s = {host: random.randint(*NODE_BOOT_S) for host in NODES}
     boot_s[ARBITRATOR] = random.randint(*NAS_BOOT_S)
+    upgrade_s = random.randint(*UPGRADE_S)
+    stagger_s = random.randint(5, 20)
 
     def cut_power(*hosts):
         return [(Kind.POWER_CUT, host, 0, any_s + boot_s[host]) for host in hosts]
@@ -104,6 +134,25 @@ def _draw_events(random):
         "dashboard restart": [(Kind.STOP_DASHBOARD, ARBITRATOR, 0, restart_s)],
         "daemon restart": [(Kind.STOP, node, 0, restart_s)],
         "daemon stop": [(Kind.STOP, node, 0, any_s)],
+        "quick reboot": [(Kind.SHUTDOWN, node, 0, random.randint(*QUICK_REBOOT_S))],
+        "slow reboot": [(Kind.SHUTDOWN, node, 0, random.randint(*SLOW_REBOOT_S))],
+        "arbitrator off": [(Kind.SHUTDOWN, ARBITRATOR, 0, random.randint(*ANY_NAS_REBOOT_S))],
+        "upgrade of one daemon": [(Kind.STOP, node, 0, upgrade_s)],
+        "upgrade of both daemons": [
+            (Kind.STOP, node, 0, upgrade_s),
+            (Kind.STOP, other, stagger_s, upgrade_s),
+        ],
+        "upgrade leaves both stopped": [
+            (Kind.STOP, node, 0, any_s),
+            (Kind.STOP, other, stagger_s, any_s),
+        ],
+        "tune": [(Kind.TUNE, node, 0, 2), (Kind.TUNE, other, stagger_s, 2)],
+        # The node that runs alone fails, so the owner starts the stale one.
+        "takeover": [
+            (Kind.SHUTDOWN, node, 0, 240),
+            (Kind.POWER_CUT, other, 150, 240 + short_s),
+            (Kind.TAKE_OVER, node, 240 + short_s, 100),
+        ],
     }
 
 
@@ -113,7 +162,7 @@ EVENTS = tuple(_draw_events(Random(0)))
 def draw_story(seed, events=(), **choices):
     """Draw a story. `events` and `choices`, which are fields of `Story`, replace random values."""
     random = Random(seed)
-    switches = ("is_pasted", "has_ha_guests", "may_be_off", "has_overlap")
+    switches = ("is_pasted", "has_ha_guests", "may_be_off", "has_overlap", "is_switch_on_all")
     choices = {name: random.random() < 0.5 for name in switches} | choices
     drawn_events = random.choices(EVENTS, k=1 + seed % 3)
     if choices["has_overlap"] and len(drawn_events) > 1 and random.random() < 0.5:
@@ -133,3 +182,10 @@ def draw_story(seed, events=(), **choices):
         else:
             at = ends_at + random.randint(*PAUSE_S)
     return Story(seed, events=events, disruptions=tuple(disruptions), **choices)
+
+
+def write_story(*disruptions, **choices):
+    """Return a fixed story. Each disruption is a tuple of (kind, host, since, until)."""
+    defaults = {"is_pasted": True, "has_ha_guests": False, "may_be_off": True, "has_overlap": True}
+    parsed = tuple(Disruption(*disruption) for disruption in disruptions)
+    return Story(0, events=("fixed",), disruptions=parsed, **defaults | choices)

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 import time
 from dataclasses import dataclass, replace
 from datetime import datetime
+from itertools import takewhile
 
 from tests.sim.reports.processes import CLUSTER_NAME
-from tests.sim.reports.simulated_time import EPOCH
 from thirdvote.cli import history as history_command
 from thirdvote.cli.status import find_unhealthy_clusters
 from thirdvote.dashboard.pages import banner
@@ -18,6 +19,7 @@ from thirdvote.dashboard.pages.node_rows import build_node_rows
 from thirdvote.dashboard.pages.readiness import assess_readiness
 from thirdvote.dashboard.pages.timeline import Span
 from thirdvote.extras.mqtt.messages import build_cluster_state
+from thirdvote.extras.mqtt.publisher import IncidentCache
 
 TIMELINE_LINE_RE = re.compile(r"(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d) \S+: (.*)")
 
@@ -36,6 +38,8 @@ class Message:
     is_emergency: bool
     is_good_news: bool
     title: str
+    # The lines ahead of the advice and the timeline.
+    summary: list[str]
     timeline: Lines
 
 
@@ -49,11 +53,13 @@ class Look:
     second_line: str
     sentence: str
     node_rows: dict[int, str]
+    node_states: list[banner.State]
     readiness: list[str]
     steps: list[str]
     # The cluster's problem in `thirdvote status`, or "".
     status_command: str
     mqtt: dict
+    mqtt_incident: Lines
     rows: list[IncidentRow]
     shutdowns: Lines
     lanes: dict[int | None, list[Span]]
@@ -63,13 +69,15 @@ class Look:
 
 def read_message(item):
     matches = filter(None, map(TIMELINE_LINE_RE.fullmatch, item.lines))
+    summary = takewhile(lambda line: not line.startswith(("What to do", "Timeline")), item.lines)
     return Message(
-        at=int(time.time() - EPOCH),
+        at=int(time.monotonic()),
         is_about_cluster=bool(item.cluster),
         is_urgent=item.is_urgent,
         is_emergency=item.is_emergency,
         is_good_news=item.is_well,
         title=item.title,
+        summary=list(summary),
         timeline=_to_story_time(
             (datetime.fromisoformat(match[1]).timestamp(), match[2]) for match in matches
         ),
@@ -83,36 +91,55 @@ async def take_look(arbitrator, dashboard):
     checks = () if readiness is None else readiness.checks
     snapshot = (await arbitrator.request({"command": "snapshot"}))["snapshot"]
     events = (await arbitrator.request({"command": "history"}))["events"]
+    incident = await IncidentCache(dashboard.store).fetch(view)
+    mqtt = json.loads(build_cluster_state(view, incident))
+    node_rows = build_node_rows(view, history.last_seen)
+    convert = asyncio.get_running_loop().to_story_time
     return Look(
-        at=round(time.time() - EPOCH),
+        at=round(time.monotonic()),
         state=banner.rate_cluster(view),
         headline=banner.headline(view),
         second_line=banner.second_line(view),
         sentence=view.condition.sentence,
-        node_rows={row.id: row.activity for row in build_node_rows(view, history.last_seen)},
+        node_rows={row.id: row.activity for row in node_rows},
+        node_states=[row.state for row in node_rows],
         readiness=[f"{check.label}: {check.value}" for check in checks],
         steps=[step.title for step in view.condition.steps],
         status_command="".join(state.sentence for _, state in find_unhealthy_clusters(snapshot)),
-        mqtt=json.loads(build_cluster_state(view)),
+        mqtt=mqtt,
+        mqtt_incident=_to_story_time(_date_clauses(mqtt["incident"], incident)),
         rows=[
-            replace(row, began_at=row.began_at - EPOCH, steps=_to_story_time(row.steps))
+            replace(row, began_at=convert(row.began_at), steps=_to_story_time(row.steps))
             for row in reversed(history.build_rows(limit=100))
         ],
         shutdowns=_to_story_time(
             (shutdown.at, history.describe_shutdown(shutdown)) for shutdown in history.shutdowns
         ),
         lanes={
-            node: [Span(state, since - EPOCH, until - EPOCH) for state, since, until in spans]
+            node: [Span(state, convert(since), convert(until)) for state, since, until in spans]
             for node, spans in history.lanes.items()
         },
         longest_without_quorum=history.longest_without_quorum,
         history_command=_to_story_time(
             (line.timestamp, line.text)
             for line in history_command._summarize(events, 0.0)
-            if line.cluster
         ),
     )
 
 
+def _date_clauses(summary, incident):
+    """Yield the complete clauses of Home Assistant's last incident, which shows no times."""
+    if not summary:
+        return
+    times = [entry.at for entry in incident.timeline]
+    head, ellipsis, tail = summary.partition("…")
+    if ellipsis:
+        yield from zip(times, head.split("; ")[:-1], strict=False)
+        yield from zip(reversed(times), reversed(tail.split("; ")[1:]), strict=False)
+    else:
+        yield from zip(times, summary.split("; "), strict=True)
+
+
 def _to_story_time(lines):
-    return [(round(at - EPOCH, 1), text) for at, text in lines]
+    convert = asyncio.get_running_loop().to_story_time
+    return [(round(convert(at), 1), text) for at, text in lines]

@@ -1,0 +1,48 @@
+"""Stories that are too rare or too long to be drawn at random."""
+
+from tests.sim.reports.stories import ClockStep, Kind, write_story
+from thirdvote.sim.schedule import ARBITRATOR
+
+# Longer than events are kept. Only the wall clock jumps, because playing months would take hours.
+MONTHS_S = 120 * 86_400
+
+FIXED_STORIES = {
+    # pve1 had quorum last, so pve2 waits for it from second 300 on.
+    "stale node is shut down": write_story(
+        (Kind.SHUTDOWN, 2, 90, 300),
+        (Kind.SHUTDOWN, 1, 200, 4_800),
+        (Kind.SHUTDOWN, 2, 3_900, 4_860),
+    ),
+    "stale node loses the arbitrator": write_story(
+        (Kind.SHUTDOWN, 2, 90, 300),
+        (Kind.SHUTDOWN, 1, 200, 4_000),
+        (Kind.STOP, ARBITRATOR, 360, 3_940),
+        (Kind.SHUTDOWN, 2, 380, 4_060),
+    ),
+    "failover after quiet months": write_story(
+        (Kind.POWER_CUT, 2, 300, 450),
+        clock_step=ClockStep(100, MONTHS_S),
+        extra_looks=range(280, 281),
+    ),
+    "node is off for months": write_story(
+        (Kind.SHUTDOWN, 2, 90, 700),
+        (Kind.POWER_CUT, 1, 400, 600),
+        clock_step=ClockStep(250, MONTHS_S),
+    ),
+    "clock steps back": write_story(
+        (Kind.POWER_CUT, 2, 90, 210),
+        (Kind.POWER_CUT, 1, 400, 580),
+        clock_step=ClockStep(300, -3_600),
+    ),
+    "failover": write_story((Kind.POWER_CUT, 2, 90, 200), extra_looks=range(90, 115)),
+    "untuned failover": write_story(
+        (Kind.POWER_CUT, 2, 90, 200), is_pasted=False, extra_looks=range(90, 150, 2)
+    ),
+    "arbitrator reboots at night": write_story(
+        (Kind.SHUTDOWN, 2, 90, 500), (Kind.SHUTDOWN, ARBITRATOR, 200, 350)
+    ),
+    "arbitrator fails at night": write_story(
+        (Kind.SHUTDOWN, 2, 90, 500), (Kind.POWER_CUT, ARBITRATOR, 200, 350)
+    ),
+    "long holiday": write_story((Kind.SHUTDOWN, 2, 90, 4_160), (Kind.SHUTDOWN, 1, 200, 4_100)),
+}
