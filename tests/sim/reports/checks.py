@@ -6,28 +6,51 @@ The limits come from the manual, and are not imported: a changed constant must n
 from __future__ import annotations
 
 import re
-from itertools import groupby, pairwise
+from datetime import datetime
+from itertools import pairwise
 
 from tests.sim.reports import claims
+from tests.sim.reports.hedges import HEDGE_CHECKS
+from tests.sim.reports.periods import (
+    DURATION_TOLERANCE_S,
+    LAG_S,
+    RECONNECT_S,
+    about,
+    find_periods,
+    find_row_end,
+    is_blind,
+    is_outage,
+    measure_longest_s,
+    select_near,
+)
 from tests.sim.reports.player import FINAL_RESTART_S
+from tests.sim.reports.simulated_time import EPOCH
 from tests.sim.reports.stories import NODES
 from thirdvote.api.shapes import Health
 from thirdvote.dashboard.pages.banner import State
-
-# A statement may be out of date by this much, and a time in the history may be off by as much.
-LAG_S = 40
-
-# The nodes connect and report within this time, once they can.
-RECONNECT_S = 10
-
-# Durations have two ends, and are rounded to minutes.
-DURATION_TOLERANCE_S = 60
 
 # A loss of quorum is *lasting* if it outlasts the urgent delay of 75 s, and the lag.
 LASTING_S = 75 + LAG_S
 
 # The same for a lost node, and for a wait for a node that may only be restarting.
 NOTIFY_S = 315 + LAG_S
+
+# A node that is absent for longer may be notified, unless it may be off.
+NOTIFY_DELAY_S = 300
+
+# A shutdown of all nodes is notified after this time, unless all of them may be off.
+ALL_OFF_NOTIFY_S = 3_600
+
+# The classes that are about missing or surplus alerts. All others are false statements.
+ALERT_CLASSES = (
+    "no urgent alert",
+    "alert closed twice",
+    "alert never closed",
+    "urgent alert without an outage",
+    "failed node not alerted",
+    "stopped cluster not alerted",
+    "routine: message",
+)
 
 # Events that cause no message if they do not overlap. A night needs "May be off" for that.
 ROUTINE_EVENTS = {
@@ -37,71 +60,112 @@ ROUTINE_EVENTS = {
     "arbitrator restart",
     "arbitrator reboot",
     "dashboard restart",
+    "quick reboot",
+    "slow reboot",
+    "tune",
 }
 
 
-def find_periods(recording, condition, since=0, until=None):
-    """Return the ranges of seconds during which a condition on the `Truth` holds."""
-    seconds = range(len(recording.truths))[max(0, int(since)) : until and int(until)]
-    runs = groupby(seconds, key=lambda second: bool(condition(recording.truths[second])))
-    periods = (list(run) for holds, run in runs if holds)
-    return [range(period[0], period[-1] + 1) for period in periods]
-
-
-def _about(node, condition):
-    return lambda truth: condition(truth, truth.nodes[node])
-
-
-def is_outage(truth):
-    """Return whether there is no quorum, although not every node was shut down on purpose."""
-    nodes = truth.nodes.values()
-    return not truth.has_quorum and not all(claims.is_shut_down(truth, node) for node in nodes)
-
-
-def is_blind(truth):
-    return not any(node.is_connected for node in truth.nodes.values())
+def check_wording(recording):
+    """Every part of every text is known to `claims`, so that no statement goes unchecked."""
+    present = {text for _, text in recording.list_statements()}
+    past = {text for _, lines in recording.list_readings() for _, text in lines}
+    rows = [row for look in recording.looks for row in look.rows]
+    past.update(row.title for row in rows)
+    for patterns, texts in (
+        ((*claims.PRESENT, *claims.PRESENT_REMARKS), present),
+        ((*claims.PAST, *claims.PAST_REMARKS), past),
+        ((*claims.OUTCOMES, *claims.PAST_REMARKS), {row.outcome for row in rows}),
+        (("(up to )?T",), {look.longest_without_quorum for look in recording.looks}),
+    ):
+        for text in sorted(texts):
+            if rest := claims.find_unknown_words(patterns, text):
+                yield "unknown wording", f"{rest!r} in {text!r}"
+    # These must also claim something.
+    sentences = {look.sentence for look in recording.looks}
+    for table, texts in ((claims.PRESENT, sentences), (claims.PAST, past)):
+        for text in sorted(texts):
+            if not any(claims.find_claims(table, text)):
+                yield "unknown wording", text
 
 
 def check_present(recording):
     """Every statement about the present was true at some time within the lag."""
-    statements = [(message.at, message.title) for message in recording.messages]
-    for look in recording.looks:
-        texts = [look.headline, look.second_line, look.sentence, look.status_command]
-        texts += [f"pve{node}: {activity}" for node, activity in look.node_rows.items()]
-        statements += [(look.at, text) for text in (*texts, *look.readiness, *look.steps)]
-        if not any(claims.find_claims(claims.PRESENT, look.sentence)):
-            yield "unknown wording", look.sentence
-    for at, text in sorted(set(statements)):
+    for at, text in recording.list_statements():
+        if "failing over" in text.lower():
+            outages = find_periods(recording, is_outage, at - LASTING_S, at)
+            if measure_longest_s(outages) == LASTING_S:
+                yield "false now: outage called a failover", f"{at}: {text}"
         for pattern, condition, node in claims.find_claims(claims.PRESENT, text):
-            if not find_periods(recording, _about(node, condition), at - LAG_S, at + 1):
+            if not find_periods(recording, about(node, condition), at - LAG_S, at + 1):
+                yield f"false now: {pattern}", f"{at}: {text}"
+
+
+def check_recollections(recording):
+    """A text about the present is also right about a crash, and about the last connection."""
+    was_running = {claims.WAS_RUNNING_PATTERN: claims.is_running}
+    for at, text in recording.list_statements():
+        if match := claims.compile_pattern(claims.CRASH_PATTERN).search(text):
+            since, until = (
+                datetime.fromisoformat(time.rpartition(" ")[0]).timestamp() - EPOCH
+                for time in match.groups()
+            )
+            if not any(since - LAG_S < crash < until + LAG_S for crash in recording.crash_times):
+                yield "false now: time of a crash", f"{at}: {text}"
+        for pattern, condition, node in claims.find_claims(was_running, text):
+            ended_at = find_periods(recording, is_blind, 0, at + 1)[-1].start
+            if not find_periods(recording, about(node, condition), ended_at - LAG_S, ended_at + 1):
                 yield f"false now: {pattern}", f"{at}: {text}"
 
 
 def _list_past_lines(recording):
     """Return all lines of any history, except those that were read within the lag."""
-    readings = [(message.at, message.timeline) for message in recording.messages]
-    for look in recording.looks:
-        steps = [step for row in look.rows for step in row.steps]
-        readings.append((look.at, [*steps, *look.shutdowns, *look.history_command]))
+    readings = recording.list_readings()
     return sorted({line for at, lines in readings for line in lines if line[0] < at - LAG_S})
+
+
+def _find_false_claims(recording, table, text, since, until):
+    """Yield the pattern of each claim that was true at no time in or near a period."""
+    # What happened while no node was connected may be dated to either end of that period.
+    near = select_near(find_periods(recording, is_blind), since, until)
+    since = min([since, *(span.start for span in near)]) - LAG_S
+    until = max([until, *(span.stop for span in near)]) + LAG_S
+    if "or later" in text:
+        until = None
+    for pattern, condition, node in claims.find_claims(table, text):
+        if not find_periods(recording, about(node, condition), since, until):
+            yield pattern
 
 
 def check_past(recording):
     """Every line of a history was true at about its time."""
-    blind_periods = find_periods(recording, is_blind)
     for at, text in _list_past_lines(recording):
-        # What happened while no node was connected may be dated to either end of that period.
-        near = [span for span in blind_periods if span.start - LAG_S < at < span.stop + LAG_S]
-        since = min([at, *(span.start for span in near)]) - LAG_S
-        until = max([at, *(span.stop for span in near)]) + LAG_S
-        if "or later" in text:
-            until = None
-        line_claims = list(claims.find_claims(claims.PAST, text))
-        if not line_claims:
-            yield "unknown wording", text
-        for pattern, condition, node in line_claims:
-            if not find_periods(recording, _about(node, condition), since, until):
-                yield f"false in history: {pattern}", f"{at}: {text}"
+        for pattern in _find_false_claims(recording, claims.PAST, text, at, at):
+            yield f"false in history: {pattern}", f"{at}: {text}"
+
+
+def check_rows(recording):
+    """The title and the outcome of an incident were true during it, for about the stated time."""
+    rows = {
+        (row.began_at, find_row_end(look, row), row.title, row.outcome, look.at)
+        for look in recording.looks
+        for row in look.rows
+        if row.began_at < look.at - LAG_S
+    }
+    for since, until, title, outcome, read_at in sorted(rows):
+        for table, text in ((claims.PAST, title), (claims.OUTCOMES, outcome)):
+            for pattern in _find_false_claims(recording, table, text, since, until):
+                yield f"false in row: {pattern}", f"{since:.0f}: {text}"
+        if not re.search("no quorum for|failover in", outcome, re.IGNORECASE):
+            continue
+        # A clean shutdown of all nodes may or may not count.
+        period = (since - LAG_S, min(until + LAG_S, read_at))
+        shortest_s = measure_longest_s(find_periods(recording, is_outage, *period))
+        gaps = find_periods(recording, lambda truth: not truth.has_quorum, *period)
+        stated_s = claims.parse_duration(outcome)
+        actual_s = min(max(stated_s, shortest_s), measure_longest_s(gaps))
+        if not _is_about_right(stated_s, actual_s, outcome):
+            yield "wrong duration: outcome", f"{read_at}: {outcome} (really {actual_s} s)"
 
 
 def check_durations(recording):
@@ -115,13 +179,25 @@ def check_durations(recording):
             unseen = [span.start for span in blind_periods if abs(span.stop - at) < RECONNECT_S]
             since = min([at, *unseen]) - RECONNECT_S
             actual = [gap for gap in gaps if since < gap.stop < at + RECONNECT_S]
-        elif match := re.match(r"pve(\d) was off for", text):
+            # Quorum is not needed while all nodes are shut down, so the count may start after that.
+            outages = find_periods(recording, is_outage)
+            waits = [span for span in outages if since < span.stop < at + RECONNECT_S]
+            if waits and _is_about_right(
+                claims.parse_duration(text), measure_longest_s(waits), text
+            ):
+                continue
+        elif match := re.match(r"pve(\d) was off(, or had no daemon,)? for", text):
             subject = "node off"
-            periods = find_periods(recording, _about(int(match[1]), claims.is_shut_down))
+            is_off = claims.has_no_daemon if match[2] else claims.is_shut_down
+            periods = find_periods(recording, about(int(match[1]), is_off))
             actual = [span for span in periods if span.start - LAG_S < at < span.stop]
         else:
             continue
         actual_s = max(map(len, actual), default=0)
+        step = recording.story.clock_step
+        if step.seconds > 0 and any(step.at in span for span in actual):
+            # A duration of days is rounded to hours.
+            actual_s = round((actual_s + step.seconds) / 3_600) * 3_600
         if not _is_about_right(claims.parse_duration(text), actual_s, text):
             yield f"wrong duration: {subject}", f"{at}: {text} (really {actual_s} s)"
 
@@ -136,7 +212,7 @@ def check_lanes(recording):
     """In the end, no lane shows a wrong state for longer than a failover may take."""
     for node in NODES:
         for state, since, until in recording.looks[-1].lanes[node]:
-            is_right = _about(node, claims.LANES[state])
+            is_right = about(node, claims.LANES[state])
             right_s = sum(map(len, find_periods(recording, is_right, since, until)))
             if until - since - right_s > DURATION_TOLERANCE_S:
                 yield f"false lane: {state}", f"pve{node} from {since:.0f} to {until:.0f}"
@@ -149,7 +225,7 @@ def _classify_outage(recording, outage):
         periods = find_periods(recording, condition, outage.start, outage.stop)
         return max(map(len, periods), default=0)
 
-    may_be_restarting = any(measure_s(_about(node, claims.is_shut_down)) for node in NODES)
+    may_be_restarting = any(measure_s(about(node, claims.is_shut_down)) for node in NODES)
     if measure_s(lambda truth: not is_blind(truth)) > (
         NOTIFY_S if may_be_restarting else LASTING_S
     ):
@@ -227,10 +303,31 @@ def check_messages(recording):
         return has_failed and not is_blind(truth)
 
     for node in NODES:
-        for period in find_periods(recording, _about(node, is_visibly_lost)):
+        for period in find_periods(recording, about(node, is_visibly_lost)):
             latest = [message for message in messages if message.at <= period.stop][-1:]
             if len(period) > NOTIFY_S and all(message.is_good_news for message in latest):
                 yield "failed node not alerted", f"pve{node} from {period.start} to {period.stop}"
+
+
+def _find_overdue_stops(recording):
+    """Return the periods in which a shutdown of all nodes has lasted long enough to be notified."""
+
+    def is_all_off(truth):
+        is_off = all(claims.is_shut_down(truth, node) for node in truth.nodes.values())
+        return is_off and truth.is_arbitrator_running
+
+    if recording.story.nodes_that_may_be_off == NODES:
+        return []
+    stops = find_periods(recording, is_all_off)
+    return [stop[ALL_OFF_NOTIFY_S:] for stop in stops if len(stop) > ALL_OFF_NOTIFY_S]
+
+
+def check_stopped_cluster(recording):
+    """A shutdown of all nodes is notified after an hour, unless all of them may be off."""
+    for stop in _find_overdue_stops(recording):
+        alerts = [item for item in recording.list_alerts() if item.at <= stop.start + LASTING_S]
+        if len(stop) > LASTING_S and all(item.is_good_news for item in alerts[-1:]):
+            yield "stopped cluster not alerted", f"due at {stop.start}"
 
 
 def check_routine(recording):
@@ -238,9 +335,13 @@ def check_routine(recording):
     story = recording.story
     if story.has_overlap or not ROUTINE_EVENTS.issuperset(story.events):
         return
-    # With the switch on one node, the shutdown of both is alerted on purpose.
-    if ("holiday" if story.may_be_off else "night") not in story.events:
-        for message in recording.messages:
+    due_times = [stop.start for stop in _find_overdue_stops(recording)]
+    for node in set(NODES) - set(story.nodes_that_may_be_off):
+        is_missed = about(node, lambda truth, node: not node.is_connected and not is_blind(truth))
+        absences = find_periods(recording, is_missed)
+        due_times += [span[NOTIFY_DELAY_S] for span in absences if len(span) > NOTIFY_DELAY_S]
+    for message in recording.messages:
+        if all(message.at < due_at - LAG_S for due_at in due_times):
             yield "routine: message", f"{message.at}: {message.title}"
     for row in recording.looks[-1].rows:
         yield "routine: incident", f"{row.began_at:.0f}: {row.title}"
@@ -254,7 +355,7 @@ def check_agreement(recording):
             continue
         example = f"{look.at}: {look.headline}"
         is_well = look.state in (State.GOOD, State.OFF)
-        lacks_quorum = "no quorum" in look.sentence
+        lacks_quorum = "no quorum" in look.sentence or "failing over" in look.sentence
         ongoing = [row for row in look.rows if row.is_ongoing]
         if bool(look.status_command) != (look.mqtt["problem"] == "ON"):
             yield "disagreement: status and MQTT", example
@@ -287,16 +388,25 @@ def check_restart(recording):
 
 
 CHECKS = (
+    check_wording,
     check_present,
+    check_recollections,
     check_past,
+    check_rows,
+    *HEDGE_CHECKS,
     check_durations,
     check_lanes,
     check_outages,
     check_messages,
+    check_stopped_cluster,
     check_routine,
     check_agreement,
     check_restart,
 )
+
+
+def is_about_alerts(name):
+    return name.startswith(ALERT_CLASSES)
 
 
 def find_violations(recording):

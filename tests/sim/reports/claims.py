@@ -3,6 +3,8 @@
 The tables match words, not data structures, because the words are what people act on. A condition
 gets the `Truth` of one second, and the `NodeTruth` of each node that the sentence names. A sentence
 with alternatives ("was shut down, or its daemon was stopped") needs only one of them to hold.
+
+Every word of a text must be part of a claim, of a *remark* that claims nothing, or be a connective.
 """
 
 from __future__ import annotations
@@ -10,10 +12,17 @@ from __future__ import annotations
 import re
 from functools import cache
 
+from tests.sim.reports.processes import CLUSTER_NAME
 from tests.sim.reports.stories import Kind
 from thirdvote.dashboard.pages.timeline import LaneState
 
 NODES_PATTERN = r"(?P<nodes>pve\d(?: and pve\d)?)"
+DURATION_PATTERN = r"[\d.]+ (?:d|h|min|s)\b(?: \d+ (?:h|min|s)\b)?"
+TIME_PATTERN = r"[\d-]+ [\d:]+ [\w+:-]+"
+CRASH_PATTERN = "The arbitrator was killed, or its host lost power, between (D) and (D)"
+WAS_RUNNING_PATTERN = "N (was|were) running when the last connection ended"
+
+CONNECTIVES = {"and", "but", "so", "because", "although"}
 
 
 def is_shut_down(truth, node):
@@ -65,26 +74,58 @@ def is_healthy(truth, node):
     return truth.have_contact and node.is_connected and node.is_quorate
 
 
+def is_failing_over(truth, node):
+    others = (other for other in truth.nodes.values() if other is not node)
+    return node.is_running and (not truth.have_contact or any(other.down_by for other in others))
+
+
+def is_taking_over(truth, node):
+    return node.is_taking_over
+
+
+def is_released(truth, node):
+    return not node.is_running and any(other.is_taking_over for other in truth.nodes.values())
+
+
+def is_arbitrator_running(truth, node):
+    return truth.is_arbitrator_running
+
+
 def is_anything(truth, node):
     return True
 
 
 # Clauses about the present. "N" stands for one or two nodes. Without it, a clause is about all.
+# "T" stands for a duration, and "D" for a date with a time.
 PRESENT = {
     "both nodes are online": has_contact,
     "and have the arbitrator's vote": is_healthy,
-    "If a node fails: Quorum within": is_healthy,
+    "If a node fails: Quorum within T": is_healthy,
     "N was shut down": is_shut_down,
     "N is offline": is_offline,
     "N may be down": is_anything,
     "N keeps running": is_quorate,
     "N is waiting": is_waiting,
-    "N is not connected": is_disconnected,
-    "N is shutting down, or its daemon": has_no_daemon,
-    "N is shutting down or starting": lambda _, node: node.down_by is not None,
+    "N is not connected( to the arbitrator)?": is_disconnected,
+    "N is shutting down, or its daemon was stopped": has_no_daemon,
+    "N is shutting down, starting or without a daemon": has_no_daemon,
+    "failing over to N": is_failing_over,
+    "N has just connected, and has not joined the others yet": is_running,
+    "until N is back": lambda truth, node: not is_healthy(truth, node),
     "the nodes cannot reach each other": is_split,
-    "(^|has |have )no quorum": has_no_quorum,
-    "no node (is|has) connected": is_disconnected,
+    "(^|has |have )no quorum(?!, unless)": has_no_quorum,
+    "N is offline, so the cluster has no quorum, unless another node has started": (
+        lambda truth, node: not node.is_quorate or truth.have_contact
+    ),
+    "probably no quorum|the cluster may be running without the arbitrator's vote": is_disconnected,
+    "no node (is|has) connected( again yet)?": is_disconnected,
+    "the cluster is not connected|waiting for the nodes to reconnect": is_disconnected,
+    "the arbitrator cannot tell whether the nodes are down or only disconnected": is_disconnected,
+    "the last one was shut down, or its daemon was stopped": (
+        lambda truth, _: not all(node.has_daemon for node in truth.nodes.values())
+    ),
+    "the arbitrator has just started": lambda truth, _: not truth.is_arbitrator_running,
+    "the arbitrator is back": is_arbitrator_running,
     "is healthy again": lambda truth, _: truth.has_quorum,
     # The rows of the nodes.
     "N: Online": is_quorate,
@@ -92,10 +133,43 @@ PRESENT = {
     "N: Offline": is_offline,
     "N: Not connected": is_disconnected,
     "N: (Waiting|No quorum)": is_waiting,
+    "N: Taking over": is_failing_over,
+    "N: Connected": lambda _, node: node.is_connected,
+    "N: Daemon stopped": has_no_daemon,
+    "N: No vote": lambda truth, node: not is_healthy(truth, node),
     # Steps that depend on no condition.
     "^start N again when you need it": is_offline,
     "^shut down N now": is_waiting,
 }
+
+# Texts that the truth cannot confirm or refute.
+PRESENT_REMARKS = (
+    f"^{CLUSTER_NAME}:? ",
+    "the cluster(?= has no quorum)",
+    "(?<=no quorum) for a moment",
+    "^(The problem (has existed|lasted)) (since D|from D to D)(, with interruptions)?",
+    r"the vote waits until [\d:]+ for N, which may still report quorum",
+    r"its daemon was stopped at [\d:]+",
+    # These are about an earlier time, and `check_recollections` compares them with that.
+    CRASH_PATTERN,
+    WAS_RUNNING_PATTERN,
+    # Forecasts and settings, which have their own tests.
+    "if (N|another node)( or the arbitrator)? fails, the cluster loses quorum",
+    "^If (N|another node|the arbitrator) fails: Quorum is lost",
+    "^If a node fails: Not predicted",
+    r"^Votes: \d of 3",
+    "^(Timeouts|Boot guard|Helper files|Notifications|Heartbeat|Last failover): (Installed)?$",
+    "no guest can start without N, which may have a newer configuration",
+    "If another arbitrator answers at the same address, both sides can get quorum after a split",
+    # Instructions. The title of a step that starts like this states no fact.
+    "^(when you need the cluster, )?(first )?(start|check|repair|release|revoke|wait)( [^.;:]*)?$",
+    "^(unplug|disconnect|leave|take over|finish|protect|enable|find out|look for) [^.;:]*$",
+    "^(only if|if|unless) [^.;:]*, (start|restart|check|move|look|give|copy|shut down) [^.;:]*$",
+    "do not (start|reconnect) N yet(, and do not repair its network( connection)?)?",
+    "shut down N before you start pve[12]",
+    "you can (now )?(start|reconnect) N( now)?",
+    "check its replication",
+)
 
 # Lines of a history, which claim something about their time. Every line must match one.
 PAST = {
@@ -114,12 +188,41 @@ PAST = {
     "N lost (its|their) connection to the arbitrator": is_disconnected,
     "no node could reach the arbitrator": is_disconnected,
     "N lost contact": is_split,
+    "the nodes lost contact": is_split,
+    r"the arbitrator was not shut down: it was killed, or its host failed, at [\d: -]+ or later": (
+        lambda truth, _: not truth.is_arbitrator_running
+    ),
+    "the arbitrator was started": is_arbitrator_running,
+    "an administrator released N": is_released,
+    "^user 0 .* has confirmed that N is off. Last known state: .*": is_released,
+    "an administrator completed a takeover on N": is_taking_over,
+    "N has marked its configuration as the newest one": is_taking_over,
     "N can reach": has_contact,
     "the cluster (lost|waited for) quorum": has_no_quorum,
     "N (kept|regained) quorum": is_quorate,
     "N (is|are) back": is_running,
     "the same thing happened again": is_anything,
 }
+
+# The outcomes of incidents.
+OUTCOMES = {
+    "^no quorum for": has_no_quorum,
+    "^possibly no quorum for": is_disconnected,
+    "^failover in T": lambda truth, _: truth.has_quorum and not truth.have_contact,
+    "N (kept|regained) quorum": is_quorate,
+    "^takeover on N": is_taking_over,
+    "N was released": is_released,
+}
+
+# The endings of the clauses above. Durations and "or later" have their own checks.
+PAST_REMARKS = (
+    "(for|after) (up to )?T",
+    "at this time or later",
+    "lost power or (its|their) network( connection)?",
+    "or (its|their) (daemons? (was|were)|Corosync) stopped",
+    "can reach each other again",
+    r"again, for the \d+\w\w time",
+)
 
 LANES = {
     LaneState.ONLINE: is_quorate,
@@ -132,20 +235,38 @@ LANES = {
 
 
 @cache
-def _search(pattern, text):
-    return re.search(re.sub(r"\bN\b", lambda _: NODES_PATTERN, pattern), text, re.IGNORECASE)
+def compile_pattern(pattern):
+    parts = {"N": NODES_PATTERN, "T": DURATION_PATTERN, "D": TIME_PATTERN}
+    return re.compile(re.sub(r"\b[NTD]\b", lambda match: parts[match[0]], pattern), re.IGNORECASE)
+
+
+@cache
+def _search(patterns, text):
+    return [
+        (pattern, match)
+        for pattern in patterns
+        for match in compile_pattern(pattern).finditer(text)
+    ]
 
 
 def find_claims(table, text):
     """Yield the pattern, the condition and the node ID of each claim that a text makes."""
-    for pattern, condition in table.items():
-        if match := _search(pattern, text):
-            for digit in re.findall(r"\d", match.groupdict().get("nodes", "1 2")):
-                yield pattern, condition, int(digit)
+    for pattern, match in _search(tuple(table), text):
+        for digit in re.findall(r"\d", match.groupdict().get("nodes", "1 2")):
+            yield pattern, table[pattern], int(digit)
+
+
+def find_unknown_words(patterns, text):
+    """Return the words of a text that no pattern covers."""
+    characters = list(text)
+    for _, match in _search(patterns, text):
+        characters[match.start() : match.end()] = " " * len(match[0])
+    words = re.findall(r"[\w']+", "".join(characters))
+    return " ".join(word for word in words if word.lower() not in CONNECTIVES)
 
 
 def parse_duration(text):
     """Return the seconds in a text such as "no quorum for 1 h 5 min"."""
-    seconds_by_unit = {"h": 3_600, "min": 60, "s": 1}
-    parts = re.findall(r"\b(\d+) (h|min|s)\b", text)
+    seconds_by_unit = {"d": 86_400, "h": 3_600, "min": 60, "s": 1}
+    parts = re.findall(r"\b(\d+) (d|h|min|s)\b", text)
     return sum(int(count) * seconds_by_unit[unit] for count, unit in parts)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import cached_property
+from itertools import pairwise
 from math import inf
 from random import Random
 from typing import NamedTuple
@@ -86,6 +88,33 @@ class Recording:
     crash_times: list[int] = field(default_factory=list)
     looks: list[Look] = field(default_factory=list)
     messages: list[Message] = field(default_factory=list)
+
+    @cached_property
+    def runs(self):
+        """The ranges of seconds in which the truth does not change, once the story has ended."""
+        changes = (at for at, (old, new) in enumerate(pairwise(self.truths), 1) if old is not new)
+        return [range(*ends) for ends in pairwise([0, *changes, len(self.truths)])]
+
+    def list_readings(self):
+        """Return pairs of a time and the lines of any history that were read at that time."""
+        readings = [(message.at, message.timeline) for message in self.messages]
+        for look in self.looks:
+            steps = [step for row in look.rows for step in row.steps]
+            lines = [*steps, *look.shutdowns, *look.history_command, *look.mqtt_incident]
+            readings.append((look.at, lines))
+        return readings
+
+    def list_statements(self):
+        """Return pairs of a time and a text about the present."""
+        statements = set()
+        for message in self.messages:
+            statements.update((message.at, text) for text in (message.title, *message.summary))
+        for look in self.looks:
+            texts = [look.headline, look.second_line, look.sentence, look.status_command]
+            texts += [f"pve{node}: {activity}" for node, activity in look.node_rows.items()]
+            texts += [look.mqtt["condition"], *look.readiness, *look.steps]
+            statements.update((look.at, text) for text in texts)
+        return sorted(statements)
 
     def list_alerts(self):
         """Return the messages about the cluster's present state. One about the past has no end."""

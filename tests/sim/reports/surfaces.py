@@ -121,8 +121,7 @@ async def take_look(arbitrator, dashboard):
         },
         longest_without_quorum=history.longest_without_quorum,
         history_command=_to_story_time(
-            (line.timestamp, line.text)
-            for line in history_command._summarize(events, 0.0)
+            (line.timestamp, line.text) for line in history_command._summarize(events, 0.0)
         ),
     )
 

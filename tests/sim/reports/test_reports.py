@@ -3,87 +3,160 @@
 `python -m tests.sim.reports --seed N` shows a story, with the truth next to each report.
 """
 
+from dataclasses import replace
 from functools import cache
 
 import pytest
 
 from tests.sim.reports.checks import find_violations
+from tests.sim.reports.claims import parse_duration
+from tests.sim.reports.fixed_stories import FIXED_STORIES
+from tests.sim.reports.known_failures import KNOWN_FAILURES
 from tests.sim.reports.player import play
-from tests.sim.reports.stories import EVENTS, draw_story
-from tests.support.hypothesis_examples import scale_examples
+from tests.sim.reports.stories import EVENTS, Kind, draw_story, write_story
 from thirdvote.api.shapes import ProblemKind
 from thirdvote.dashboard.notify import rules
+from thirdvote.dashboard.pages.banner import State
+from thirdvote.dashboard.pages.timeline import LaneState, Span
 from thirdvote.explain import cluster_health, cluster_state
 
 pytestmark = pytest.mark.slow
 
-# The classes that are known to fail, with the seed of an example. Delete a row with its fix.
-KNOWN_FAILURES = {
-    # Nothing is concluded about the time during which the arbitrator was down.
-    "no urgent alert: lone node without arbitrator": 7,
-    "outage not in history: lone node without arbitrator": 7,
-    "wrong duration: without quorum": 80,
-    "wrong duration: longest": 34,
-    "wrong duration: node off": 43,
-    "false lane: planned": 43,
-    # While no node is connected, a guess is stated as a fact.
-    "false now: N: Offline": 36,
-    "false lane: down": 36,
-    "false now: N is offline": 43,
-    "false now: (^|has |have )no quorum": 43,
-    # The loss of all nodes is notified only after an hour.
-    "no urgent alert: both nodes gone": 0,
-    # A stopped daemon is taken for a shutdown.
-    "false now: N is shutting down or starting": 57,
-    "false now: N was shut down": 62,
-    "false in history: N (was|were) (shut down|off for)": 50,
-    "no urgent alert: lone node gone": 50,
-    "outage not in history: lone node gone": 50,
-    "outage not in history: both nodes gone": 50,
-    # The caution of the voting code is reported as a failure.
-    "urgent alert without an outage": 13,
-    "false now: N is waiting": 207,
-    "false now: N: (Waiting|No quorum)": 207,
-    # The history and the banner are derived separately.
-    "disagreement: critical, but no red incident": 215,
-    "false lane: online": 215,
-    "past changed: incident": 341,
-    # The rules track alerts, but a message describes the whole cluster.
-    "alert never closed": 50,
-    "routine: message": 207,
+# A story takes about a second of processor time.
+SEED_COUNT = 30
+
+# By seed or by name. The single events alternate between the two ways to connect a cluster.
+STORIES = {
+    **{seed: draw_story(seed) for seed in range(SEED_COUNT)},
+    **{
+        event: draw_story(1, [event], is_pasted=index % 2 == 1, may_be_off=True)
+        for index, event in enumerate(EVENTS)
+    },
+    **FIXED_STORIES,
 }
 
-# These can cause a known failure on their own. All other events must be reported correctly.
-TROUBLED_EVENTS = {
-    "arbitrator unplugged",
-    "daemon stop",
-    "holiday",
-    "power cut of all three",
-    "power cut of both nodes",
-    "switch reboot",
-}
+# These also run in `make test`.
+SAMPLE = {*range(8), "failover", "arbitrator reboots at night", "takeover"}
 
 
 @pytest.fixture(scope="module")
-def check_story(tmp_path_factory):
-    return cache(lambda story: find_violations(play(story, tmp_path_factory.mktemp("story"))))
+def record(tmp_path_factory):
+    @cache
+    def record_once(key):
+        story = draw_story(key) if isinstance(key, int) else STORIES[key]
+        return play(story, tmp_path_factory.mktemp("story"))
+
+    return record_once
 
 
-@pytest.mark.parametrize("seed", range(scale_examples(60)))
-def test_random_story_has_only_known_failures(check_story, seed):
-    violations = check_story(draw_story(seed))
-    assert {name: violations[name] for name in violations.keys() - KNOWN_FAILURES.keys()} == {}
+@pytest.mark.parametrize(
+    "key",
+    [
+        pytest.param(key, marks=[pytest.mark.promise] if key in SAMPLE else [])
+        for key in STORIES | KNOWN_FAILURES
+    ],
+)
+def test_story_has_exactly_its_known_failures(record, key):
+    violations = find_violations(record(key))
+    assert set(violations) == KNOWN_FAILURES.get(key, set()), violations
 
 
-@pytest.mark.parametrize("is_pasted", [True, False])
-@pytest.mark.parametrize("event", sorted(set(EVENTS) - TROUBLED_EVENTS))
-def test_single_event_is_reported_correctly(check_story, event, is_pasted):
-    assert check_story(draw_story(1, [event], is_pasted=is_pasted, may_be_off=True)) == {}
+def test_wait_ends_when_the_stale_node_is_shut_down(record):
+    assert record("stale node is shut down").looks[-1].longest_without_quorum == "1 h"
 
 
-@pytest.mark.parametrize(("name", "seed"), KNOWN_FAILURES.items())
-def test_known_failure_still_occurs(check_story, name, seed):
-    assert name in check_story(draw_story(seed))
+def test_wait_is_not_extended_by_a_stopped_arbitrator(record):
+    longest = record("stale node loses the arbitrator").looks[-1].longest_without_quorum
+    assert parse_duration(longest) <= 120 or longest.startswith("up to")
+
+
+@pytest.mark.parametrize(
+    ("key", "count"), [("failover after quiet months", 1), ("clock steps back", 2)]
+)
+def test_every_surface_lists_the_failovers(record, key, count):
+    final = record(key).looks[-1]
+    assert [row.outcome.startswith("Failover in") for row in final.rows] == [True] * count
+    assert sum("regained quorum" in text for _, text in final.history_command) == count
+    assert final.mqtt_incident[0][0] == final.rows[-1].steps[0][0]
+
+
+@pytest.mark.parametrize("key", ["failover after quiet months", "node is off for months"])
+def test_lanes_are_known_during_quiet_months(record, key):
+    for look in record(key).looks:
+        assert all(
+            spans[0].state is not LaneState.UNKNOWN
+            for spans in look.lanes.values()
+            if look.at > 250
+        )
+
+
+@pytest.mark.parametrize(
+    "key", [pytest.param("failover", marks=pytest.mark.promise), "untuned failover"]
+)
+def test_failover_reads_failing_over_and_is_never_red(record, key):
+    looks = record(key).looks
+    texts = {(look.headline.lower(), look.sentence, look.node_rows[1]) for look in looks}
+    assert ("failing over to pve1", "pve2 is offline; failing over to pve1", "Taking over") in texts
+    for look in looks:
+        states = [look.state, *look.node_states, *(State(row.health) for row in look.rows)]
+        assert State.BAD not in states, look.at
+        assert "no quorum" not in f"{look.headline} {look.second_line}".lower()
+
+
+@pytest.mark.parametrize("key", ["arbitrator reboots at night", "arbitrator fails at night"])
+def test_page_names_the_arbitrator_as_the_cause(record, key):
+    [row] = record(key).looks[-1].rows
+    assert row.title.startswith("The arbitrator")
+
+
+def test_takeover_is_the_outcome_of_its_incident(record):
+    assert [row.outcome for row in record("takeover").looks[-1].rows] == ["Takeover on pve2"]
+
+
+def check_with_final_look(recording, **changes):
+    """Return the classes of violation that a change to the last look adds."""
+    looks = [*recording.looks[:-1], replace(recording.looks[-1], **changes)]
+    return find_violations(replace(recording, looks=looks)).keys() - find_violations(recording)
+
+
+@pytest.mark.parametrize(
+    ("key", "changes", "name"),
+    [
+        ("failover", {"title": "pve2 caught fire"}, "unknown wording"),
+        ("failover", {"outcome": "Failover in 8 s, without a loss"}, "unknown wording"),
+        ("failover", {"title": "pve1 crashed"}, "false in row: N crashed"),
+        ("failover", {"title": "pve2 went offline for an unknown reason"}, "needless hedge: node"),
+        (
+            "arbitrator reboots at night",
+            {"outcome": "No quorum for up to 3 min"},
+            "needless hedge: quorum",
+        ),
+        ("arbitrator reboots at night", {"outcome": "Failover in 13 s"}, "wrong duration: outcome"),
+        (
+            "arbitrator fails at night",
+            {"outcome": "No quorum for up to 6 min"},
+            "limit too wide: quorum",
+        ),
+    ],
+)
+def test_checks_notice_a_wrong_row(record, key, changes, name):
+    [row] = record(key).looks[-1].rows
+    assert name in check_with_final_look(record(key), rows=[replace(row, **changes)])
+
+
+@pytest.mark.parametrize(
+    ("changes", "name"),
+    [
+        ({"headline": "both nodes are online, and all guests run"}, "unknown wording"),
+        ({"node_rows": {1: "Asleep"}}, "unknown wording"),
+        ({"mqtt_incident": [(90, "pve2 caught fire")]}, "unknown wording"),
+        ({"mqtt_incident": [(90, "pve1 crashed")]}, "false in history: N crashed"),
+        ({"longest_without_quorum": "up to 8 s"}, "needless hedge: quorum"),
+        ({"lanes": {1: [Span(LaneState.UNKNOWN, 90, 200)], 2: []}}, "needless hedge: lane"),
+    ],
+)
+def test_checks_notice_a_wrong_look(record, changes, name):
+    assert name in check_with_final_look(record("failover"), **changes)
 
 
 def test_checks_notice_a_message_at_night(monkeypatch, tmp_path):
@@ -95,8 +168,8 @@ def test_checks_notice_a_message_at_night(monkeypatch, tmp_path):
 def test_checks_notice_a_missing_alert(monkeypatch, tmp_path):
     monkeypatch.setitem(rules.DELAYS_S, ProblemKind.QUORUM, 3_600.0)
     monkeypatch.setitem(rules.DELAYS_S, ProblemKind.LOST, 3_600.0)
-    # In this story, one node is unplugged while the other one reboots.
-    violations = find_violations(play(draw_story(4), tmp_path))
+    story = write_story((Kind.SHUTDOWN, 2, 90, 250), (Kind.UNPLUG, 1, 200, 700))
+    violations = find_violations(play(story, tmp_path))
     assert {"no urgent alert: node waits", "failed node not alerted"} <= violations.keys()
 
 

@@ -1,0 +1,12 @@
+"""The classes of violation that each story is known to have, by its seed or its name.
+
+A story must have exactly these, so delete an entry with its fix. Every listed seed is played.
+"""
+
+KNOWN_FAILURES = {
+    # An outage during which the arbitrator was down is not notified afterwards.
+    "arbitrator fails at night": {"no urgent alert: lone node without arbitrator"},
+    "arbitrator reboots at night": {"no urgent alert: lone node without arbitrator"},
+    # The loss of all nodes is notified only after an hour.
+    11: {"no urgent alert: both nodes gone"},
+}

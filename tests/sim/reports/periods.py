@@ -1,0 +1,65 @@
+"""Find periods in the truth of a recording, and define how closely a report must match them."""
+
+from tests.sim.reports import claims
+
+# A statement may be out of date by this much, and a time in the history may be off by as much.
+LAG_S = 40
+
+# The nodes connect and report within this time, once they can.
+RECONNECT_S = 10
+
+# Durations have two ends, and are rounded to minutes.
+DURATION_TOLERANCE_S = 60
+
+
+def find_periods(recording, condition, since=0, until=None):
+    """Return the ranges of seconds during which a condition on the `Truth` holds."""
+    until = len(recording.truths) if until is None else int(until)
+    runs = (
+        range(max(run.start, int(since)), min(run.stop, until))
+        for run in recording.runs
+        if condition(recording.truths[run.start])
+    )
+    return merge(runs)
+
+
+def merge(periods):
+    """Sort ranges, and join those that touch."""
+    merged = []
+    for period in sorted(filter(None, periods), key=lambda period: period.start):
+        if merged and period.start <= merged[-1].stop:
+            merged[-1] = range(merged[-1].start, max(merged[-1].stop, period.stop))
+        else:
+            merged.append(period)
+    return merged
+
+
+def select_near(periods, since, until, margin_s=LAG_S):
+    """Return the ranges that overlap a period, or miss it by less than a margin."""
+    return [
+        span for span in periods if span.start - margin_s < until and since < span.stop + margin_s
+    ]
+
+
+def measure_longest_s(periods):
+    return max(map(len, periods), default=0)
+
+
+def find_row_end(look, row):
+    if row.is_ongoing:
+        return look.at
+    return max(row.steps[-1][0], row.began_at + claims.parse_duration(row.length))
+
+
+def about(node, condition):
+    return lambda truth: condition(truth, truth.nodes[node])
+
+
+def is_outage(truth):
+    """Return whether there is no quorum, although not every node was shut down on purpose."""
+    nodes = truth.nodes.values()
+    return not truth.has_quorum and not all(claims.is_shut_down(truth, node) for node in nodes)
+
+
+def is_blind(truth):
+    return not any(node.is_connected for node in truth.nodes.values())
