@@ -35,7 +35,7 @@ STATUS = Status(
 def list_metrics() -> list[tuple[str, str, str]]:
     """Return the name, type and help text of each metric, except for the process metrics."""
     families = [
-        *metrics.arbitrator_metrics(STATUS),
+        *metrics.arbitrator_metrics(STATUS, problem_count=0),
         *metrics.cluster_metrics((), 0),
         metrics.certificate_metric((), frozenset()),
         *metrics.event_metrics_since_start(EventCounters(LiveState())),

@@ -20,6 +20,7 @@ from tests.support.samples.tls_material import make_authority
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S, ArbitratorProcess
 from tests.support.servers.dashboard import NOW, STATUS, create_dashboard
 from tests.support.servers.mosquitto import run_mosquitto
+from thirdvote.api.codec import to_json
 from thirdvote.extras.mqtt import publisher
 from thirdvote.extras.mqtt.publisher import MqttPublisher
 
@@ -225,7 +226,7 @@ async def test_problems_are_withheld_while_nodes_reconnect(broker, tmp_path):
     dashboard = create_mqtt_dashboard(tmp_path, broker, build_cluster(), attic)
     live_state = dashboard.context.live_state
     just_started = replace(STATUS, uptime_s=1.0)
-    live_state.set_status(just_started)
+    live_state.set_status(to_json(just_started))
 
     async with run_publisher(dashboard):
         retained = await wait_for_retained(
@@ -233,5 +234,5 @@ async def test_problems_are_withheld_while_nodes_reconnect(broker, tmp_path):
         )
         assert published_clusters(retained) == {"office"}
 
-        live_state.set_status(STATUS)
+        live_state.set_status(to_json(STATUS))
         await wait_for_clusters(broker, {"office", "attic"})

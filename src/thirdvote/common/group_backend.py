@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from thirdvote.control_client import ControlClient
     from thirdvote.core.settings.sources import ResolvedSettings
     from thirdvote.explain import ProblemText
+    from thirdvote.explain.status_response import StatusResponse
 
 # Prints the status of a voting arbitrator, given additional advice and (label, text) rows.
 StatusPrinter = Callable[[Sequence["ProblemText"], Sequence[tuple[str, str]]], None]
@@ -70,7 +71,7 @@ class GroupBackend(Protocol):
 
     def show_status(
         self,
-        status: dict[str, Any],
+        status: StatusResponse,
         problems: Sequence[ProblemText],
         print_status: StatusPrinter,
     ) -> None:
@@ -122,7 +123,7 @@ class NoGroup(GroupBackend):
 
     def show_status(
         self,
-        status: dict[str, Any],
+        status: StatusResponse,
         problems: Sequence[ProblemText],
         print_status: StatusPrinter,
     ) -> None:

@@ -16,8 +16,9 @@ from pathlib import Path
 from typing import Any
 
 from thirdvote.api.codec import from_json
-from thirdvote.api.shapes import Absent, Certificate, Cluster, Group, Status
+from thirdvote.api.shapes import Absent, Certificate, Cluster, Group
 from thirdvote.errors import TransientError, UserError, describe_error
+from thirdvote.explain.status_response import StatusResponse
 
 # A snapshot of ten thousand clusters takes several seconds, because the arbitrator keeps serving
 # its nodes in between.
@@ -117,12 +118,13 @@ def _check_response(response: dict[str, Any]) -> dict[str, Any]:
 class ArbitratorClient(AsyncControlClient):
     """A client that returns the API's data classes. All methods may raise `UserError`."""
 
-    async def status(self) -> Status:
-        return from_json(Status, (await self.request({"command": "status"}))["status"])
+    async def status(self) -> StatusResponse:
+        status: StatusResponse = (await self.request({"command": "status"}))["status"]
+        return status
 
     async def group(self) -> Group:
         """Return the state of the group, which is all that a standby knows."""
-        return from_json(Group, (await self.request({"command": "status"}))["status"]["group"])
+        return from_json(Group, (await self.status())["group"])
 
     async def enrolment_is_idle(self) -> bool:
         """Return whether the enrolment process is stopped because it is not needed.

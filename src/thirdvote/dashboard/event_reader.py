@@ -7,7 +7,8 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from thirdvote.api.shapes import Event
+from thirdvote.api.codec import from_json
+from thirdvote.api.shapes import Event, Status
 from thirdvote.common.system.formatting import format_iso_ms
 from thirdvote.dashboard.arbitrator_client import ArbitratorClient, ControlRequestError
 from thirdvote.dashboard.store import Store, parse_events, to_api_events
@@ -222,7 +223,7 @@ class EventReader:
         return events
 
     async def _is_history_working(self) -> bool:
-        history = (await self._arbitrator.status()).history
+        history = from_json(Status, await self._arbitrator.status()).history
         return history.kept and history.problem is None
 
 

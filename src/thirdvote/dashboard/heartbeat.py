@@ -18,6 +18,7 @@ from thirdvote.core.settings.options import parse_heartbeat_url
 from thirdvote.dashboard.context import DashboardContext, HeartbeatResult
 from thirdvote.dashboard.saved_urls import read_saved
 from thirdvote.errors import UserError
+from thirdvote.explain.findings import FindingKind
 
 INTERVAL_S = 60.0
 
@@ -52,7 +53,9 @@ async def run(context: DashboardContext) -> None:
             for result in context.heartbeat_results.values()
             if result.consecutive_failures >= FAILURES_BEFORE_WARNING
         ]
-        context.report.set_invalid_setting(FAILURE_EFFECT_TEXT, "; ".join(errors), FAILURE_HINT)
+        context.report.set_invalid_setting(
+            FindingKind.SETTING_WRONG, FAILURE_EFFECT_TEXT, "; ".join(errors), FAILURE_HINT
+        )
 
         if urls and context.live_state.not_ready_reason is None:
             # Sleep during the requests, so that a slow server does not stretch the interval.

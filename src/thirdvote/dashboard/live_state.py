@@ -19,15 +19,18 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
+from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Absent, Cluster, ClusterView, Event, Group, NodeName, Status
 from thirdvote.common.system.formatting import format_iso
 from thirdvote.core.model.events import EventKind
 from thirdvote.core.model.reasons import LEDGER_FAILING_TEXT, ReasonCode
+from thirdvote.explain.arbitrator_health import ArbitratorProblem, find_problems
 from thirdvote.explain.cluster_health import (
     assess_cluster,
     assess_offline_cluster,
     list_nodes_by_id,
 )
+from thirdvote.explain.status_response import StatusResponse
 
 # The status is polled every 5 s, and this allows for one slow response. It cannot be much longer:
 # if a group's leader hangs, another arbitrator may start voting after 5 s.
@@ -79,6 +82,8 @@ class LiveState:
     has_full_snapshot: bool = False
     # Clusters that are expected to reconnect, because the arbitrator has just started.
     awaited: dict[str, ClusterView] = field(default_factory=dict)
+    # The arbitrator's problems, as of its last response.
+    problems: tuple[ArbitratorProblem, ...] = ()
     _listeners: list[Listener] = field(default_factory=list)
 
     def subscribe(self, listener: Listener) -> Callable[[], None]:
@@ -111,12 +116,15 @@ class LiveState:
             return self.clusters
         return dict(sorted((self.awaited | self.clusters).items()))
 
-    def set_status(self, status: Status | None) -> None:
-        """Store a status, or None if the request failed.
+    def set_status(self, response: StatusResponse | None) -> None:
+        """Store a status and its problems. `response` is None if the request failed.
 
         Every status is published as a change, because its counters differ each time.
         """
-        if status is not None:
+        status = None
+        if response is not None:
+            status = from_json(Status, response)
+            self.problems = tuple(find_problems(response))
             self.answered_at = format_iso(time.time())
             self._answered_at_s = self.now()
         if status is not None or self.status is not None:

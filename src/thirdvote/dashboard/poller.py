@@ -128,11 +128,10 @@ class StatePoller:
     async def _poll_status(self) -> None:
         while True:
             try:
-                status = await self._arbitrator.status()
+                self._state.set_status(await self._arbitrator.status())
             except UserError:
                 self._state.set_status(None)
                 raise
-            self._state.set_status(status)
             self._subscription_ended.clear()
             # Poll at once if the subscription ends, because the arbitrator may have stopped.
             await wait_with_timeout(self._subscription_ended.wait(), STATUS_INTERVAL_S)

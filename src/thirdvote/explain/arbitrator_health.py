@@ -20,11 +20,11 @@ from thirdvote.core.portable.parsing import CONTAINER_ID
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings.etcd_url import HEALTH_HINT, SLOW_HINT
 from thirdvote.explain import ProblemText
-from thirdvote.explain.findings import FindingKind, Severity
+from thirdvote.explain.findings import KINDS_BY_ID, FindingKind, Severity
 from thirdvote.explain.leader import describe_etcd_members
 
 if TYPE_CHECKING:
-    from thirdvote.api.shapes import Status
+    from thirdvote.explain.status_response import StatusResponse
 
 # Warn when this share of the connection limit is in use.
 CONNECTION_WARNING_RATIO = 0.9
@@ -41,9 +41,6 @@ AUTO_RESTART_HINT = (
     "nothing. The arbitrator restarts this process automatically, and the arbitrator's log says "
     "why the process stopped"
 )
-
-# A `WrongSetting` is identified by its effect. This one is a kind of finding of its own.
-DROPPED_TEXT = "notifications were dropped"
 
 # This speaks only for this arbitrator: etcd may be healthy, and another one may be able to lead.
 CANNOT_LEAD_TEXT = "this arbitrator cannot become the leader"
@@ -80,23 +77,19 @@ class ArbitratorProblem:
         return self.kind.level is Severity.FAILURE
 
 
-def find_problems(status: Status | Mapping[str, Any]) -> Iterator[ArbitratorProblem]:
-    """Yield the problems of the arbitrator and its group.
-
-    `status` may be plain JSON, so that commands that must start quickly need not import `Status`.
-    """
-    status_json = to_json(status)
+def find_problems(status: StatusResponse) -> Iterator[ArbitratorProblem]:
+    """Yield the problems of the arbitrator and its group."""
     group = None
-    if status_json.get("group") is not None:
-        group = from_json(Group, status_json["group"])
+    if status.get("group") is not None:
+        group = from_json(Group, status["group"])
         yield from find_group_problems(group)
     if group is None or group.leads:
-        yield from _check_active_arbitrator(status_json)
+        yield from _check_active_arbitrator(status)
     else:
-        yield from _check_settings(status_json)
+        yield from _check_settings(status)
 
 
-def _check_active_arbitrator(status: Mapping[str, Any]) -> Iterator[ArbitratorProblem]:
+def _check_active_arbitrator(status: StatusResponse) -> Iterator[ArbitratorProblem]:
     """Yield the problems of an arbitrator that leads its group, or has no group."""
     ledger = status["ledger"]
     history = status["history"]
@@ -139,7 +132,7 @@ def _check_active_arbitrator(status: Mapping[str, Any]) -> Iterator[ArbitratorPr
     yield from parse_certificate_warnings(certificates.get("warnings", ()))
 
 
-def _advise_on_connection_limit(status: Mapping[str, Any]) -> str:
+def _advise_on_connection_limit(status: StatusResponse) -> str:
     """Return how to raise the lowest of the three limits on connections."""
     limit = status["connections_max"]
     if status.get("settings", {}).get("max-clients") == str(limit):
@@ -152,7 +145,7 @@ def _advise_on_connection_limit(status: Mapping[str, Any]) -> str:
     )
 
 
-def _check_child_processes(status: Mapping[str, Any]) -> Iterator[ArbitratorProblem]:
+def _check_child_processes(status: StatusResponse) -> Iterator[ArbitratorProblem]:
     dashboard = status.get("dashboard")
     if is_child_down(dashboard):
         text = "the dashboard is not running, so nobody is notified when something goes wrong"
@@ -177,12 +170,11 @@ def is_child_down(child: Mapping[str, Any] | None) -> bool:
     return child["pid"] is None and not child.get("idle")
 
 
-def _check_settings(status: Mapping[str, Any]) -> Iterator[ArbitratorProblem]:
+def _check_settings(status: StatusResponse) -> Iterator[ArbitratorProblem]:
     """Yield a problem for each feature that an invalid setting has disabled."""
     # Earlier versions lack this key: they refused to start with an invalid setting.
     for setting in status.get("wrong_settings", ()):
-        was_dropped = setting["effect"] == DROPPED_TEXT
-        kind = FindingKind.NOTIFICATIONS_DROPPED if was_dropped else FindingKind.SETTING_WRONG
+        kind = KINDS_BY_ID.get(setting.get("kind", ""), FindingKind.SETTING_WRONG)
         yield ArbitratorProblem(kind, setting["effect"], setting["hint"], reason=setting["text"])
 
 

@@ -4,8 +4,7 @@ To add a kind, add a member to `FindingKind`, and yield it in one other place:
 
 - If a running arbitrator can notice the problem, use `arbitrator_health.py`. `thirdvote status`,
   `thirdvote doctor`, the dashboard, metrics, Home Assistant and notifications then all show it. If
-  it needs new data, add that to the status in `arbitrator/status.py`, and to `Status` in
-  `api/shapes.py`.
+  it needs new data, add that to `StatusResponse`, and fill it in `arbitrator/status.py`.
 - If only `thirdvote doctor` can see it, add a check in `cli/doctor/`, which also collects the data.
 """
 
@@ -407,6 +406,8 @@ class FindingKind(Enum):
         # the problem causes no notification at all, because it is minor or ends by itself.
         self.resolved_text = resolved_text
 
+
+KINDS_BY_ID = {kind.id: kind for kind in FindingKind}
 
 # These are no longer reported, but scripts may still refer to them.
 DEPRECATED_KINDS = frozenset({FindingKind.HA_GUESTS_NOT_REPORTED, FindingKind.HA_GUESTS_GONE})

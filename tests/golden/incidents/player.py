@@ -35,8 +35,8 @@ from tests.support.fakes.control_socket import STATUS
 from tests.support.html_text import extract_text_lines
 from tests.support.samples.groups import HEALTHY_GROUP, with_third_arbitrator
 from tests.support.servers.dashboard import create_test_client
-from thirdvote.api.codec import from_json, to_json
-from thirdvote.api.shapes import Absent, Cluster, Status
+from thirdvote.api.codec import to_json
+from thirdvote.api.shapes import Absent, Cluster
 from thirdvote.arbitrator.control import ClockReading
 from thirdvote.arbitrator.ledger_file import LedgerError, LedgerFile
 from thirdvote.arbitrator.ledger_link import ledger_status_event
@@ -372,7 +372,7 @@ class IncidentPlayer:
             self._list_offline_clusters(),
         )
         await self._store.record_snapshot(clusters, now)
-        live_state.set_status(from_json(Status, self._build_status()))
+        live_state.set_status(self._build_status())
         await self._notifications.queue_due_messages()
 
     def drain_notifications(self) -> Iterator[tuple[float, RenderedMessage]]:

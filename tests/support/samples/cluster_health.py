@@ -4,7 +4,6 @@ from hypothesis import strategies as st
 
 from tests.support.samples.clusters import build_cluster, build_node
 from thirdvote.api.shapes import Absent
-from thirdvote.explain.findings import FindingKind
 
 TIMESTAMP = "2026-01-31T12:00:00.000+00:00"
 WAITING_TEXT = "until 12:03:07 for another node"
@@ -32,9 +31,6 @@ offline_clusters = st.builds(
     marked=st.booleans(),
     ha_guests=st.sampled_from(["none", "possible"]),
 )
-
-# The dashboard does not monitor these processes.
-CLI_ONLY_FINDINGS = {FindingKind.DASHBOARD_NOT_RUNNING, FindingKind.ENROLMENT_NOT_RUNNING}
 
 
 @st.composite

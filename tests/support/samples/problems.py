@@ -14,7 +14,8 @@ from tests.support.samples.groups import (
     with_unreachable_etcd,
 )
 from thirdvote.api.codec import to_json
-from thirdvote.explain.arbitrator_health import DROPPED_TEXT
+from thirdvote.dashboard.notify.alerts import find_arbitrator_alerts
+from thirdvote.explain.arbitrator_health import find_problems
 from thirdvote.explain.findings import FindingKind
 
 HEALTHY_STATUS: dict[str, Any] = STATUS | {"connections": 4, "clusters": 1}
@@ -64,7 +65,14 @@ STATUS_BY_FINDING: dict[FindingKind, dict[str, Any]] = {
             ]
         },
         FindingKind.NOTIFICATIONS_DROPPED: {
-            "wrong_settings": [{"effect": DROPPED_TEXT, "text": "1 message", "hint": "send a test"}]
+            "wrong_settings": [
+                {
+                    "kind": "notifications-dropped",
+                    "effect": "notifications were dropped",
+                    "text": "1 message",
+                    "hint": "send a test",
+                }
+            ]
         },
         FindingKind.HISTORY_FAILING: {
             "history": {"kept": True, "problem": "/h cannot be used: the disk is full"}
@@ -83,3 +91,9 @@ STATUS_BY_FINDING: dict[FindingKind, dict[str, Any]] = {
         },
     }.items()
 }
+
+
+def alerts_for_status(status, today):
+    """Return the arbitrator's alerts for a `Status`, or for None if it does not respond."""
+    problems = () if status is None else find_problems(to_json(status))
+    return find_arbitrator_alerts(status, problems, today)

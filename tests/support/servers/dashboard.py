@@ -22,6 +22,7 @@ from tests.support.samples.clusters import (
     build_split_cluster,
 )
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
+from thirdvote.api.codec import to_json
 from thirdvote.api.shapes import Event, EventPage, Gap, Ledger, Level, NodeName, RoundTrip, Status
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.common.children.dashboard_settings import DashboardSettings
@@ -137,7 +138,7 @@ def create_dashboard(directory, *clusters, history=None, **settings):
     required unless `dashboard_access` says otherwise.
     """
     live_state = LiveState(now=lambda: 0.0)
-    live_state.set_status(STATUS)
+    live_state.set_status(to_json(STATUS))
     live_state.set_clusters(
         clusters
         or (

@@ -13,6 +13,7 @@ from tests.support.samples.clusters import (
 )
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.support.servers.dashboard import NOW, STATUS
+from thirdvote.api.codec import to_json
 from thirdvote.api.shapes import Absent, Event, Health, Level
 from thirdvote.dashboard.change_feed import (
     ENCODE_BATCH_SIZE,
@@ -90,7 +91,7 @@ def test_new_names_are_shown_at_once():
 
 def make_feed(*names):
     state = LiveState()
-    state.set_status(STATUS)
+    state.set_status(to_json(STATUS))
     state.set_clusters([build_cluster(name=name) for name in names], NOW)
     return state, ChangeFeed(state, lambda: 1.0)
 

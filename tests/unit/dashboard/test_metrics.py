@@ -24,6 +24,7 @@ from tests.support.samples.clusters import (
 from tests.support.samples.groups import with_third_arbitrator
 from tests.support.servers.dashboard import NOW, STATUS, create_dashboard
 from tests.support.servers.dashboard_with_samples import parse_reason_code
+from thirdvote.api.codec import to_json
 from thirdvote.api.shapes import (
     Bounds,
     Certificate,
@@ -251,7 +252,7 @@ def test_arbitrator_metrics():
         refused=refused,
         strangers=UNAUTHENTICATED_PEERS,
     )
-    values = sample_values(arbitrator_metrics(status))
+    values = sample_values(arbitrator_metrics(status, problem_count=0))
 
     assert values["thirdvote_arbitrator_up"] == 1
     assert values["thirdvote_ledger_ok"] == 0
@@ -259,7 +260,9 @@ def test_arbitrator_metrics():
     assert values["thirdvote_ledger_last_commit_seconds"] == pytest.approx(0.0006)
     assert values["thirdvote_server_certificate_end_time_seconds"] == NOON_UNIX_TIME
     assert "thirdvote_authority_end_time_seconds" not in values
-    assert sample_values(arbitrator_metrics(None)) == {"thirdvote_arbitrator_up": 0}
+    assert sample_values(arbitrator_metrics(None, problem_count=0)) == {
+        "thirdvote_arbitrator_up": 0
+    }
 
 
 def test_certificate_metrics_cover_only_listed_clusters():
@@ -287,10 +290,12 @@ def names(tmp_path_factory):
     dashboard = create_dashboard(tmp_path_factory.mktemp("names"))
     certificate = OwnCertificate(subject="CN=a", valid_until=NOW)
     dashboard.context.live_state.set_status(
-        replace(
-            STATUS,
-            certificates=Certificates(server=certificate, authority=certificate),
-            group=with_third_arbitrator(),
+        to_json(
+            replace(
+                STATUS,
+                certificates=Certificates(server=certificate, authority=certificate),
+                group=with_third_arbitrator(),
+            )
         )
     )
     families = list(read_text(TestClient(make_app(dashboard.context)).get("/metrics").text))
@@ -310,7 +315,9 @@ def test_metrics_used_by_packaged_files_exist(path, names):
 
 
 def test_group_metrics():
-    values = sample_values(arbitrator_metrics(replace(STATUS, group=with_third_arbitrator())))
+    values = sample_values(
+        arbitrator_metrics(replace(STATUS, group=with_third_arbitrator()), problem_count=0)
+    )
 
     assert values["thirdvote_group_leads"] == 1
     assert values["thirdvote_group_term"] == 12

@@ -31,6 +31,7 @@ from tests.support.servers.dashboard_with_samples import (
     make_sample_api_events,
     make_sample_clusters,
 )
+from thirdvote.api.codec import to_json
 from thirdvote.api.shapes import (
     Absent,
     Certificates,
@@ -118,7 +119,7 @@ def test_pacemaker_cluster_has_no_text_about_guests(tmp_path, cluster):
 def test_visitor_sees_an_invalid_setting_but_no_form(tmp_path):
     dashboard = create_dashboard(tmp_path, build_cluster(may_be_off=(2,)))
     failure = WrongSetting(effect="MQTT is off", text="the port is invalid", hint="")
-    dashboard.context.live_state.set_status(replace(STATUS, wrong_settings=(failure,)))
+    dashboard.context.live_state.set_status(to_json(replace(STATUS, wrong_settings=(failure,))))
     browser = TestClient(make_app(dashboard.context))
     page = browser.get("/").text
     assert "The port is invalid" in page
@@ -312,7 +313,7 @@ def test_current_state_is_shown_without_history(tmp_path):
 def test_pages_work_without_the_arbitrator(tmp_path):
     dashboard = create_dashboard(tmp_path)
     browser = TestClient(make_app(dashboard.context))
-    dashboard.context.live_state.set_status(STATUS)
+    dashboard.context.live_state.set_status(to_json(STATUS))
     dashboard.context.live_state.set_status(None)
     assert "It last responded at <time" in browser.get("/").text
 
@@ -326,7 +327,11 @@ def test_readyz_fails_while_ledger_is_failing(tmp_path):
     assert TestClient(make_app(dashboard.context)).get("/readyz").status_code == 200
 
     dashboard.context.live_state.set_status(
-        replace(STATUS, ledger=replace(STATUS.ledger, state="failing", problem="the disk is full"))
+        to_json(
+            replace(
+                STATUS, ledger=replace(STATUS.ledger, state="failing", problem="the disk is full")
+            )
+        )
     )
     response = TestClient(make_app(dashboard.context)).get("/readyz")
     assert response.status_code == 503
@@ -367,10 +372,12 @@ def test_notifications_can_be_tested_from_the_page(tmp_path, in_process_sender):
 def test_refused_node_is_on_overview_and_cluster_page(tmp_path):
     dashboard = create_dashboard(tmp_path, build_cluster(), build_cluster(name="attic"))
     dashboard.context.live_state.set_status(
-        replace(
-            STATUS,
-            refused=(replace(REJECTED_NODE, text=HOSTILE_NAME),),
-            strangers=UNAUTHENTICATED_PEERS,
+        to_json(
+            replace(
+                STATUS,
+                refused=(replace(REJECTED_NODE, text=HOSTILE_NAME),),
+                strangers=UNAUTHENTICATED_PEERS,
+            )
         )
     )
     browser = TestClient(make_app(dashboard.context))
@@ -387,7 +394,7 @@ def test_refused_node_is_on_overview_and_cluster_page(tmp_path):
 def test_arbitrator_problems_are_on_every_page(tmp_path, path):
     dashboard = create_dashboard(tmp_path)
     status = replace(STATUS, history=KeptHistory(problem="the disk is full"))
-    dashboard.context.live_state.set_status(status)
+    dashboard.context.live_state.set_status(to_json(status))
 
     page = TestClient(make_app(dashboard.context)).get(path).text
 
@@ -405,7 +412,7 @@ def test_overview_shows_certificate_warnings(tmp_path):
 
     def visible_warnings(*warnings):
         dashboard.context.live_state.set_status(
-            replace(STATUS, certificates=Certificates(warnings=warnings))
+            to_json(replace(STATUS, certificates=Certificates(warnings=warnings)))
         )
         page = TestClient(make_app(dashboard.context)).get("/").text
         phrases = (
@@ -427,7 +434,7 @@ def test_overview_shows_certificate_warnings(tmp_path):
 def test_overview_lists_the_arbitrators_of_a_group(tmp_path):
     dashboard = create_dashboard(tmp_path)
     dashboard.context.live_state.set_status(
-        replace(STATUS, group=with_third_arbitrator(name=HOSTILE_NAME))
+        to_json(replace(STATUS, group=with_third_arbitrator(name=HOSTILE_NAME)))
     )
     page = TestClient(make_app(dashboard.context)).get("/").text
 
@@ -439,7 +446,7 @@ def test_overview_lists_the_arbitrators_of_a_group(tmp_path):
 
 def test_failed_group_member_has_remove_button(tmp_path):
     dashboard = create_dashboard(tmp_path)
-    dashboard.context.live_state.set_status(replace(STATUS, group=with_third_arbitrator()))
+    dashboard.context.live_state.set_status(to_json(replace(STATUS, group=with_third_arbitrator())))
     browser = TestClient(make_app(dashboard.context))
     assert "/act/forget-arbitrator" not in browser.get("/").text
 

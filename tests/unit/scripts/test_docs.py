@@ -10,12 +10,13 @@ from scripts.docs import metrics, pages, reference
 from tests.support.samples.clusters import build_cluster
 from tests.support.samples.groups import HEALTHY_GROUP
 from tests.support.servers.dashboard import create_dashboard
+from thirdvote.api.codec import to_json
 from thirdvote.dashboard.app import make_app
 
 
 def test_listed_metrics_match_a_real_scrape(tmp_path):
     dashboard = create_dashboard(tmp_path, build_cluster())
-    dashboard.context.live_state.set_status(replace(metrics.STATUS, group=HEALTHY_GROUP))
+    dashboard.context.live_state.set_status(to_json(replace(metrics.STATUS, group=HEALTHY_GROUP)))
 
     response = TestClient(make_app(dashboard.context)).get("/metrics")
 

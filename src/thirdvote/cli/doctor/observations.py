@@ -10,12 +10,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import Enum, IntEnum, auto
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Cluster, Condition, Group
 from thirdvote.core.model.node_names import NodeNames
 from thirdvote.core.settings import Settings
+from thirdvote.explain.status_response import StatusResponse
 from thirdvote.node_setup.cluster import parse_nodes
 from thirdvote.node_setup.corosync_conf import ConfError, ConfigDocument
 from thirdvote.node_setup.running_cluster import QuorumStatus
@@ -269,7 +270,7 @@ class ArbitratorFacts:
     settings: Settings = field(default_factory=Settings)
 
     # The response to the `status` command. Empty if there was none.
-    status: Mapping[str, Any] = field(default_factory=dict)
+    status: StatusResponse = field(default_factory=StatusResponse)
     clusters: tuple[Cluster, ...] = ()
     stock_clusters: tuple[StockCluster, ...] = ()
     # The name and condition of each known cluster that has no connected node.

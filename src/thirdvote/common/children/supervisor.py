@@ -33,6 +33,8 @@ from thirdvote.types import ClusterName, LogLevel, format_cluster_name
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance
 
+    from thirdvote.explain.status_response import InvalidSetting
+
 # The delay before a child is restarted. It doubles after each failure.
 MIN_RESTART_DELAY_S = 1.0
 MAX_RESTART_DELAY_S = 60.0
@@ -115,7 +117,7 @@ class ChildSupervisor:
         self._started_at = 0.0
         # What the current child has reported. The invalid settings are keyed by their effect.
         self._problem: ChildProblem | None = None
-        self._invalid_settings: dict[str, ChildProblem] = {}
+        self._invalid_settings: dict[str, InvalidSetting] = {}
 
     def start(self) -> None:
         """Start supervising in a background task."""
@@ -130,12 +132,9 @@ class ChildSupervisor:
             "problem": None if self._problem is None else asdict(self._problem),
         }
 
-    def list_invalid_settings(self) -> list[dict[str, str]]:
-        """Return the effect, text and hint of each invalid setting that the child has reported."""
-        return [
-            {"effect": effect, **asdict(problem)}
-            for effect, problem in self._invalid_settings.items()
-        ]
+    def list_invalid_settings(self) -> list[InvalidSetting]:
+        """Return the invalid settings that the child has reported."""
+        return list(self._invalid_settings.values())
 
     async def stop(self, force: bool = False) -> None:
         """Stop supervising, and terminate the child.
@@ -286,14 +285,19 @@ class ChildSupervisor:
             effect = escape_unprintable(str(fields["effect"]))
             text = escape_unprintable(str(fields["text"]))
             hint = escape_unprintable(str(fields["hint"]))
-            problem = ChildProblem(text, hint) if text else None
             if effect == NO_EFFECT:
-                self._problem = problem
+                self._problem = ChildProblem(text, hint) if text else None
                 return
             # Removing the old entry first keeps the settings in the order of their latest report.
             self._invalid_settings.pop(effect, None)
-            if problem is not None:
-                self._invalid_settings[effect] = problem
+            if text:
+                kind = escape_unprintable(str(fields.get("kind", "")))
+                self._invalid_settings[effect] = {
+                    "effect": effect,
+                    "text": text,
+                    "hint": hint,
+                    "kind": kind,
+                }
 
 
 def _describe_spawn_failure(error: Exception) -> str:

@@ -11,6 +11,7 @@ from thirdvote.dashboard.live_state import Change
 from thirdvote.dashboard.notify.outbox import Outbox, run_sender
 from thirdvote.dashboard.notify.targets import Target, collect_targets
 from thirdvote.errors import UserError
+from thirdvote.explain.findings import FindingKind
 
 FAILURE_IMPACT_TEXT = "not everybody gets notifications"
 
@@ -51,7 +52,9 @@ async def _check_forever(context: DashboardContext, targets_changed: asyncio.Eve
                 errors.append(error)
         text = "; ".join([*map(str, errors[:1]), *url_errors])
         hint = errors[0].hint if errors else "`thirdvote notify test` shows the details"
-        context.report.set_invalid_setting(FAILURE_IMPACT_TEXT, text, hint or "")
+        context.report.set_invalid_setting(
+            FindingKind.SETTING_WRONG, FAILURE_IMPACT_TEXT, text, hint or ""
+        )
         await wait_with_timeout(targets_changed.wait(), POLL_INTERVAL_S)
 
 

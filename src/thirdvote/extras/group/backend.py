@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from thirdvote.control_client import ControlClient
     from thirdvote.core.settings.sources import ResolvedSettings
     from thirdvote.explain import ProblemText
+    from thirdvote.explain.status_response import StatusResponse
 
 
 class EtcdGroup(GroupBackend):
@@ -63,7 +64,7 @@ class EtcdGroup(GroupBackend):
 
     def show_status(
         self,
-        status: dict[str, Any],
+        status: StatusResponse,
         problems: Sequence[ProblemText],
         print_status: StatusPrinter,
     ) -> None:

@@ -25,6 +25,7 @@ from thirdvote.explain.leader import describe_etcd_members, describe_leader
 if TYPE_CHECKING:
     from thirdvote.api.shapes import Arbitrator, Group
     from thirdvote.explain import ProblemText
+    from thirdvote.explain.status_response import StatusResponse
 
 # The text and style for each state of an arbitrator.
 STATE_LABELS = {
@@ -99,7 +100,7 @@ class NotLeaderError(UserError):
         )
 
 
-def show_standby(status: dict[str, Any], problems: Sequence[ProblemText]) -> None:
+def show_standby(status: StatusResponse, problems: Sequence[ProblemText]) -> None:
     """Print `thirdvote status` for a standby."""
     group_json = status["group"]
     style = output.STYLE_OK if group_json["leader"] else output.STYLE_WARNING

@@ -22,6 +22,7 @@ from tests.support.samples.clusters import (
     build_node_names,
 )
 from tests.support.servers.dashboard import NOW, STATUS, create_dashboard
+from thirdvote.api.codec import to_json
 from thirdvote.api.shapes import Absent, Certificates, ClusterView, OwnCertificate
 from thirdvote.core.settings.invalid_setting import WrongSetting
 from thirdvote.errors import UserError
@@ -198,7 +199,7 @@ def test_arbitrator_state_is_published():
     server = OwnCertificate(subject="CN=x", valid_until="2026-03-02T12:00:00+00:00")
     status = replace(STATUS, certificates=Certificates(server=server))
 
-    payload = build_arbitrator_state(status, datetime(2026, 2, 1, tzinfo=UTC))
+    payload = build_arbitrator_state(status, (), datetime(2026, 2, 1, tzinfo=UTC))
 
     assert json.loads(payload) == {
         "problem": "OFF",
@@ -306,7 +307,12 @@ async def test_broker_rejection_is_reported_until_connected(tmp_path):
     assert logged["text"].startswith(f"{publisher.FAILURE_IMPACT_TEXT}: {problem['text']}")
 
     simulate_connack(mqtt)
-    assert dashboard.events[2] == {"effect": publisher.FAILURE_IMPACT_TEXT, "text": "", "hint": ""}
+    assert dashboard.events[2] == {
+        "effect": publisher.FAILURE_IMPACT_TEXT,
+        "text": "",
+        "hint": "",
+        "kind": "setting-wrong",
+    }
 
 
 async def test_mqtt_problem_is_not_published_to_broker(tmp_path, monkeypatch):
@@ -315,7 +321,7 @@ async def test_mqtt_problem_is_not_published_to_broker(tmp_path, monkeypatch):
     mqtt = MqttPublisher(dashboard.context)
     sent = capture_messages(mqtt, monkeypatch)
     problem = WrongSetting(effect=publisher.FAILURE_IMPACT_TEXT, text="no connection")
-    dashboard.context.live_state.set_status(replace(STATUS, wrong_settings=(problem,)))
+    dashboard.context.live_state.set_status(to_json(replace(STATUS, wrong_settings=(problem,))))
 
     await mqtt._publish_arbitrator()
 

@@ -7,7 +7,6 @@ import pytest
 from hypothesis import given
 
 from tests.support.samples.cluster_health import (
-    CLI_ONLY_FINDINGS,
     TIMESTAMP,
     connected_clusters,
     offline_clusters,
@@ -54,11 +53,12 @@ def test_arbitrator_values_match_its_problem(kind):
     (problem,) = find_problems(status)
     parsed_status = from_json(Status, status)
 
-    values = json.loads(build_arbitrator_state(parsed_status, datetime(2026, 12, 20, tzinfo=UTC)))
+    values = json.loads(
+        build_arbitrator_state(parsed_status, [problem], datetime(2026, 12, 20, tzinfo=UTC))
+    )
     expected = {
         "problem": "ON",
         "condition": truncate_state(problem.sentence),
         "to-do": problem.hint or "nothing",
     }
-    is_published = expected.items() <= values.items()
-    assert is_published == (kind not in CLI_ONLY_FINDINGS)
+    assert expected.items() <= values.items()
