@@ -17,12 +17,12 @@ from tests.e2e.lab.faults import cut_paths_to_arbitrator, kill_daemon, power_cut
 from tests.e2e.lab.scene import Scene
 from tests.e2e.lab.settings import QUICK_TOKEN_MS, Settings
 from tests.support.waiting import pause_after_poll
-from thirdvote.explain.history.incidents import MAX_EVENT_DELAY_S, RECONNECT_GRACE_S, SETTLE_TIME_S
+from thirdvote.explain.history.hindsight import MAX_RECONNECT_S
 
 pytestmark = pytest.mark.slow
 
 SETTINGS = Settings(token_ms=QUICK_TOKEN_MS, timeout_ms=1_250)
-REPORT_TIMEOUT_S = SETTLE_TIME_S + MAX_EVENT_DELAY_S + 30
+REPORT_TIMEOUT_S = 65
 
 
 def shut_down_all_nodes(scene):
@@ -52,7 +52,10 @@ INCIDENTS: dict[str, tuple[Callable[[Scene], object], list[str]]] = {
     ),
     "weekend": (
         shut_down_all_nodes,
-        ["all nodes were shut down, or their daemons were stopped", "node 1 and node 2 are back"],
+        [
+            "node 1 and node 2 were shut down, or their daemons were stopped",
+            "node 1 and node 2 are back",
+        ],
     ),
     "daemon killed": (
         kill_daemon(1),
@@ -98,7 +101,7 @@ def test_history_describes_incident(name, real_nodes, certificates, tmp_path):
         wait_for_history(cluster, lines_before_recovery)
 
         # A node that returns sooner counts as having merely reconnected.
-        time.sleep(RECONNECT_GRACE_S + 1)
+        time.sleep(MAX_RECONNECT_S + 1)
         cluster.restore()
         wait_for_history(cluster, expected_lines)
 
@@ -117,8 +120,11 @@ def read_history(cluster):
     """Return the history without timestamps and the arbitrator's start.
 
     All ways of having quorum are reduced to "had quorum", because they depend on the machine's
-    load.
+    load. What is known about quorum while all nodes were away depends on whether they find each
+    other or the arbitrator first, so these lines are left out.
     """
     _, *lines = cluster.arbitrator.thirdvote("history", cluster.settings.cluster_name).splitlines()
     messages = [re.sub(r"^[\d-]* *[\d:]+ +", "", line) for line in lines]
+    if "no node could reach the arbitrator" in messages:
+        return [line for line in messages if "quorum" not in line]
     return [re.sub("kept quorum|regained quorum after .*", "had quorum", line) for line in messages]

@@ -185,8 +185,8 @@ def _describe_inquorate_cluster(cluster: Absent) -> Description:
     others = _format_nodes(cluster, other_nodes, "or") if other_nodes else "another node"
     start_order = Step(title=f"start {last}"), node_advice.fallback_step(cluster.name, last, others)
     return Description(
-        f"{last} {is_or_are(cluster.last)} offline, so the cluster has no quorum, unless another "
-        "node has started",
+        f"{last} {is_or_are(cluster.last)} not connected, so the cluster has no quorum, unless "
+        "another node has started",
         _advise_on_node_check(cluster) + start_order,
     )
 

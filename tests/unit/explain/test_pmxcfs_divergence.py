@@ -139,7 +139,7 @@ def test_other_offline_clusters_keep_their_advice():
     [
         ({}, "start node 1, or repair its network"),
         (
-            {"stopped": (1,)},
+            {"unconnected": build_cluster(stopped=(1,)).unconnected},
             "start node 1, which was shut down last",
         ),
         (

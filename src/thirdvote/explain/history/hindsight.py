@@ -105,15 +105,12 @@ def _judge_blind_period(blind: Run[bool], seen_again: Sequence[State], now: floa
             state.quorate = survivors
 
     if after is not None:
-        for state in _find_unobserved_states(blind, quorum):
+        for state in _find_unobserved_states(blind, before):
             state.maybe_back = after.reachable - survivors
 
 
 def _correct_nodes(blind: Run[bool], survivors: frozenset[int], now: float) -> None:
-    after = blind.after
-    # A node cannot be missing from a new ring, or be alone in it, unless its Corosync has stopped.
-    has_restarted = after is not None and len(after.reachable) == 1
-    grace_s = RECONNECT_GRACE_S if after is None else MAX_RECONNECT_AFTER_START_S
+    grace_s = RECONNECT_GRACE_S if blind.after is None else MAX_RECONNECT_AFTER_START_S
     for run in find_runs(blind.states, lambda state: state.arbitrator):
         length_s = run.length_s(min(blind.until, now))
         is_overdue = run.value is Arbitrator.RUNNING and length_s >= grace_s
@@ -123,8 +120,6 @@ def _correct_nodes(blind: Run[bool], survivors: frozenset[int], now: float) -> N
                     state.nodes[node] = Presence.AWAY
                 elif node in survivors:
                     state.nodes[node] = _STATES_OF_SURVIVORS.get(value, value)
-                elif value is Presence.OFF and has_restarted:
-                    state.nodes[node] = OutageCause.SHUT_DOWN
 
 
 def _judge_quorum(blind: Run[bool], seen_again: Sequence[State], *, has_same_ring: bool) -> Quorum:
@@ -152,10 +147,10 @@ def _has_kept_vote(before: State, seen_again: Sequence[State]) -> bool:
     return False
 
 
-def _find_unobserved_states(blind: Run[bool], quorum: Quorum) -> Sequence[State]:
+def _find_unobserved_states(blind: Run[bool], before: State) -> Sequence[State]:
     """Return the states of a finished blind period in which a node may have started unnoticed."""
     states = blind.states
-    if quorum is Quorum.NOT_NEEDED:
+    if all(states[0].nodes.get(witness) in PLANNED for witness in before.reports):
         # Nothing suggests a fault in the network, so a node connects as soon as both sides run.
         has_just_started = len(states) > 1 and blind.until - states[-1].at < SETTLE_TIME_S
         states = states[-2:] if has_just_started else []
