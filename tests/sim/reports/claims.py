@@ -114,7 +114,7 @@ PRESENT = {
     "until N is back": lambda truth, node: not is_healthy(truth, node),
     "the nodes cannot reach each other": is_split,
     "(^|has |have )no quorum(?!, unless)": has_no_quorum,
-    "N is offline, so the cluster has no quorum, unless another node has started": (
+    "N is not connected, so the cluster has no quorum, unless another node has started": (
         lambda truth, node: not node.is_quorate or truth.have_contact
     ),
     "probably no quorum|the cluster may be running without the arbitrator's vote": is_disconnected,
