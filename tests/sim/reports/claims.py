@@ -149,7 +149,7 @@ PRESENT_REMARKS = (
     "(?<=no quorum) for a moment",
     "^(The problem (has existed|lasted)) (since D|from D to D)(, with interruptions)?",
     r"the vote waits until [\d:]+ for N, which may still report quorum",
-    r"its daemon was stopped at [\d:]+",
+    r"(its daemon was stopped at|silent since|its connection ended at) [\d:]+",
     # These are about an earlier time, and `check_recollections` compares them with that.
     CRASH_PATTERN,
     WAS_RUNNING_PATTERN,

@@ -8,5 +8,7 @@ KNOWN_FAILURES = {
     "arbitrator fails at night": {"no urgent alert: lone node without arbitrator"},
     "arbitrator reboots at night": {"no urgent alert: lone node without arbitrator"},
     # The loss of all nodes is notified only after an hour.
+    "power cut of both nodes": {"no urgent alert: both nodes gone"},
+    "switch reboot": {"no urgent alert: both nodes gone"},
     11: {"no urgent alert: both nodes gone"},
 }

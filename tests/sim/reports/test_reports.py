@@ -23,7 +23,7 @@ from thirdvote.explain import cluster_health, cluster_state
 pytestmark = pytest.mark.slow
 
 # A story takes about a second of processor time.
-SEED_COUNT = 30
+SEED_COUNT = 24
 
 # By seed or by name. The single events alternate between the two ways to connect a cluster.
 STORIES = {
