@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import threading
 from contextlib import contextmanager
 
@@ -132,3 +133,12 @@ def test_manual_commands_set_timeout_like_tune(lab):
     run_lines(lab.nodes[0], final_commands)
 
     assert_timeout(lab, 2_500)
+
+
+def test_command_in_the_status_works_as_printed(lab):
+    command = json.loads(lab.arbitrator.thirdvote("status", "--json"))["tune_command"]
+
+    run_lines(lab.nodes[0], [f"{command} --yes --timeout 3000 --ssh {shlex.quote(lab.ssh)}"])
+
+    assert_timeout(lab, 3_000)
+    assert lab.arbitrator.thirdvote("status").startswith("all well")

@@ -18,6 +18,7 @@ from thirdvote.certificates import (
     rollover,
     server_certificates,
     stock,
+    x509_utils,
 )
 from thirdvote.certificates.worker_client import ServerCredentials
 from thirdvote.errors import UserError
@@ -29,6 +30,7 @@ def prepare_data(data_dir: Path) -> ServerCredentials:
     pki = paths.pki_layout(data_dir)
     old_serial = _read_server_serial(data_dir) if files.exists(pki.server_certificate) else None
     created = server_certificates.ensure(data_dir)
+    certificate = x509_utils.read_certificate(pki.server_certificate, "server certificate")
     now = datetime.now(UTC)
     return ServerCredentials(
         paths=paths.server_paths(data_dir),
@@ -39,6 +41,7 @@ def prepare_data(data_dir: Path) -> ServerCredentials:
             info.role.replace(" ", "_"): info.as_json()
             for info in server_certificates.describe_certificates(data_dir)
         },
+        key_pin=x509_utils.public_key_pin(certificate),
         previous_cas=rollover.load_previous_cas(pki, now),
         stranded_clusters=frozenset(rollover.find_stranded_clusters(pki, now)),
         was_replaced=rollover.was_replaced(pki),

@@ -31,6 +31,8 @@ class ServerCredentials:
     warnings: tuple[CertificateWarning, ...] = ()
     # JSON descriptions of the arbitrator's own certificates, by role.
     certificate_details: Mapping[str, Any] = field(default_factory=dict)
+    # The hash of the server's public key. Empty without TLS, or with a stock database.
+    key_pin: str = ""
     # None unless a CA rollover is in progress.
     previous_cas: PreviousCaFiles | None = None
     # The clusters that have a certificate from a CA that is no longer trusted.

@@ -6,6 +6,8 @@ to 41 lack some names that version 42 has, and Debian 12 ships version 38.
 
 from __future__ import annotations
 
+import hashlib
+from base64 import b64encode
 from dataclasses import asdict, dataclass
 from datetime import UTC, datetime
 from pathlib import Path
@@ -123,6 +125,11 @@ def key_pem(key: SupportedPrivateKey) -> bytes:
 def public_key_der(certificate: x509.Certificate) -> bytes:
     """Return a certificate's public key as DER, which is suitable for comparing keys."""
     return _encode_public_key(certificate.public_key())
+
+
+def public_key_pin(certificate: x509.Certificate) -> str:
+    """Return the Base64 SHA-256 hash of the public key, for curl's `--pinnedpubkey`."""
+    return b64encode(hashlib.sha256(public_key_der(certificate)).digest()).decode()
 
 
 def _encode_public_key(key: PublicKeyTypes) -> bytes:

@@ -42,9 +42,10 @@ class OpenedWindow(TypedDict):
     """The response to `open`."""
 
     window: Window
-    # Both commands are None if the HTTPS endpoint is unavailable.
+    # The commands are None if the HTTPS endpoint is unavailable.
     join_command: str | None
     join_command_without_curl: str | None
+    tune_command: str | None
     # Whether the arbitrator's address in the commands was guessed, rather than configured.
     address_guessed: bool
     # The SSH endpoint. The port is 0 if it is unavailable.

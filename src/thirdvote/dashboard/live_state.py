@@ -84,6 +84,7 @@ class LiveState:
     awaited: dict[str, ClusterView] = field(default_factory=dict)
     # The arbitrator's problems, as of its last response.
     problems: tuple[ArbitratorProblem, ...] = ()
+    tune_command: str | None = None
     _listeners: list[Listener] = field(default_factory=list)
 
     def subscribe(self, listener: Listener) -> Callable[[], None]:
@@ -125,6 +126,7 @@ class LiveState:
         if response is not None:
             status = from_json(Status, response)
             self.problems = tuple(find_problems(response))
+            self.tune_command = response.get("tune_command")
             self.answered_at = format_iso(time.time())
             self._answered_at_s = self.now()
         if status is not None or self.status is not None:

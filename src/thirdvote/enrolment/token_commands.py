@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from base64 import b64encode
 from collections.abc import Callable, Mapping
 from typing import Any
 
 from thirdvote.certificates import paths, signing, x509_utils
+from thirdvote.common.children.enrolment_settings import get_configured_address
 from thirdvote.common.net.unix_socket import Request as ControlRequest
 from thirdvote.common.system.deployment import setting_hint
 from thirdvote.common.system.formatting import format_datetime, format_iso
@@ -30,9 +30,7 @@ from thirdvote.enrolment.tokens import (
 from thirdvote.enrolment.window_manager import WindowManager, parse_cluster_name
 from thirdvote.errors import UserError
 from thirdvote.explain import node_commands
-
-# The route that returns the setup script.
-JOIN_PATH = "/join"
+from thirdvote.explain.node_commands import JOIN_PATH
 
 
 class TokenCommands:
@@ -165,9 +163,7 @@ class TokenCommands:
         certificate = x509_utils.read_certificate(
             paths.pki_layout(self._context.data).server_certificate, "server certificate"
         )
-        key_pin = b64encode(
-            hashlib.sha256(x509_utils.public_key_der(certificate)).digest()
-        ).decode()
+        key_pin = x509_utils.public_key_pin(certificate)
         fingerprint = hashlib.sha256(x509_utils.certificate_der(certificate)).hexdigest()
         host, port = self.get_public_address()
         settings = self._context.settings
@@ -184,9 +180,11 @@ class TokenCommands:
         without_curl = node_commands.join_command_without_curl(
             host, port, JOIN_PATH, fingerprint, token.text
         )
+        configured_host = get_configured_address(settings, settings.enroll_https)
         return {
             "join_command": with_curl + options,
             "join_command_without_curl": without_curl + options,
+            "tune_command": node_commands.build_tune_command(configured_host, port, key_pin),
             "address_guessed": self._context.is_address_guessed(settings.enroll_https),
         }
 

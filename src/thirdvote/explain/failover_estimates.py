@@ -1,4 +1,4 @@
-"""Explain what a cluster's estimated failover times are based on, and how to update them.
+"""Explain what a cluster's estimated failover times are based on.
 
 The estimates depend on Corosync's token timeout, which the stock daemon does not send. The
 arbitrator uses the timeouts that the cluster has reported (`Cluster.times`), or assumes a value.
@@ -7,13 +7,12 @@ arbitrator uses the timeouts that the cluster has reported (`Cluster.times`), or
 from __future__ import annotations
 
 from collections.abc import Iterable
+from math import ceil
 
-from thirdvote.api.shapes import Cluster, ClusterTimes, Condition
+from thirdvote.api.shapes import Cluster, ClusterTimes
 from thirdvote.core.model.node_names import join_words
-from thirdvote.core.portable.bootstrap_command import TUNE_HINT
 from thirdvote.core.portable.quorum_device import can_lose_several_nodes
 from thirdvote.explain.cluster_health import configured_nodes
-from thirdvote.explain.pmxcfs_divergence import recommend_boot_guard
 
 
 def needs_several_losses(cluster: Cluster) -> bool:
@@ -37,42 +36,19 @@ def format_assumption(cluster: Cluster) -> str:
     return f" with a token timeout of {token_ms} ms"
 
 
-def advise_on_timeouts(cluster: Cluster) -> str:
-    """Return what to do if the cluster's timeouts are unknown, outdated or contradicted, or ""."""
-    if caveat := describe_outdated_timeouts(cluster):
-        return (
-            f"{caveat}, so failover may take longer than shown. To report them again, {TUNE_HINT}"
-        )
-    if caveat := describe_contradicting_settings(cluster):
-        return (
-            f"{caveat}. The setting applies until you remove it from the settings file. To find "
-            f"out whether it is still needed, {TUNE_HINT}"
-        )
-    if assumption := format_assumption(cluster):
-        return (
-            f"these times apply{assumption}. To get the times for the cluster's own token "
-            f"timeout, {TUNE_HINT}"
-        )
-    return ""
-
-
-def advise_on_boot_guard(cluster: Cluster, condition: Condition) -> str:
-    """Return the recommendation to install the boot guard, or "".
-
-    It replaces `advise_on_timeouts`, which recommends the same command.
-    """
-    # During an outage, it would distract from the next step, and `tune` needs all nodes.
-    if condition.problems or condition.warning:
+def failover_time_suffix(cluster: Cluster) -> str:
+    """Return a suffix such as " within 12 s", or "" if the failover time is unbounded."""
+    seconds = cluster.bounds.after_failure_s
+    if seconds is None:
         return ""
-    recommendation = recommend_boot_guard(cluster)
-    if not recommendation or not advise_on_timeouts(cluster):
-        return recommendation
-    caveat = (
-        describe_outdated_timeouts(cluster)
-        or describe_contradicting_settings(cluster)
-        or f"the times shown apply{format_assumption(cluster)}"
-    )
-    return f"{recommendation}. This also reports the cluster's timeouts: {caveat}"
+    return f" within {round(seconds, 1) if seconds < 10 else ceil(seconds):g} s"
+
+
+def are_timeouts_confirmed(cluster: Cluster) -> bool:
+    """Return whether the cluster's timeouts are known, current and not contradicted."""
+    times = cluster.times
+    is_doubtful = times is not None and (times.outdated or times.contradicting_settings)
+    return cluster.bounds.assumed_token_ms is None and not is_doubtful
 
 
 def describe_outdated_timeouts(cluster: Cluster) -> str:
@@ -109,10 +85,10 @@ def describe_contradicting_settings(cluster: Cluster) -> str:
 def describe_timeout_source(cluster: Cluster) -> str:
     """Say when the cluster reported its token timeout, which may have changed unnoticed since.
 
-    Returns "" if `advise_on_timeouts` has more to say, or if the nodes keep the value up to date.
+    Returns "" if the timeouts are not confirmed, or if the nodes keep the value up to date.
     """
     times = cluster.times
-    if times is None or advise_on_timeouts(cluster):
+    if times is None or not are_timeouts_confirmed(cluster):
         return ""
     # Daemons that hold a lease send their token timeout themselves.
     if all(node.lease_ms is not None for node in cluster.nodes):

@@ -293,8 +293,8 @@ class FindingKind(Enum):
     """Pacemaker's SBD fences the node, because quorum.device.sync_timeout is longer than the
     timeout of SBD's watchdog: see thirdvote tune."""
     ARBITRATOR_TO_BE_TOLD = ("arbitrator-to-be-told", _NOTE)
-    """The cluster may have a long timeout, which the stock daemon does not report: see thirdvote
-    tune."""
+    """The cluster may have a long timeout, which the stock daemon does not report. After `pvecm
+    qdevice setup`, it also lacks the helper files: see thirdvote tune."""
     ARBITRATOR_NOT_TOLD = ("arbitrator-not-told", _WARNING)
     """The arbitrator assumes other timeouts than the nodes have, which the stock daemon does not
     report: see thirdvote tune."""

@@ -40,7 +40,11 @@ CLEANUP_COMMAND = "rm -rf /etc/corosync/qdevice/net/nssdb"
 
 INSTALL_COMMAND = "apt install corosync-qdevice"
 STOCK_TOOLS_TEXT = f"with a password, after `{INSTALL_COMMAND}` on every node:"
-WITHOUT_CURL_TEXT = "on a node without curl:"
+WITHOUT_CURL_TEXT = "or, to connect from a node without curl:"
+
+NO_HELPER_FILES_TEXT = (
+    "shutting down the last node crashes its HA guests, and a guest can start on two nodes"
+)
 
 # An alias in `~/.ssh/config`, because the stock tool cannot copy files from an IPv6 address.
 SSH_HOST_ALIAS = "thirdvote"
@@ -99,6 +103,12 @@ _SET_TIMEOUTS_AWK = " ".join(
         "{print}",
     )
 )
+
+# Prints the address at which a connected node reaches its arbitrator, with brackets if it is IPv6.
+_DEVICE_HOST_SCRIPT = '$(corosync-cmapctl -g quorum.device.net.host | sed "s/.* //;s/.*:.*/[&]/")'
+
+# The route that returns the setup script.
+JOIN_PATH = "/join"
 
 # A title, and the commands to run under it.
 Step = tuple[str, list[str]]
@@ -261,11 +271,32 @@ def join_command(url: str, key: str, token: str) -> str:
     """
     # The shell would read the brackets around an IPv6 address as a glob pattern.
     escaped_url = re.sub(r"([\[\]])", r"\\\1", url)
+    return f"{_download_command(escaped_url, key)} | {TOKEN_ENV_VAR}={token} {_EXEC_STDIN_COMMAND}"
+
+
+def build_tune_command(host: str, port: int, key: str) -> str:
+    """Return the one-line command that tunes a connected cluster. It contains no secret.
+
+    If `host` is empty, the node fills in the address from which it gets its vote.
+    """
+    url_host = f"[{host}]" if ":" in host else host
+    url = f'"https://{url_host or _DEVICE_HOST_SCRIPT}:{port}{JOIN_PATH}"'
+    return f"{_download_command(url, key)} | {_EXEC_STDIN_COMMAND} tune"
+
+
+def _download_command(quoted_url: str, key: str) -> str:
     limits = f"--connect-timeout {CONNECT_TIMEOUT_S} -m {DOWNLOAD_TIMEOUT_S}"
-    return (
-        f"curl -sSk {limits} --noproxy \\* --pinnedpubkey sha256//{key} {escaped_url} | "
-        f"{TOKEN_ENV_VAR}={token} {_EXEC_STDIN_COMMAND}"
-    )
+    return f"curl -sSk {limits} --noproxy \\* --pinnedpubkey sha256//{key} {quoted_url}"
+
+
+def describe_tuning(tune_command: str | None) -> tuple[str, str]:
+    """Return the instruction and the command that finish a cluster's setup.
+
+    `tune_command` is None if the arbitrator does not serve the setup script.
+    """
+    if tune_command is None:
+        return "while all nodes are up, run this on a node that has thirdvote:", "thirdvote tune"
+    return "while all nodes are up, paste this into a root shell on one node:", tune_command
 
 
 def join_command_without_curl(
@@ -291,7 +322,11 @@ def join_command_without_curl(
 
 
 def stock_setup_commands(
-    address: str, port: int, cluster: str | None, vote_port: int = VOTE_PORT
+    address: str,
+    port: int,
+    cluster: str | None,
+    vote_port: int = VOTE_PORT,
+    tune_command: str | None = None,
 ) -> list[Step]:
     """Return the steps that enroll a cluster with the stock tools, over SSH to `port`."""
     steps = [
@@ -307,6 +342,12 @@ def stock_setup_commands(
         steps.append((title, ["corosync-cfgtool -R; systemctl restart corosync-qdevice"]))
     title = "if the setup fails, run this on every node before you try again:"
     steps.append((title, [CLEANUP_COMMAND]))
+    instruction, command = describe_tuning(tune_command)
+    title = (
+        "the last step sets the timeout and installs the helper files. If you skip it on "
+        f"Proxmox VE, {NO_HELPER_FILES_TEXT}. {instruction.capitalize()}"
+    )
+    steps.append((title, [command]))
     return steps
 
 

@@ -33,7 +33,6 @@ from dataclasses import replace
 from thirdvote.api.shapes import Absent, Cluster, Hazard, Holder, LastResort, Step
 from thirdvote.core.model.node_names import names_by_id
 from thirdvote.core.model.reasons import HA_GUEST_REASONS, ReasonCode
-from thirdvote.core.portable.bootstrap_command import TUNE_HINT
 from thirdvote.core.portable.grammar import has_or_have, is_or_are
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.explain import manual
@@ -119,26 +118,6 @@ def has_take_over_command(cluster: Cluster) -> bool:
 def needs_file_update(cluster: Cluster) -> bool:
     """Return whether the nodes are guarded, but have the helper files of another version."""
     return has_boot_guard(cluster) and cluster.times is not None and cluster.times.files_outdated
-
-
-def recommend_boot_guard(cluster: Cluster) -> str:
-    """Return the recommendation to install or update the helper files, or ""."""
-    if needs_file_update(cluster):
-        return (
-            "the helper files on the nodes are from another version of thirdvote, and may lack "
-            f"fixes. To update them, {TUNE_HINT}"
-        )
-    if not is_proxmox(cluster) or has_boot_guard(cluster):
-        return ""
-    if has_take_over_command(cluster):
-        return (
-            "the nodes have an outdated boot guard, which can let a guest start on two nodes if "
-            f"the HA services are disabled or upgraded. To update it, {TUNE_HINT}"
-        )
-    return (
-        "the nodes may lack the boot guard, which keeps a guest from starting on two nodes when a "
-        f"node boots next to a waiting one. To install it, {TUNE_HINT}"
-    )
 
 
 def find_hazard(cluster: Cluster | Absent) -> Hazard | None:

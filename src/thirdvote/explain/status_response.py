@@ -51,6 +51,8 @@ class StatusResponse(TypedDict, total=False):
     # These two are None if the child process is disabled.
     enrolment: dict[str, Any] | None
     dashboard: dict[str, Any] | None
+    # The command that tunes a cluster from one of its nodes. None without enrolment over HTTPS.
+    tune_command: str | None
     log_level: str
     limits: dict[str, float]
     settings: dict[str, str]

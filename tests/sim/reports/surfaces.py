@@ -16,8 +16,8 @@ from thirdvote.cli.status import find_unhealthy_clusters
 from thirdvote.dashboard.pages import banner
 from thirdvote.dashboard.pages.history_view import IncidentRow
 from thirdvote.dashboard.pages.node_rows import build_node_rows
-from thirdvote.dashboard.pages.readiness import assess_readiness
 from thirdvote.dashboard.pages.timeline import Span
+from thirdvote.explain.readiness import assess_readiness
 from thirdvote.extras.mqtt.messages import build_cluster_state
 from thirdvote.extras.mqtt.publisher import IncidentCache
 

@@ -55,6 +55,9 @@ STATUS: dict[str, Any] = {
     "limits": {},
 }
 
+# For "each_cluster": the fields of a cluster that does not need `tune`.
+TUNED = {"ha_guests": "none", "bounds": {"handover_s": 2.5, "overlap_s": 0.0, "advice": ""}}
+
 # What a subscriber receives.
 EVENTS: tuple[dict[str, Any], ...] = (
     {
@@ -275,7 +278,7 @@ class _Handler(socketserver.StreamRequestHandler):
     def _build_snapshot(self, cluster_name):
         status = self.server.status
         clusters = [
-            json.loads(encode_json(cluster))
+            json.loads(encode_json(cluster)) | status.get("each_cluster", {})
             for cluster in self._get_clusters()
             if cluster_name in (None, cluster.name)
         ]
@@ -301,6 +304,7 @@ def fake_control_socket(path, story=(), status=None, lost=(), connected=True, na
             nodes as corosync.conf does, "earlier pve1 pve2" as it did before a change, and "hosts
             pve1 pve2" as DNS does.
         status: Fields that override `STATUS`. Some of them also appear in snapshots.
+            "each_cluster" has fields that override those of every cluster.
         lost: The holders that a `release` check reports.
         connected: If False, `addresses` reports the nodes as seen before, but now disconnected.
         name: The cluster name under which the nodes' addresses and names are found.

@@ -104,8 +104,8 @@ def test_hazard_is_listed_before_a_critical_cluster(tmp_path):
 def test_boot_guard_is_recommended_without_an_alert(tmp_path):
     page = get_cluster_page(tmp_path, build_cluster(ha_guests="possible"))
     assert 'class="banner good"' in page
-    assert "a guest could start on two nodes" in page
-    assert 'href="/help/faster-failover#set-the-timeout"' in page
+    assert "a guest can start on two nodes" in page
+    assert 'data-copy="tune"' in page
 
 
 @pytest.mark.parametrize("cluster", [build_cluster(), build_degraded_cluster()])
@@ -219,8 +219,8 @@ def test_assumed_token_timeout_is_noted(tmp_path):
     reported = build_cluster()
     assumed = replace(reported, bounds=replace(reported.bounds, assumed_token_ms=3_000))
 
-    assert "These times apply with <code>token: 3000</code>" in get_cluster_page(tmp_path, assumed)
-    assert "These times apply" not in get_cluster_page(tmp_path, reported)
+    assert "arbitrator assumes <code>token: 3000</code>" in get_cluster_page(tmp_path, assumed)
+    assert "arbitrator assumes" not in get_cluster_page(tmp_path, reported)
 
 
 def test_reported_timeouts_show_their_date(tmp_path):

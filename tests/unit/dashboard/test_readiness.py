@@ -21,12 +21,10 @@ from thirdvote.api.shapes import Notified
 from thirdvote.dashboard.app import make_app
 from thirdvote.dashboard.context import HeartbeatResult
 from thirdvote.dashboard.pages.readiness import (
-    assess_readiness,
-    check_group,
     check_heartbeat,
     check_notifications,
-    rate_readiness,
 )
+from thirdvote.explain.readiness import assess_readiness, check_group, rate_readiness
 
 GUARDED = build_cluster(ha_guests="possible", times=BOOT_GUARD_TIMEOUTS)
 DELIVERED = Notified(name="email", sent_at=NOW)
@@ -93,26 +91,14 @@ def test_failover_time_stays_on_the_line_of_its_unit(tmp_path):
 
 def test_list_without_history_never_says_ready():
     view = build_view(GUARDED)
-    assert rate_readiness(view, STATUS, [], history=None) is None
-    verdict = rate_readiness(view, STATUS, [check_notifications([])], history=None)
+    assert rate_readiness(view, STATUS, [], is_complete=False) is None
+    verdict = rate_readiness(view, STATUS, [check_notifications([])], is_complete=False)
     assert verdict == ("odd", "Things to do")
 
 
 def test_no_readiness_without_quorum_or_arbitrator():
     assert assess(build_stale_waiting_cluster()) is None
     assert assess(status=None) is None
-
-
-def test_tuning_is_not_offered_while_a_node_is_lost():
-    """It would take the vote from the only node that is running."""
-    checks = assess(build_degraded_cluster(ha_guests="possible")).checks
-    assert [check.link for check in checks if check.label == "Boot guard"] == [None]
-
-
-def test_tuning_is_not_offered_while_the_ledger_fails():
-    """A node that reconnects would not get its vote back."""
-    checks = assess(**FLAWS["no boot guard"], **FLAWS["ledger fails"]).checks
-    assert not any(check.link for check in checks)
 
 
 def test_errors_do_not_reveal_recipients_or_hosts():

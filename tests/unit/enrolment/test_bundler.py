@@ -188,10 +188,10 @@ class TestHostWithoutCorosync:
         assert "this host is not a cluster node" in result.stderr
         assert "another way" not in result.stderr
 
-    def test_script_without_token_can_only_remove(self, environment):
+    def test_script_without_token_cannot_join(self, environment):
         result = run_script(bundler.build_script(URL_WITHOUT_TOKEN), env=environment)
 
-        assert "there is no token, so this can only remove" in result.stderr
+        assert "there is no token, so this command cannot connect" in result.stderr
 
     def test_unknown_option_points_to_help(self, environment):
         result = run_script(bundler.build_script(URL), "--soon", env=environment)

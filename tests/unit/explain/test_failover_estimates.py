@@ -6,22 +6,22 @@ from tests.support.samples.clusters import build_cluster
 from thirdvote.api.shapes import ClusterTimes
 from thirdvote.common.system.deployment import rewrite_settings_for_host
 from thirdvote.explain.failover_estimates import (
-    advise_on_timeouts,
     describe_timeout_source,
     format_assumption,
 )
+from thirdvote.explain.readiness import check_node_setup
 
 
 def test_forecast_names_the_token_timeout_that_is_assumed():
     cluster = build_cluster()
     assumed = replace(cluster, bounds=replace(cluster.bounds, assumed_token_ms=3_000))
     assert format_assumption(assumed) == " with `token: 3000`"
-    assert "thirdvote tune" in advise_on_timeouts(assumed)
+    assert check_node_setup(assumed).needs_tuning
 
 
 def test_known_token_timeout_needs_no_caveat():
     assert format_assumption(build_cluster()) == ""
-    assert advise_on_timeouts(build_cluster()) == ""
+    assert check_node_setup(build_cluster()).note == ""
 
 
 REPORTED_TIMEOUTS = ClusterTimes(
@@ -37,7 +37,7 @@ def test_forecast_gives_date_of_reported_timeouts():
     cluster = build_cluster(times=REPORTED_TIMEOUTS)
 
     assert format_assumption(cluster) == ""
-    assert advise_on_timeouts(cluster) == ""
+    assert check_node_setup(cluster).note == ""
     assert describe_timeout_source(cluster) == (
         "these times apply to the token timeout that the cluster reported on 2026-12-22: 3000 ms"
     )
@@ -49,16 +49,16 @@ def test_forecast_warns_after_configuration_change():
     changed = build_cluster(times=replace(REPORTED_TIMEOUTS, outdated=True), bounds=bounds)
 
     assert format_assumption(changed) == " with a token timeout of 3000 ms"
-    assert advise_on_timeouts(changed).startswith(
+    assert check_node_setup(changed).note.endswith(
         "corosync.conf was changed after the cluster reported its timeouts on 2026-12-22"
     )
     assert describe_timeout_source(changed) == ""
 
 
 def test_setting_that_the_cluster_contradicts_is_named():
-    advice = advise_on_timeouts(
+    advice = check_node_setup(
         build_cluster(times=replace(REPORTED_TIMEOUTS, contradicting_settings=("token = 10000",)))
-    )
+    ).note
     assert "have `token = 10000`, but the cluster reported `token = 3000` on 2026-12-22" in advice
 
 
@@ -66,5 +66,5 @@ def test_advice_on_contradicted_setting_names_its_file(monkeypatch):
     """The advice is recognized by its wording, so a rewording could lose the file's name."""
     monkeypatch.setenv("container", "oci")
     timeouts = replace(REPORTED_TIMEOUTS, contradicting_settings=("token = 10000",))
-    advice = rewrite_settings_for_host(advise_on_timeouts(build_cluster(times=timeouts)))
+    advice = rewrite_settings_for_host(check_node_setup(build_cluster(times=timeouts)).note)
     assert "from the file that `THIRDVOTE_CONFIG` names" in advice

@@ -22,7 +22,7 @@ from thirdvote.node_setup.conf_edit import Timeouts, with_device
 
 
 def test_custom_ssh_port_is_added_to_ssh_config():
-    (_, proxmox), (_, others), _ = stock_setup_commands("192.0.2.20", port=2222, cluster="office")
+    (_, proxmox), (_, others), *_ = stock_setup_commands("192.0.2.20", port=2222, cluster="office")
     assert proxmox == [
         "printf 'Host 192.0.2.20\\n    Port 2222\\n' >> ~/.ssh/config",
         "pvecm qdevice setup 192.0.2.20",
@@ -34,7 +34,7 @@ def test_custom_ssh_port_is_added_to_ssh_config():
 
 
 def test_default_ssh_port_is_omitted():
-    (_, proxmox), (_, others), _ = stock_setup_commands("192.0.2.20", port=22, cluster=None)
+    (_, proxmox), (_, others), *_ = stock_setup_commands("192.0.2.20", port=22, cluster=None)
     assert proxmox == ["pvecm qdevice setup 192.0.2.20"]
     assert others == [
         "ssh-copy-id root@192.0.2.20",
@@ -53,7 +53,7 @@ def test_custom_vote_port_needs_a_manual_step():
 
 @pytest.mark.parametrize("name", ["$(reboot)", "it's", "a b", "`id`;"])
 def test_cluster_name_is_shell_quoted(name):
-    _, (_, commands), _ = stock_setup_commands("192.0.2.20", port=22, cluster=name)
+    _, (_, commands), *_ = stock_setup_commands("192.0.2.20", port=22, cluster=name)
     *_, line = commands
 
     # The name is the fourth word: corosync-qdevice-net-certutil -Q -n NAME ...

@@ -26,9 +26,9 @@ from thirdvote.explain.cluster_health import (
 from thirdvote.explain.pmxcfs_divergence import (
     LIST_GUESTS_COMMAND,
     advise_after_release,
-    recommend_boot_guard,
     recommend_take_over,
 )
+from thirdvote.explain.readiness import check_node_setup
 
 # Node 2 waits for node 1, which is offline and has the latest HA state.
 WAITING = build_stale_waiting_cluster()
@@ -284,7 +284,7 @@ def test_marked_takeover_does_not_hide_a_failing_ledger():
 )
 def test_missing_guard_is_a_recommendation_not_an_alert(fields, is_recommended):
     cluster = build_cluster(**fields)
-    assert ("`thirdvote tune`" in recommend_boot_guard(cluster)) is is_recommended
+    assert check_node_setup(cluster).needs_tuning is is_recommended
     assert assess_cluster(cluster).health is Health.GOOD
 
 
@@ -331,4 +331,4 @@ def test_old_guard_comes_with_the_takeover_command(has_command):
     actions = [step.action for step in condition.steps if step.action]
     assert actions == (["take-over"] if has_command else ["take-over", "release"])
     assert ("command is missing" in condition.to_do) is not has_command
-    assert ("outdated" in recommend_boot_guard(cluster)) is has_command
+    assert ("outdated" in check_node_setup(cluster).note) is has_command

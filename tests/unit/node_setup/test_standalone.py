@@ -60,10 +60,13 @@ def test_token_is_taken_out_of_the_environment(runner, monkeypatch):
     assert TOKEN_ENV_VAR not in os.environ, "child processes would inherit the token"
 
 
-def test_only_removal_works_without_a_token(runner, capsys):
+def test_only_joining_needs_a_token(runner, capsys):
     assert standalone.main(URL_WITHOUT_TOKEN, ["join"]) == standalone.EXIT_FAILURE
     assert "there is no token" in capsys.readouterr().err
     runner.run_task.assert_not_called()
+
+    assert standalone.main(URL_WITHOUT_TOKEN, ["tune"]) == standalone.EXIT_OK
+    runner.tune_task.assert_called_once_with(None, 6443)
 
     assert standalone.main(URL_WITHOUT_TOKEN, ["remove"]) == standalone.EXIT_OK
     runner.remove_task.assert_called_once_with(purge=True, port=6443)

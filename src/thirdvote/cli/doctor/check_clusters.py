@@ -15,28 +15,33 @@ from thirdvote.api.shapes import Cluster, Condition, Hazard, ProblemKind, Refuse
 from thirdvote.cli.doctor.observations import (
     ArbitratorFacts,
     ControlSocketState,
+    NodeFacts,
     StockCluster,
 )
 from thirdvote.cli.doctor.remedies import advice_to_remedy, hint_to_remedy
-from thirdvote.core.model.node_names import NodeNames, format_node, join_words, names_by_id
+from thirdvote.core.model.node_names import (
+    NodeNames,
+    format_node,
+    join_truncated,
+    join_words,
+    names_by_id,
+)
 from thirdvote.core.model.reasons import SERVER_CERTIFICATE_REJECTED
-from thirdvote.core.portable.bootstrap_command import TUNE_HINT
 from thirdvote.core.portable.parsing import is_loopback
 from thirdvote.core.portable.quorum_device import ARBITRATOR, Dependency
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings.options import specific_address
 from thirdvote.explain.cluster_health import assess_cluster, needs_attention
-from thirdvote.explain.failover_estimates import (
-    describe_contradicting_settings,
-    describe_outdated_timeouts,
-)
 from thirdvote.explain.findings import Finding, FindingKind
 from thirdvote.explain.pmxcfs_divergence import REJOINED_TEXT, remind_of_replication
 from thirdvote.explain.proxies import describe_proxy_risk, get_proxy_remedy
+from thirdvote.explain.readiness import advise_on_tuning, check_node_setup
 from thirdvote.types import format_cluster_name, strip_port
 
 # Far above the latency of any network on which one-second heartbeats work.
 MAX_ROUND_TRIP_S = 0.5
+
+MAX_LISTED_CLUSTERS = 4
 
 FINDINGS_BY_PROBLEM = {
     ProblemKind.QUORUM: FindingKind.VOTE_WAITS,
@@ -172,12 +177,12 @@ def _check_connected_cluster(cluster: Cluster) -> Iterator[Finding]:
                 remedy=(format_command("ping", strip_port(node.address)),),
             )
 
-    yield from _check_failover_bounds(cluster)
+    yield from _check_overlap(cluster)
     yield from _check_proxy(cluster)
 
 
-def _check_failover_bounds(cluster: Cluster) -> Iterator[Finding]:
-    """Report a possible overlap, and timeouts that make the failover estimates unreliable.
+def _check_overlap(cluster: Cluster) -> Iterator[Finding]:
+    """Report a possible overlap.
 
     An *overlap* is a time in which two partitions are quorate. None means that it has no limit.
     """
@@ -191,23 +196,43 @@ def _check_failover_bounds(cluster: Cluster) -> Iterator[Finding]:
             f"when a node is cut off, both sides can have quorum {duration}",
             remedy=hint_to_remedy(cluster.bounds.advice),
         )
-    if message := describe_outdated_timeouts(cluster):
-        yield Finding(
-            FindingKind.TIMES_OUTDATED,
-            where,
-            f"{message}, so the forecasts for it may be wrong",
-            remedy=(f"# {TUNE_HINT}",),
+
+
+def check_setups(arbitrator: ArbitratorFacts, nodes: Iterable[NodeFacts]) -> Iterator[Finding]:
+    """Report the clusters that need `tune`. Each cause keeps the ID that it was released with."""
+    documents = [node.document for node in nodes if node.document is not None]
+    examined = {document.value("totem.cluster_name") for document in documents}
+    status = arbitrator.status
+    names_by_finding: dict[Finding, list[str]] = {}
+    for cluster in arbitrator.clusters:
+        setup = check_node_setup(cluster)
+        if not setup.needs_tuning:
+            continue
+        hint = advise_on_tuning(
+            assess_cluster(cluster), status["ledger"]["state"], status.get("tune_command")
         )
-    if message := describe_contradicting_settings(cluster):
-        yield Finding(
-            FindingKind.SETTINGS_CONTRADICT_CLUSTER,
-            where,
-            message,
-            remedy=(
-                f"# {TUNE_HINT}",
-                "# this reports the timeouts in effect, and shows which settings to remove here",
-            ),
-        )
+        remedy = hint_to_remedy(hint)
+        conflicts = list(_find_report_conflicts(cluster))
+        for kind in conflicts:
+            yield Finding(kind, _cluster_location(cluster.name), setup.note, remedy=remedy)
+        # An examined node shows its real files and timeouts, and has its own findings.
+        if conflicts or cluster.name in examined:
+            continue
+        is_unreported = cluster.times is None and cluster.bounds.assumed_token_ms
+        kind = FindingKind.ARBITRATOR_TO_BE_TOLD if is_unreported else FindingKind.BOOT_GUARD_FILES
+        finding = Finding(kind, arbitrator.where, setup.note, remedy=remedy)
+        names_by_finding.setdefault(finding, []).append(repr(cluster.name))
+
+    for finding, names in names_by_finding.items():
+        clusters = join_truncated(names, MAX_LISTED_CLUSTERS)
+        yield replace(finding, what=f"{clusters}: {finding.what}")
+
+
+def _find_report_conflicts(cluster: Cluster) -> Iterator[FindingKind]:
+    if cluster.times is not None and cluster.times.outdated:
+        yield FindingKind.TIMES_OUTDATED
+    if cluster.times is not None and cluster.times.contradicting_settings:
+        yield FindingKind.SETTINGS_CONTRADICT_CLUSTER
 
 
 def _check_proxy(cluster: Cluster) -> Iterator[Finding]:

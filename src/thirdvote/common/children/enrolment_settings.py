@@ -66,6 +66,18 @@ def parse_endpoint(value: str) -> tuple[str | None, int] | None:
     return None if value == OFF else parse_listen(value)
 
 
+def get_bound_address(listen_setting: str) -> str | None:
+    """Return the host in a listen setting, or None if that does not select a single address."""
+    listen = parse_endpoint(listen_setting)
+    return None if listen is None else specific_address(listen[0])
+
+
+def get_configured_address(settings: Settings, listen_setting: str) -> str:
+    """Return the address at which nodes reach an endpoint, or "" if no setting determines it."""
+    vote_host = specific_address(settings.listen_host) or ""
+    return settings.enroll_address or get_bound_address(listen_setting) or vote_host
+
+
 def guess_host_address(listen: tuple[str | None, int] | None) -> str:
     """Guess the address at which nodes reach this host.
 

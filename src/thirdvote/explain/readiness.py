@@ -1,0 +1,303 @@
+"""Check whether a cluster is ready for a failure.
+
+A check is met only if there is evidence for it. The arbitrator knows nothing about a cluster's
+guests or their disks, so no check covers them.
+
+The dashboard shows the whole list. `thirdvote status`, `clusters` and `doctor` report most of it as
+problems, and add `check_node_setup`, which never changes their exit status.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from enum import Enum
+from functools import partial
+from typing import Literal, NamedTuple
+
+from thirdvote.api.group import RUNNING
+from thirdvote.api.shapes import Cluster, ClusterView, Condition, Health, Status
+from thirdvote.core.model.node_names import format_count, names_by_id
+from thirdvote.explain.failover_estimates import (
+    are_timeouts_confirmed,
+    describe_contradicting_settings,
+    describe_outdated_timeouts,
+    failover_time_suffix,
+)
+from thirdvote.explain.node_commands import NO_HELPER_FILES_TEXT, describe_tuning
+from thirdvote.explain.plan.failures import find_indispensable_nodes, needs_arbitrator
+from thirdvote.explain.plan.plans import format_nodes
+from thirdvote.explain.plan.quorum import model_cluster
+from thirdvote.explain.pmxcfs_divergence import (
+    has_boot_guard,
+    has_take_over_command,
+    is_proxmox,
+    needs_file_update,
+)
+from thirdvote.explain.proxies import describe_proxy_risk
+from thirdvote.explain.steps import capitalize
+from thirdvote.types import NodeId
+
+GUESTS_TEXT = "its HA guests need 2 to 3 minutes to restart. Others stay down"
+
+
+class Mark(Enum):
+    """The result of a check. The value is its icon: a state, a spoken label and a shape."""
+
+    MET = ("good", "OK", "good")
+    NOTE = ("off", "Note", "info")
+    UNKNOWN = ("off", "Unknown", "info")
+    TO_DO = ("off", "To do", "to-do")
+    WARNING = ("odd", "Warning", "odd")
+
+
+class Link(NamedTuple):
+    """The button next to an unmet check."""
+
+    text: str
+    url: str
+    needs_login: bool = False
+
+
+class Check(NamedTuple):
+    """A row in the list of checks. It has either a `value` or a `link`."""
+
+    label: str
+    mark: Mark
+    value: str = ""
+    # An ISO 8601 time that follows the value, and its format in page.js.
+    at: str | None = None
+    at_format: str = "day"
+    note: str = ""
+    link: Link | None = None
+    # Whether `advise_on_tuning` says how to meet the check.
+    needs_tuning: bool = False
+
+
+class Verdict(NamedTuple):
+    """The answer to "Ready for a failure?"."""
+
+    state: Literal["good", "odd", "off"]
+    text: str
+
+
+class Readiness(NamedTuple):
+    """A verdict, and the checks to display with it."""
+
+    verdict: Verdict
+    checks: list[Check]
+
+
+def assess_readiness(
+    view: ClusterView, status: Status | None, other_checks: Sequence[Check]
+) -> Readiness | None:
+    """Check a cluster, or return None if it has no quorum or the arbitrator does not respond."""
+    if status is None or view.cluster is None or not has_quorum(view):
+        return None
+    checks = [*_check_cluster(view, view.cluster, status), *other_checks]
+    verdict = _find_shortfall(view, status) or _summarize(checks)
+    if view.condition.steps:
+        # Met checks would distract from the advice.
+        checks = [check for check in checks if check.mark is not Mark.MET]
+    return Readiness(verdict, checks)
+
+
+def rate_readiness(
+    view: ClusterView,
+    status: Status | None,
+    other_checks: Sequence[Check],
+    *,
+    is_complete: bool,
+) -> Verdict | None:
+    """Return the verdict of the cluster's own page, as far as it is known, for the list.
+
+    `is_complete` is False if `other_checks` lacks some, so that unmet checks cannot be counted.
+    """
+    if status is None or view.cluster is None or not has_quorum(view):
+        return None
+    # The checks are much slower for a cluster in trouble.
+    if shortfall := _find_shortfall(view, status):
+        return shortfall
+    checks = [*_check_cluster(view, view.cluster, status), *other_checks]
+    if is_complete:
+        return _summarize(checks)
+    return Verdict("odd", "Things to do") if _summarize(checks).state == "odd" else None
+
+
+def is_safe_to_disturb(condition: Condition, status: Status | None) -> bool:
+    """Return whether to suggest a test or `tune`. Both take the vote from a node for a time."""
+    can_move_vote = status is not None and status.ledger.state == "ok"
+    return can_move_vote and _is_settled(condition)
+
+
+def _is_settled(condition: Condition) -> bool:
+    has_trouble = condition.warning or condition.problems or condition.steps
+    return condition.health is Health.GOOD and not has_trouble
+
+
+def has_quorum(view: ClusterView) -> bool:
+    """Return whether a partition is known to have quorum."""
+    return any(partition.quorate for partition in view.condition.partitions)
+
+
+def _check_cluster(view: ClusterView, cluster: Cluster, status: Status) -> list[Check]:
+    return [
+        _check_votes(view),
+        *_check_next_failure(view, cluster, status),
+        *_check_overlap(cluster),
+        check_node_setup(cluster),
+    ]
+
+
+def _find_shortfall(view: ClusterView, status: Status) -> Verdict | None:
+    """Return the verdict if the current state decides it, however well the cluster is set up."""
+    condition = view.condition
+    if condition.warning or status.ledger.state != "ok":
+        return Verdict("odd", "Not ready")
+    if condition.partitions[0].votes <= condition.quorum:
+        is_planned = condition.health is Health.GOOD and condition.problems
+        return Verdict("off" if is_planned else "odd", "No spare vote")
+    if condition.may_fail == 0:
+        return Verdict("odd", "Not ready")
+    # A healthy cluster can have steps left, such as enabling replication after a takeover.
+    if condition.health is not Health.GOOD or condition.steps:
+        return Verdict("odd", "Not fully ready")
+    return None
+
+
+def _summarize(checks: Sequence[Check]) -> Verdict:
+    if unmet_count := sum(check.mark in (Mark.TO_DO, Mark.WARNING) for check in checks):
+        return Verdict("odd", f"{format_count(unmet_count, 'thing')} to do")
+    if any(check.mark is Mark.UNKNOWN for check in checks):
+        return Verdict("off", "Not confirmed")
+    return Verdict("good", "Yes")
+
+
+def _check_votes(view: ClusterView) -> Check:
+    condition = view.condition
+    votes = condition.partitions[0].votes
+    mark = Mark.MET
+    if votes < condition.expected_votes:
+        mark = Mark.NOTE if condition.health is Health.GOOD else Mark.WARNING
+    return Check("Votes", mark, f"{votes} of {condition.expected_votes}")
+
+
+def _check_next_failure(view: ClusterView, cluster: Cluster, status: Status) -> Iterator[Check]:
+    check = partial(Check, "If a node fails")
+    may_fail = view.condition.may_fail
+    if status.ledger.state != "ok":
+        yield check(Mark.WARNING, "Failover is at risk")
+    elif cluster.dependencies:
+        yield check(Mark.WARNING, "The vote may be lost too")
+    elif may_fail == 0:
+        yield from _list_fatal_failures(view, cluster)
+    elif may_fail is None or len(view.condition.partitions) > 1:
+        yield check(Mark.UNKNOWN, "Not predicted")
+    elif cluster.bounds.after_failure_s is None:
+        yield check(Mark.WARNING, "Failover has no time limit")
+    else:
+        yield check(
+            Mark.MET if are_timeouts_confirmed(cluster) else Mark.UNKNOWN,
+            f"Quorum{failover_time_suffix(cluster)}",
+            note=GUESTS_TEXT if is_proxmox(cluster) else "",
+        )
+
+
+def _list_fatal_failures(view: ClusterView, cluster: Cluster) -> Iterator[Check]:
+    setup, state = model_cluster(cluster)
+    running = view.condition.partitions[0].nodes
+    if needs_arbitrator(setup, state):
+        node = _format_nodes(view, running) if len(running) == 1 else "each node"
+        fencing = f"with HA guests, {node} fences itself after about a minute"
+        note = fencing if is_proxmox(cluster) else ""
+        yield Check("If the arbitrator fails", Mark.NOTE, "Quorum is lost", note=note)
+
+    needed = _format_nodes(view, find_indispensable_nodes(setup, state), "or")
+    if len(running) > 2:
+        needed = "another node"
+    note = ""
+    runs_alone = len(running) == 1 and bool(view.condition.lost)
+    if runs_alone and cluster.ha_guests != "none":
+        lost = _format_nodes(view, view.condition.lost)
+        note = f"{lost} can take over only after you confirm that {needed} is off"
+    yield Check(f"If {needed} fails", Mark.NOTE, "Quorum is lost", note=note)
+
+
+def _format_nodes(view: ClusterView, node_ids: Iterable[int], conjunction: str = "and") -> str:
+    return format_nodes(list(map(NodeId, node_ids)), names_by_id(view.names), conjunction)
+
+
+def _check_overlap(cluster: Cluster) -> Iterator[Check]:
+    # An overlap of None has no limit.
+    if (overlap_s := cluster.bounds.overlap_s) != 0:
+        limit = "" if overlap_s is None else f" for {round(overlap_s, 1):g} s"
+        note = f"both sides can have quorum{limit}"
+        yield Check("If the nodes lose contact", Mark.WARNING, note=note)
+    elif describe_proxy_risk(cluster):
+        note = "if a daemon hangs during a split, both sides can have quorum"
+        yield Check("Proxy or NAT", Mark.NOTE, note=note)
+
+
+def check_node_setup(cluster: Cluster) -> Check:
+    """Check the helper files and the timeouts. They are one item, because `tune` fixes both."""
+    risks = [_describe_file_risk(cluster), *_list_timeout_risks(cluster)]
+    if not any(risks):
+        return Check("Node setup", Mark.MET, "Complete")
+    first, *others = filter(None, risks)
+    note = ". ".join([first, *map(capitalize, others)])
+    endangers_guests = is_proxmox(cluster) and not has_boot_guard(cluster)
+    mark = Mark.WARNING if endangers_guests else Mark.TO_DO
+    return Check("Node setup", mark, note=note, needs_tuning=True)
+
+
+def _describe_file_risk(cluster: Cluster) -> str:
+    if needs_file_update(cluster):
+        return "the nodes have the helper files of another version, which may lack fixes"
+    if not is_proxmox(cluster) or has_boot_guard(cluster):
+        return ""
+    if has_take_over_command(cluster):
+        return (
+            "the nodes have an outdated boot guard, so a guest can start on two nodes if the HA "
+            "services are disabled or upgraded"
+        )
+    return (
+        "the nodes may lack the boot guard and the shutdown order. "
+        f"Without them, {NO_HELPER_FILES_TEXT}"
+    )
+
+
+def _list_timeout_risks(cluster: Cluster) -> Iterator[str]:
+    if change := describe_outdated_timeouts(cluster):
+        yield f"failover may take longer than predicted, because {change}"
+    elif cluster.times is None and (token_ms := cluster.bounds.assumed_token_ms):
+        yield (
+            "the cluster has not reported tuned timeouts, so failover may be slow, and the "
+            f"arbitrator assumes `token: {token_ms}`"
+        )
+    if contradiction := describe_contradicting_settings(cluster):
+        yield f"{contradiction}. The setting applies until you remove it from the settings file"
+
+
+def advise_on_tuning(
+    condition: Condition, ledger_state: str | None, tune_command: str | None
+) -> str:
+    """Return how to meet `check_node_setup`. The hint ends with the command, if that is safe."""
+    if ledger_state != "ok" or not _is_settled(condition):
+        return "the command for this appears once all nodes are up and nothing else is left to do"
+    instruction, command = describe_tuning(tune_command)
+    return f"{instruction} `{command}`"
+
+
+def advise_on_bounds(cluster: Cluster) -> str:
+    """Return how to shorten failover or an overlap, unless `check_node_setup` covers that."""
+    is_covered = cluster.bounds.overlap_s == 0 and check_node_setup(cluster).needs_tuning
+    return "" if is_covered else cluster.bounds.advice
+
+
+def check_group(status: Status | None) -> Iterator[Check]:
+    """Check that all arbitrators can lead, if this one belongs to a group."""
+    if status is None or status.group is None:
+        return
+    members = status.group.members
+    fit_count = sum(member.state in RUNNING and not member.obstacle for member in members)
+    mark = Mark.MET if fit_count == len(members) and not status.group.problem else Mark.WARNING
+    yield Check("Arbitrators", mark, f"{fit_count} of {len(members)}")

@@ -1,0 +1,125 @@
+"""The dashboard, `status` and `doctor` give the same advice about an unfinished setup."""
+
+import html
+import subprocess
+from dataclasses import replace
+from itertools import product
+
+import pytest
+
+from tests.support.command_line import run_thirdvote
+from tests.support.fakes.control_socket import fake_control_socket
+from tests.support.samples.clusters import (
+    BOOT_GUARD_TIMEOUTS,
+    build_cluster,
+    build_degraded_cluster,
+)
+from tests.support.samples.doctor_facts import make_arbitrator_facts
+from tests.support.samples.problems import HEALTHY_STATUS, STATUS_BY_FINDING
+from tests.support.servers.dashboard import create_dashboard, create_test_client
+from thirdvote.api.codec import to_json
+from thirdvote.cli.doctor import check_clusters
+from thirdvote.cli.status import is_obviously_set_up
+from thirdvote.dashboard.app import make_app
+from thirdvote.explain.findings import FindingKind, Severity
+from thirdvote.explain.node_commands import build_tune_command, stock_setup_commands
+from thirdvote.explain.readiness import check_node_setup
+
+COMMAND = build_tune_command("", 5443, "KEY")
+STATUS = HEALTHY_STATUS | {"tune_command": COMMAND}
+ASSUMED_BOUNDS = replace(build_cluster().bounds, assumed_token_ms=3_000)
+AFTER_PVECM = build_cluster(ha_guests="possible", bounds=ASSUMED_BOUNDS)
+STORY = ("cluster ffsplit of nodes 1 2, tie-breaker lowest", "nodes 1 2 start together in ring 1.a")
+
+
+def with_report(**changes):
+    return build_cluster(ha_guests="possible", times=replace(BOOT_GUARD_TIMEOUTS, **changes))
+
+
+CLUSTERS_BY_RISK = {
+    "shutting down the last node crashes its HA guests": AFTER_PVECM,
+    "failover may be slow": build_cluster(bounds=ASSUMED_BOUNDS),
+    "outdated boot guard": with_report(boot_guard=False, take_over=True),
+    "helper files of another version": with_report(files_outdated=True),
+    "corosync.conf was changed": with_report(outdated=True),
+}
+
+
+def render_page(directory, cluster, status):
+    context = create_dashboard(directory, cluster).context
+    context.live_state.set_status(status)
+    return html.unescape(create_test_client(make_app(context)).get("/").text)
+
+
+def run_doctor(cluster, status):
+    arbitrator = make_arbitrator_facts(clusters=(cluster,), status=status)
+    return list(check_clusters.check_setups(arbitrator, nodes=()))
+
+
+@pytest.mark.parametrize("risk", CLUSTERS_BY_RISK)
+def test_every_output_has_the_risk_and_one_command(risk, tmp_path, capsys):
+    cluster = CLUSTERS_BY_RISK[risk]
+    with fake_control_socket(tmp_path / "c", STORY, STATUS | {"each_cluster": to_json(cluster)}):
+        assert run_thirdvote("status", "--control", tmp_path / "c") == 0
+    (finding,) = run_doctor(cluster, STATUS)
+    assert finding.kind.level is Severity.NOTE
+
+    doctor_text = "\n".join([finding.what, *finding.remedy])
+    for text in (capsys.readouterr().out, doctor_text, render_page(tmp_path, cluster, STATUS)):
+        assert risk in text
+        assert text.count(COMMAND) == 1
+        assert "all well" not in text
+        assert "--by-hand" not in text
+
+
+@pytest.mark.parametrize(
+    ("cluster", "status"),
+    [
+        (build_degraded_cluster(ha_guests="possible"), STATUS),
+        (AFTER_PVECM, STATUS | STATUS_BY_FINDING[FindingKind.LEDGER_FAILING]),
+    ],
+    ids=["node lost", "ledger fails"],
+)
+def test_command_is_withheld_if_it_could_cost_quorum(cluster, status, tmp_path):
+    for text in (render_page(tmp_path, cluster, status), repr(run_doctor(cluster, status))):
+        assert "crashes its HA guests" in text
+        assert "pinnedpubkey" not in text
+
+
+def test_installed_command_is_advised_without_https():
+    (finding,) = run_doctor(AFTER_PVECM, HEALTHY_STATUS)
+    assert finding.remedy[-1] == "thirdvote tune"
+
+
+def test_shortcut_of_status_hides_no_unfinished_setup():
+    flags = [name for name, value in to_json(BOOT_GUARD_TIMEOUTS).items() if type(value) is bool]
+    reports = [None, replace(BOOT_GUARD_TIMEOUTS, contradicting_settings=("token = 1",))]
+    for values in product((False, True), repeat=len(flags)):
+        reports.append(with_report(**dict(zip(flags, values, strict=True))).times)
+    all_bounds = (ASSUMED_BOUNDS, build_cluster().bounds)
+
+    for times, bounds, ha_guests in product(reports, all_bounds, ("none", "possible")):
+        cluster = build_cluster(times=times, bounds=bounds, ha_guests=ha_guests)
+        if check_node_setup(cluster).needs_tuning:
+            assert not is_obviously_set_up(to_json(cluster))
+
+
+def test_pvecm_instructions_end_with_the_command():
+    *_, (title, lines) = stock_setup_commands("192.0.2.20", 22, None, 5500, COMMAND)
+    assert "crashes its HA guests" in title
+    assert lines == [COMMAND]
+
+
+@pytest.mark.parametrize("is_configured", [True, False])
+@pytest.mark.parametrize("url_host", ["192.0.2.20", "nas.example", "[2001:db8::1]"])
+def test_command_downloads_from_the_nodes_arbitrator(url_host, is_configured):
+    host = url_host.strip("[]")
+    fakes = (
+        f'corosync-cmapctl() {{ echo "$2 (str) = {host}"; }}; '
+        'curl() { echo "${@: -1}"; }; python3() { cat; }; '
+    )
+    command = build_tune_command(host if is_configured else "", 5443, "KEY")
+
+    output = subprocess.check_output(["bash", "-c", fakes + command], text=True)
+
+    assert output == f"https://{url_host}:5443/join\n"
