@@ -239,6 +239,8 @@ class LastKnownNode:
     host: str | None = None
     # The nodes that it can reach. Empty until it reports them, and None while it is disconnected.
     ring: frozenset[int] | None = None
+    # The ID of the last ring that it reported, or empty if unknown.
+    ring_id: str = ""
     # How its last connection ended, and its last sign of life on that connection.
     ending: DisconnectKind | None = None
     ended_at: float = inf
@@ -325,17 +327,28 @@ class LastKnownCluster:
             members = frozenset[int](details.members)
             # A change of the node's heuristics has no members.
             if members:
-                self.on_ring(node_id, members, members.union(details.configured), now)
+                self.on_ring(
+                    node_id, members, members.union(details.configured), now, details.ring_id
+                )
         self._update_reachability(now)
 
     def on_ring(
-        self, node_id: int, members: frozenset[int], configured: frozenset[int], now: float
+        self,
+        node_id: int,
+        members: frozenset[int],
+        configured: frozenset[int],
+        now: float,
+        ring_id: str = "",
     ) -> None:
         """Record that a node is connected, and can reach `members`."""
         self.configured = configured
         for other in (configured | members | {node_id}) - self.nodes.keys():
             self.nodes[other] = LastKnownNode()
-        self.nodes[node_id] = LastKnownNode(self.nodes[node_id].host, ring=members)
+        self.nodes[node_id] = LastKnownNode(self.nodes[node_id].host, members, ring_id)
+        for node in self.nodes.values():
+            if ring_id and node.ring_id == ring_id:
+                # It has never left this ring, even if no node was connected to say so.
+                node.reachable_since = min(node.reachable_since, node.ended_at)
         self._update_reachability(now)
 
     def list_disconnected(self, now: float) -> tuple[KnownNode, ...]:

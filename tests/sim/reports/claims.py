@@ -150,6 +150,7 @@ PRESENT_REMARKS = (
     "^(The problem (has existed|lasted)) (since D|from D to D)(, with interruptions)?",
     r"the vote waits until [\d:]+ for N, which may still report quorum",
     r"(its daemon was stopped at|silent since|its connection ended at) [\d:]+",
+    r"not heard since the arbitrator started at [\d:]+",
     # These are about an earlier time, and `check_recollections` compares them with that.
     CRASH_PATTERN,
     WAS_RUNNING_PATTERN,
@@ -227,6 +228,7 @@ PAST_REMARKS = (
 LANES = {
     LaneState.ONLINE: is_quorate,
     LaneState.SHUT_DOWN: is_shut_down,
+    LaneState.DAEMON_STOPPED: has_no_daemon,
     LaneState.UNKNOWN: is_anything,
     LaneState.NO_QUORUM: is_waiting,
     LaneState.FAILED: lambda truth, node: not is_healthy(truth, node),

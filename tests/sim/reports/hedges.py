@@ -106,6 +106,11 @@ def _find_node_doubts(recording, read_at, node, text):
             recent = recording.truths[max(0, span.start - STORE_S) : span.start]
             if not all(truth.nodes[node].is_connected for truth in recent):
                 doubts.append(span)
+    if "daemon" in text:
+        # In a split, the other node cannot tell whether this one has followed its daemon.
+        for span in find_periods(recording, about(node, claims.has_no_daemon), STORE_S):
+            if not recording.truths[span.start - 1].have_contact:
+                doubts.append(span)
     return doubts
 
 

@@ -16,6 +16,7 @@ from thirdvote.dashboard.pages.window import DAY, TimeWindow
 SPAN_STYLES = {
     LaneState.ONLINE: ("Online", 50),
     LaneState.SHUT_DOWN: ("Shut down", 8),
+    LaneState.DAEMON_STOPPED: ("Off or daemon stopped", 16),
     LaneState.UNKNOWN: ("Unknown", 24),
     LaneState.NO_QUORUM: ("No quorum", 46),
     LaneState.FAILED: ("Incident", 84),

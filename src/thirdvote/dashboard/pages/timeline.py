@@ -17,7 +17,8 @@ from enum import StrEnum
 from math import inf
 from typing import NamedTuple
 
-from thirdvote.dashboard.store_file import HistoryGap, StoredHistory
+from thirdvote.dashboard.store_file import DAY_S, HistoryGap, StoredHistory
+from thirdvote.explain.cluster_state import OutageCause
 from thirdvote.explain.history.incidents import (
     MAX_FAILOVER_S,
     Incident,
@@ -46,6 +47,8 @@ class LaneState(StrEnum):
 
     ONLINE = "online"
     SHUT_DOWN = "planned"
+    # The node's daemon was stopped, but no other node has confirmed that the node is off.
+    DAEMON_STOPPED = "daemon-stopped"
     UNKNOWN = "unknown"
     # The node is online during an outage.
     NO_QUORUM = "no-quorum"
@@ -76,7 +79,11 @@ class Lane:
         return Lane(self.times.copy(), self.states.copy())
 
     def append(self, at: float, state: LaneState) -> None:
-        # The clock may have been set back.
+        # If the clock was set back, the newer state wins. But a host that boots without knowing the
+        # date must not erase everything.
+        if self.times[-1] - DAY_S < at < self.times[-1]:
+            index = bisect_left(self.times, at)
+            del self.times[index:], self.states[index:]
         self.times.append(max(at, self.times[-1]))
         self.states.append(state)
 
@@ -127,17 +134,18 @@ class Timeline:
 def build_timeline(stored: StoredHistory, now: float) -> Timeline:
     record = stored.build_record(now)
     entries = list_entries(record)
+    lanes = _draw_lanes(record)
     crashes = [
         HistoryGap(record.to_clock_time(run.since), record.to_clock_time(run.until), CRASH_TEXT)
         for run in find_runs(record.states, lambda state: state.arbitrator)
         if run.value in (Arbitrator.CRASHED, Arbitrator.LEADERLESS)
     ]
     return Timeline(
-        known_since=record.to_clock_time(record.states[0].at) if record.states else None,
+        known_since=min((lane.times[1] for lane in lanes.values() if lane.times[1:]), default=None),
         incidents=list_incidents(record, entries),
-        shutdowns=[to_clock_times(record, entry) for entry in entries if entry.is_planned],
+        shutdowns=[to_clock_times(record, entry) for entry in entries if entry.is_shutdown],
         gaps=sorted([*stored.gaps, *crashes], key=lambda gap: gap.until),
-        lanes=_draw_lanes(record),
+        lanes=lanes,
         last_seen=record.last_seen,
     )
 
@@ -148,10 +156,11 @@ def _draw_lanes(record: Record) -> dict[int | None, Lane]:
     for run in find_runs(record.states, lambda state: state.quorum in (Quorum.NO, Quorum.PARTLY)):
         is_outage = run.value and run.length_s(record.now) >= MAX_FAILOVER_S
         for state in run.states:
+            at = record.to_clock_time(state.at)
             for node, lane in lanes.items():
                 colour = _choose_colour(state, node, is_outage=is_outage)
-                if colour is not lane.states[-1]:
-                    lane.append(record.to_clock_time(state.at), colour)
+                if colour is not lane.states[-1] or at < lane.times[-1]:
+                    lane.append(at, colour)
     return lanes
 
 
@@ -160,7 +169,8 @@ def _choose_colour(state: State, node: int | None, *, is_outage: bool) -> LaneSt
         return _ARBITRATOR_STATES.get(state.arbitrator, LaneState.UNKNOWN)
     value = state.nodes.get(node, Presence.UNKNOWN)
     if value in PLANNED:
-        return LaneState.UNKNOWN if node in state.maybe_back else LaneState.SHUT_DOWN
+        colour = LaneState.SHUT_DOWN if value is OutageCause.SHUT_DOWN else LaneState.DAEMON_STOPPED
+        return LaneState.UNKNOWN if node in state.maybe_back else colour
     if value not in NOT_ABSENT:
         return LaneState.DOWN if is_outage and state.quorum is Quorum.NO else LaneState.FAILED
     if value is Presence.UNKNOWN:

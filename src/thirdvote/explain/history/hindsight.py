@@ -5,7 +5,7 @@ Each blind period is judged by its two ends. The first row that applies gives it
     Before and after                                        Quorum
     The same ring, which has a majority or kept its vote    yes
     All nodes were shut down, and no ring is the same       not needed
-    The vote was needed at both ends                        no, or partly if the arbitrator crashed
+    The vote was needed at both ends                        no, or partly (see `_is_certain`)
     The vote was needed at one end                          partly
     Anything else                                           unknown
 
@@ -43,6 +43,13 @@ MAX_RECONNECT_AFTER_START_S = 120.0
 
 # A stopped daemon that is back this quickly was only restarted, as by `tune` or an upgrade.
 MAX_DAEMON_RESTART_S = 15.0
+
+# A node usually leaves its ring within this time after the stop of its daemon. If it takes longer,
+# the daemon may have been stopped for another reason, so the two are listed separately.
+USUAL_SHUTDOWN_S = 100.0
+
+# Corosync's ring number grows by 4 with each new ring, and by 1 more with a reboot.
+TWO_RINGS = 8
 
 # The states of a node that other nodes can still reach.
 _IN_RING = frozenset(
@@ -94,7 +101,7 @@ def _judge_blind_period(blind: Run[bool], seen_again: Sequence[State], now: floa
         if report.ring_id and (report.members, report.ring_id) in old_rings
         for node in report.members
     )
-    _correct_nodes(blind, survivors, now)
+    _correct_nodes(blind, survivors, _find_daemonless(seen_again, now), now)
 
     quorum = _judge_quorum(blind, seen_again, has_same_ring=bool(survivors))
     has_new_ring = bool(new_reports) and not survivors and all(ring_id for _, ring_id in old_rings)
@@ -106,10 +113,27 @@ def _judge_blind_period(blind: Run[bool], seen_again: Sequence[State], now: floa
 
     if after is not None:
         for state in _find_unobserved_states(blind, before):
-            state.maybe_back = after.reachable - survivors
+            started = frozenset(state.nodes) if _has_unseen_ring(before, after) else after.reachable
+            state.maybe_back = started - survivors
 
 
-def _correct_nodes(blind: Run[bool], survivors: frozenset[int], now: float) -> None:
+def _has_unseen_ring(before: State, after: State) -> bool:
+    last_seen = max(report.sequence for report in before.reports.values())
+    return any(report.sequence >= last_seen + TWO_RINGS for report in after.reports.values())
+
+
+def _find_daemonless(seen_again: Sequence[State], now: float) -> frozenset[int]:
+    """Return the nodes that run after a blind period, but do not connect as they would at boot."""
+    due_at = seen_again[0].at + MAX_DAEMON_START_S if seen_again else now
+    if now <= due_at:
+        return frozenset()
+    witnesses = (state.reports for state in seen_again if state.at < due_at)
+    return seen_again[0].reachable.difference(*witnesses)
+
+
+def _correct_nodes(
+    blind: Run[bool], survivors: frozenset[int], daemonless: frozenset[int], now: float
+) -> None:
     grace_s = RECONNECT_GRACE_S if blind.after is None else MAX_RECONNECT_AFTER_START_S
     for run in find_runs(blind.states, lambda state: state.arbitrator):
         length_s = run.length_s(min(blind.until, now))
@@ -120,6 +144,8 @@ def _correct_nodes(blind: Run[bool], survivors: frozenset[int], now: float) -> N
                     state.nodes[node] = Presence.AWAY
                 elif node in survivors:
                     state.nodes[node] = _STATES_OF_SURVIVORS.get(value, value)
+                elif value is Presence.OFF and node in daemonless:
+                    state.nodes[node] = OutageCause.NO_DAEMON
 
 
 def _judge_quorum(blind: Run[bool], seen_again: Sequence[State], *, has_same_ring: bool) -> Quorum:
@@ -130,9 +156,20 @@ def _judge_quorum(blind: Run[bool], seen_again: Sequence[State], *, has_same_rin
         return Quorum.YES
     if not has_same_ring and PLANNED.issuperset(blind.states[0].nodes.values()):
         return Quorum.NOT_NEEDED
-    if was_needed and is_needed and blind.states[0].arbitrator is not Arbitrator.CRASHED:
+    if was_needed and is_needed and _is_certain(blind):
         return Quorum.NO
     return Quorum.PARTLY if was_needed or is_needed else Quorum.UNKNOWN
+
+
+def _is_certain(blind: Run[bool]) -> bool:
+    """Return whether quorum was missing throughout, given that both ends needed the vote."""
+    assert blind.before is not None
+    assert blind.after is not None
+    arbitrator = blind.states[0].arbitrator
+    # The owner of a node that was already waiting may have given up, and shut it down.
+    may_have_stopped = not blind.before.quorate and arbitrator is not Arbitrator.RUNNING
+    may_have_met = _has_unseen_ring(blind.before, blind.after)
+    return arbitrator is not Arbitrator.CRASHED and not may_have_stopped and not may_have_met
 
 
 def _has_kept_vote(before: State, seen_again: Sequence[State]) -> bool:
@@ -174,12 +211,20 @@ def _settle(
     if length_s < _get_tolerance_s(run, next_value, was_connected=was_connected):
         return previous
     if value is Presence.STOPPING:
-        is_shutdown = next_value in (None, *PLANNED) and length_s < MAX_SHUTDOWN_S
-        return (next_value or value) if is_shutdown else OutageCause.NO_DAEMON
+        if next_value in PLANNED and next_value is not None and length_s < USUAL_SHUTDOWN_S:
+            return next_value
+        may_be_slow = next_value in (None, OutageCause.SHUT_DOWN) and length_s < MAX_SHUTDOWN_S
+        return value if may_be_slow else OutageCause.NO_DAEMON
+    was_alone = was_connected and run.before is not None and len(run.before.split) == 2
+    if value is OutageCause.SHUT_DOWN and was_alone:
+        # The other side of a split cannot tell whether the node has followed its daemon.
+        return Presence.OFF
 
     # The first node to return does not report a new loss of those that left with it.
     is_gone = isinstance(value, OutageCause) and value not in _IN_RING
-    return previous if is_gone and previous in (Presence.AWAY, Presence.OFF) else value
+    is_known_loss = is_gone and previous in (Presence.AWAY, Presence.OFF)
+    is_known_stop = value is Presence.OFF and previous is OutageCause.NO_DAEMON
+    return previous if is_known_loss or is_known_stop else value
 
 
 def _get_tolerance_s(

@@ -144,6 +144,11 @@ class TimelineEntry(NamedTuple):
         return self.kind.value in PLANNED
 
     @property
+    def is_shutdown(self) -> bool:
+        """Whether this counts as one shutdown. A slow one has a further entry for its beginning."""
+        return self.is_planned and (self.kind is not IncidentKind.STOPPING or self.until == inf)
+
+    @property
     def is_problem(self) -> bool:
         return self.until is not None and not self.is_planned
 
@@ -256,13 +261,15 @@ def _describe_splits(record: Record) -> Iterator[TimelineEntry]:
 def _describe_kept_quorum(record: Record) -> Iterator[TimelineEntry]:
     """Yield the all-clear for each time that the nodes only could not reach the arbitrator."""
     for state, following in pairwise(record.states):
-        if state.quorate and following.reports and not state.reports and state.has_away_nodes:
+        is_reconnection = following.reports and not state.reports
+        if is_reconnection and state.quorate and Presence.AWAY in state.nodes.values():
             yield TimelineEntry(following.at, IncidentKind.QUORATE, tuple(sorted(state.quorate)))
 
 
 def _may_lack_quorum(state: State) -> bool:
     if state.quorum is Quorum.UNKNOWN:
-        return state.has_new_ring_after or state.has_away_nodes
+        # The arbitrator's own absence alone is no reason to doubt it.
+        return state.has_new_ring_after or NOT_ABSENT.isdisjoint(state.nodes.values())
     return state.quorum in (Quorum.NO, Quorum.PARTLY)
 
 

@@ -258,7 +258,7 @@ class _Replay:
         members = frozenset[int](details.members)
         # Version 0.1 stored neither the configured nodes nor any report on quorum.
         self._configured = frozenset(details.configured) or self._configured | members
-        self._cluster.on_ring(node, members, self._configured, at)
+        self._cluster.on_ring(node, members, self._configured, at, details.ring_id)
 
         previous = self._reports.get(node)
         departed = frozenset() if previous is None else previous.members - members
@@ -267,8 +267,7 @@ class _Replay:
         stays_quorate = previous is not None and previous.is_quorate and not departed
         if stays_quorate or members >= self._configured or not details.configured:
             is_quorate = True
-        ring_id = "" if details.reason is None else details.reason.detail
-        self._reports[node] = Report(members, ring_id, is_quorate)
+        self._reports[node] = Report(members, details.ring_id, is_quorate)
 
         if departed:
             self._break_ring(node, at)
@@ -284,7 +283,7 @@ class _Replay:
         for other, report in self._reports.items():
             if other in new.members:
                 self._reports[other] = new
-                self._cluster.on_ring(other, new.members, self._configured, at)
+                self._cluster.on_ring(other, new.members, self._configured, at, new.ring_id)
             elif node in report.members:
                 self._reports[other] = Report(
                     report.members, report.ring_id, None, is_outdated=True

@@ -33,9 +33,9 @@ class Presence(StrEnum):
     CONNECTED = auto()
     # The arbitrator was down, but the node was still in the same ring afterwards.
     RUNNING = auto()
-    # Its daemon was stopped, and it is too early to tell whether the node will follow.
+    # Its daemon was stopped, as in a shutdown, but other nodes can still reach it.
     STOPPING = auto()
-    # Its daemon was stopped, and no witness was left to report whether the node followed.
+    # Its daemon was stopped, and no witness could report whether the node followed.
     OFF = auto()
     # It cannot reach the arbitrator, and no witness is left to report whether it is running.
     AWAY = auto()
@@ -84,6 +84,14 @@ class Report(NamedTuple):
     # Another member has formed a ring without this node, which has not reported since.
     is_outdated: bool = False
 
+    @property
+    def sequence(self) -> int:
+        """The ring's sequence number, from an ID such as "1.2f", or 0 if it is unknown."""
+        try:
+            return int(self.ring_id.partition(".")[2], 16)
+        except ValueError:
+            return 0
+
 
 @dataclass(slots=True)
 class State:
@@ -103,10 +111,6 @@ class State:
     maybe_back: frozenset[int] = frozenset()
     # While blind: whether the nodes turned out not to have simply kept running.
     has_new_ring_after: bool = False
-
-    @property
-    def has_away_nodes(self) -> bool:
-        return Presence.AWAY in self.nodes.values()
 
     @property
     def reachable(self) -> frozenset[int]:

@@ -61,9 +61,7 @@ def format_entry(entry: TimelineEntry, names: NodeNames) -> str:
     text = template.format(nodes)
     if entry.kind is IncidentKind.RECURRED:
         return f"{text}, for the {_format_ordinal(entry.occurrences)} time"
-    if entry.is_dated or entry.kind is IncidentKind.QUORUM_UNKNOWN:
-        return text
-    return f"{text}, at this time or later"
+    return text if entry.is_dated else f"{text}, at this time or later"
 
 
 def format_length(entry: TimelineEntry) -> str:
