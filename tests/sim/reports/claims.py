@@ -159,7 +159,7 @@ PRESENT_REMARKS = (
     "^If (N|another node|the arbitrator) fails: Quorum is lost",
     "^If a node fails: Not predicted",
     r"^Votes: \d of 3",
-    "^(Timeouts|Boot guard|Helper files|Notifications|Heartbeat|Last failover): (Installed)?$",
+    "^(Node setup|Timeouts|Boot guard|Notifications|Heartbeat|Last failover): (Installed)?$",
     "no guest can start without N, which may have a newer configuration",
     "If another arbitrator answers at the same address, both sides can get quorum after a split",
     # Instructions. The title of a step that starts like this states no fact.
