@@ -22,10 +22,10 @@ from thirdvote.arbitrator.ledger_writer import LedgerStore, LedgerWriter
 from thirdvote.arbitrator.server import Server
 from thirdvote.common.system.tasks import run_in_thread
 from thirdvote.core.model.events import LogEvent
-from thirdvote.core.model.reasons import LEDGER_FAILING_TEXT
 from thirdvote.core.settings import Settings
 from thirdvote.core.voting.failover_bounds import recovery_period_s
 from thirdvote.core.voting.interface import Persist, RecoveredState
+from thirdvote.explain import LEDGER_FAILING_TEXT
 from thirdvote.types import LogLevel
 
 

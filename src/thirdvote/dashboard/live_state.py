@@ -23,7 +23,8 @@ from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Absent, Cluster, ClusterView, Event, Group, NodeName, Status
 from thirdvote.common.system.formatting import format_iso
 from thirdvote.core.model.events import EventKind
-from thirdvote.core.model.reasons import LEDGER_FAILING_TEXT, ReasonCode
+from thirdvote.core.model.reasons import ReasonCode
+from thirdvote.explain import LEDGER_FAILING_TEXT
 from thirdvote.explain.arbitrator_health import ArbitratorProblem, find_problems
 from thirdvote.explain.cluster_health import (
     assess_cluster,

@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from thirdvote.api.shapes import Step
 
+LEDGER_FAILING_TEXT = "the arbitrator cannot record its votes, so failover is at risk"
+
 _TRAILING_COMMAND_RE = re.compile(r"(.*:) `([^`]+)`", re.DOTALL)
 
 

@@ -15,11 +15,10 @@ from typing import TYPE_CHECKING, Any
 
 from thirdvote.api.codec import from_json, to_json
 from thirdvote.api.group import RUNNING, Arbitrator, ArbitratorState, Group
-from thirdvote.core.model.reasons import LEDGER_FAILING_TEXT
 from thirdvote.core.portable.parsing import CONTAINER_ID
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings.etcd_url import HEALTH_HINT, SLOW_HINT
-from thirdvote.explain import ProblemText
+from thirdvote.explain import LEDGER_FAILING_TEXT, ProblemText
 from thirdvote.explain.findings import KINDS_BY_ID, FindingKind, Severity
 from thirdvote.explain.leader import describe_etcd_members
 
