@@ -269,7 +269,8 @@ def _describe_kept_quorum(record: Record) -> Iterator[TimelineEntry]:
 def _may_lack_quorum(state: State) -> bool:
     if state.quorum is Quorum.UNKNOWN:
         # The arbitrator's own absence alone is no reason to doubt it.
-        return state.has_new_ring_after or NOT_ABSENT.isdisjoint(state.nodes.values())
+        are_all_absent = bool(state.nodes) and NOT_ABSENT.isdisjoint(state.nodes.values())
+        return state.has_new_ring_after or are_all_absent
     return state.quorum in (Quorum.NO, Quorum.PARTLY)
 
 
