@@ -10,6 +10,7 @@ import json
 import socketserver
 import threading
 from contextlib import contextmanager
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
@@ -17,6 +18,7 @@ from tests.golden.scenarios.story import StoryPlayer
 from thirdvote.api.codec import to_json
 from thirdvote.arbitrator.control import ClockReading, encode_json
 from thirdvote.arbitrator.node_names import NodeNameRegistry
+from thirdvote.core.model.cluster import KnownNode
 from thirdvote.core.model.events import event_from_json
 from thirdvote.core.model.node_names import SOURCE_CLUSTER, SOURCE_DNS, SOURCE_PREVIOUS_CONFIG
 from thirdvote.core.settings import Settings
@@ -278,7 +280,7 @@ class _Handler(socketserver.StreamRequestHandler):
     def _build_snapshot(self, cluster_name):
         status = self.server.status
         clusters = [
-            json.loads(encode_json(cluster)) | status.get("each_cluster", {})
+            json.loads(encode_json(_add_clean_stops(cluster))) | status.get("each_cluster", {})
             for cluster in self._get_clusters()
             if cluster_name in (None, cluster.name)
         ]
@@ -293,6 +295,14 @@ class _Handler(socketserver.StreamRequestHandler):
 
 
 NAME_SOURCES = {"names": SOURCE_CLUSTER, "earlier": SOURCE_PREVIOUS_CONFIG, "hosts": SOURCE_DNS}
+
+
+def _add_clean_stops(cluster):
+    """Add what a real arbitrator would know from its events."""
+    nodes = (
+        KnownNode(node=node, ending="stopped", stopped_cleanly=True) for node in cluster.stopped
+    )
+    return replace(cluster, unconnected=tuple(nodes))
 
 
 @contextmanager

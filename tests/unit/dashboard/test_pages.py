@@ -298,7 +298,7 @@ class FakeUnreadableHistory(FakeHistoryStore):
     async def events(self, selection):
         raise UserError("the disk is full", "make room")
 
-    read_record = events
+    read_history = events
 
 
 def test_current_state_is_shown_without_history(tmp_path):

@@ -289,7 +289,10 @@ def test_node_restarted_without_daemon_is_not_shut_down():
     """Node 2 leaves the ring, returns and leaves again. Each change adds one line."""
     events = [*HEALTHY_EVENTS, left(50.0, node=2, kind=DisconnectKind.STOPPED)]
     for at, members in ((50.2, (1,)), (100.0, BOTH), (200.0, (1,))):
-        events += [ring(at, node=1, members=members), quorum(at, node=1, quorate=True)]
+        events += [
+            ring(at, node=1, members=members, ring_id=f"1.{at:.0f}"),
+            quorum(at, node=1, quorate=True),
+        ]
     expected = [
         "pve2 was shut down",
         "corosync-qdevice was not running on pve2",

@@ -265,7 +265,7 @@ async def test_last_incident_is_reloaded_after_delay(tmp_path, monkeypatch):
     cache = IncidentCache(context.history)
     assert await cache.fetch(view) is None
 
-    lost = TimelineEntry(at=0.0, kind=IncidentKind.LOST, nodes=(2,))
+    lost = TimelineEntry(at=0.0, kind=IncidentKind.LOST, nodes=(2,), until=float("inf"))
     recorded.append(Incident(began=0.0, ended=None, timeline=(lost,)))
     assert await cache.fetch(view) is None
 
