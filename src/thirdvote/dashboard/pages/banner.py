@@ -5,11 +5,9 @@ This module does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from enum import StrEnum
 
 from thirdvote.api.shapes import Cluster, ClusterView, Health, ProblemKind
-from thirdvote.core.model.node_names import names_by_id
 from thirdvote.core.portable.grammar import has_or_have, is_or_are
 from thirdvote.dashboard.pages.cluster import describe_next_failure
 from thirdvote.explain.cluster_health import (
@@ -17,8 +15,8 @@ from thirdvote.explain.cluster_health import (
     describe_online_nodes,
     is_failing_over,
 )
-from thirdvote.explain.plan import plans
 from thirdvote.explain.pmxcfs_divergence import find_awaited_holders
+from thirdvote.explain.readiness import format_nodes, has_quorum
 from thirdvote.types import NodeId
 
 
@@ -49,22 +47,11 @@ def rate_cluster(view: ClusterView) -> State:
     return State.OFF if condition.problems else State.GOOD
 
 
-def has_quorum(view: ClusterView) -> bool:
-    """Return whether a partition is known to have quorum."""
-    return any(partition.quorate for partition in view.condition.partitions)
-
-
 def is_taking_over(view: ClusterView) -> bool:
     """Return whether the surviving nodes are in the middle of a normal failover."""
     if view.cluster is None or has_quorum(view):
         return False
     return is_failing_over(view.cluster, view.condition.partitions, view.condition.lost)
-
-
-def format_nodes(view: ClusterView, node_ids: Iterable[int], conjunction: str = "and") -> str:
-    """List some of the cluster's nodes by name."""
-    nodes = [NodeId(node_id) for node_id in node_ids]
-    return plans.format_nodes(nodes, names_by_id(view.names), conjunction)
 
 
 def headline(view: ClusterView) -> str:

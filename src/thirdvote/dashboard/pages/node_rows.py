@@ -7,13 +7,14 @@ from typing import NamedTuple
 
 from thirdvote.api.shapes import ClusterView, Node
 from thirdvote.core.model.node_names import names_by_id
-from thirdvote.dashboard.pages.banner import State, has_quorum, is_taking_over, rate_cluster
+from thirdvote.dashboard.pages.banner import State, is_taking_over, rate_cluster
 from thirdvote.explain.causes import CAUSE_SUMMARIES
 from thirdvote.explain.cluster_health import is_off_as_planned, list_nodes_by_id
 from thirdvote.explain.cluster_state import rank_causes_in_cluster
 from thirdvote.explain.history.states import LastSeen
 from thirdvote.explain.may_be_off import describe_consequences
 from thirdvote.explain.pmxcfs_divergence import is_proxmox
+from thirdvote.explain.readiness import has_quorum
 from thirdvote.types import strip_port
 
 
