@@ -1,7 +1,9 @@
 """Tests for the history's rows, lanes and day bars, from events in a real store."""
 
+import json
 import re
 import sqlite3
+from contextlib import closing
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from html import unescape
@@ -17,16 +19,21 @@ from tests.support.samples.histories import BOTH, HOUR_S, EventScript, build_wee
 from tests.support.servers import dashboard as dashboards
 from tests.support.servers.dashboard import FakeHistoryStore, create_dashboard, create_test_client
 from thirdvote.api.shapes import Health, RoundTrip
+from thirdvote.arbitrator.history import History
+from thirdvote.common.history.history_file import HistoryFile, HistoryQuery, read_events
 from thirdvote.core.model.event_details import NO_DETAILS, OperatorAction
 from thirdvote.core.model.reasons import Reason, ReasonCode
+from thirdvote.core.settings import Limits
 from thirdvote.dashboard.app import make_app
 from thirdvote.dashboard.pages.charts import MARKED_STATES, PLOT_HEIGHT, draw_lane, draw_plot
 from thirdvote.dashboard.pages.history import HistoryLoader
 from thirdvote.dashboard.pages.timeline import LaneState, Span
 from thirdvote.dashboard.pages.window import parse_window
-from thirdvote.dashboard.store import Store
+from thirdvote.dashboard.store import Store, parse_events
 from thirdvote.dashboard.store_file import DAY_S, HistoryGap, StoreFile
 from thirdvote.errors import UserError
+from thirdvote.explain.history.record import build_record
+from thirdvote.explain.history.states import Arbitrator
 
 NOW = datetime.fromisoformat(dashboards.NOW).timestamp()
 LAST_HOUR = parse_window({"hours": "1"}, datetime.fromtimestamp(NOW, UTC))
@@ -284,6 +291,39 @@ async def test_lanes_end_when_arbitrator_stops_responding(tmp_path):
     history = await HistoryLoader(context).load(context.live_state.clusters["office"])
     assert {state_at(history, node, NOW - 60) for node in history.lanes} == {LaneState.UNKNOWN}
     assert history.days[-1] is None
+
+
+@pytest.mark.parametrize("is_state_kept", [True, False], ids=["expired", "deleted by 0.6"])
+async def test_failover_after_quiet_months_is_measured(load, store, is_state_kept):
+    script = EventScript(ago(200)).cut_power(ago(150), 1).start(ago(149), 1)
+    if is_state_kept:
+        await store_events(store, script.events)
+        await store.record_snapshot([JUST_CONNECTED])  # This deletes expired events.
+    script.events.clear()
+
+    history = await load(script.cut_power(ago(2), 2).start(ago(1), 2).events)
+
+    assert [row.outcome for row in history.build_rows(9)] == ["Failover in 8 s"]
+    assert len(history.timeline.incidents) == 1
+    assert history.known_since == pytest.approx(ago(149 if is_state_kept else 2), abs=10)
+
+
+async def test_crash_is_dated_by_the_last_sign_of_life(tmp_path, store):
+    """The terminal has no round trips, so the arbitrator stores that time in an event."""
+    events = EventScript(ago(9)).shut_down(ago(8), 2).events
+    await store_events(store, events)
+    await store.record_snapshot([NODE_2_AWAY], known_until=ago(3))
+    with closing(HistoryFile(tmp_path / "history.db", 100, 100)) as file:
+        file.append(events)
+
+    History(tmp_path / "history.db", Limits(), print).stop()
+
+    (page,) = read_events(tmp_path / "history.db", HistoryQuery(limit=100))
+    stored = parse_events(json.loads(page), NOW)
+    start = replace(events[0], at=stored[-1].at)
+    states = build_record([*stored, start], start.at).states
+    (crash,) = [state for state in states if state.arbitrator is Arbitrator.CRASHED]
+    assert crash.at == pytest.approx(ago(3), abs=60)
 
 
 async def test_history_begins_with_the_first_event(load):
