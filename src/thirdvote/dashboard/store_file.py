@@ -136,7 +136,7 @@ DELETE FROM events WHERE time < :before AND id < (SELECT max(id) FROM events) AN
   SELECT events.id FROM firsts JOIN events USING (cluster)
   WHERE events.id >= firsts.id AND event IN ('joined', 'left', 'changed', 'quorum', 'removed')
   UNION ALL SELECT id FROM events
-  WHERE event IN ('started', 'stopped') AND id > (SELECT min(id) FROM firsts)
+  WHERE event IN ('started', 'stopped', 'history') AND id > (SELECT min(id) FROM firsts)
 )
 """
 
@@ -235,8 +235,9 @@ class StoredHistory:
     # Times at which the arbitrator ran, according to the round trips.
     signs_of_life: Sequence[float] = ()
 
-    def build_record(self, now: float) -> Record:
-        return build_record(self.events, now, [gap.since for gap in self.gaps], self.signs_of_life)
+    def build_record(self, now: float, connected_now: Iterable[int] = ()) -> Record:
+        gaps_since = [gap.since for gap in self.gaps]
+        return build_record(self.events, now, gaps_since, self.signs_of_life, connected_now)
 
 
 class StoreFile(HistoryFile):
@@ -353,12 +354,14 @@ class StoreFile(HistoryFile):
         The events from which the state of a cluster at that time follows are retained.
         """
         with self.transaction():
-            self._database.execute(
-                "DELETE FROM gaps WHERE until < ? OR rowid <= (SELECT max(rowid) FROM gaps) - ?",
-                (before, MAX_GAPS),
-            )
             self._database.execute("DELETE FROM clusters WHERE seen < ?", (before,))
             self._database.execute(_DELETE_EXPIRED_EVENTS_SQL, {"before": before})
+            # A gap stays for as long as older events do, because it may have ended their state.
+            (oldest_at,) = self._fetch_one("SELECT min(time) FROM events WHERE node IS NOT NULL")
+            self._database.execute(
+                "DELETE FROM gaps WHERE until < ? OR rowid <= (SELECT max(rowid) FROM gaps) - ?",
+                (min(before, oldest_at or before), MAX_GAPS),
+            )
             self._database.execute(_DELETE_UNUSED_NAMES_SQL)
             fine_cutoff = max(before, now - FINE_RETENTION_S)
             for span, oldest in ((FINE_BUCKET_S, fine_cutoff), (COARSE_BUCKET_S, before)):

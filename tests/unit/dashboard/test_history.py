@@ -279,6 +279,25 @@ async def test_returns_that_were_missed_end_their_incidents(load):
     assert [row.is_ongoing for row in history.build_rows(9)] == [False, False]
 
 
+async def test_gap_does_not_end_a_failure_that_lasts(load):
+    events = EventScript(ago(9)).cut_power(ago(6), 2).events
+    history = await load(events, NODE_2_AWAY, gaps=[HistoryGap(ago(5), ago(4), "no history")])
+    assert [row.is_ongoing for row in history.build_rows(9)] == [True]
+
+
+async def test_node_without_events_is_not_blamed_after_a_gap(load):
+    script = EventScript(ago(9)).add(ago(1), "joined", 2)
+    events = script.add(ago(1), "changed", 2, members=BOTH, configured=BOTH).events
+    history = await load(events, gaps=[HistoryGap(ago(5), ago(4), "no history")])
+    assert history.incidents == []
+
+
+async def test_boot_without_the_date_adds_no_outage(load):
+    script = EventScript(ago(9)).shut_down(ago(3), 2).add(ago(2), "stopped").add(30.0, "started")
+    history = await load(script.start(ago(2) + 40, 1).events, NODE_2_AWAY)
+    assert history.longest_without_quorum == "41 s"
+
+
 async def test_absent_node_is_not_online_without_its_event(load):
     history = await load(EventScript(ago(9)).events, NODE_2_AWAY)
     assert [span.state for span in history.lanes[2]] == [LaneState.UNKNOWN]

@@ -83,6 +83,8 @@ UNAUTHENTICATED_EVENTS = frozenset(
     {EventKind.REFUSED, EventKind.PROTOCOL_ERROR, EventKind.EXHAUSTED}
 )
 
+_LEVELS_BY_VALUE = {level.value: level for level in LogLevel}
+
 # The columns that `row_to_event` expects. Only constants are interpolated into the SQL below.
 COLUMNS = "id, time, level, event, text, cluster, node, address, fact"
 
@@ -402,7 +404,7 @@ def row_to_event(row: Sequence[Any]) -> LogEvent:
     """Convert a row of `COLUMNS` to an event."""
     event_id, at, stored_level, kind, text, cluster, node, address, details_json = row
     # Tolerate an invalid level, because one corrupt row must not hide all the others.
-    level = next((level for level in LogLevel if level == stored_level), LogLevel.WARNING)
+    level = _LEVELS_BY_VALUE.get(stored_level, LogLevel.WARNING)
     details = event_details.from_stored_event(kind, text, details_json)
     return LogEvent(
         level, kind, text, cluster, node, address=address, details=details, at=at, id=event_id

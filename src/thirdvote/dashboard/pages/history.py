@@ -118,7 +118,7 @@ class HistoryLoader:
         stored = await self._context.history.read_history(view.name)
         now = time.time()
         is_fully_connected = _is_fully_connected(view)
-        timeline = await asyncio.to_thread(build_timeline, stored, now)
+        timeline = await asyncio.to_thread(build_timeline, stored, now, find_connect_times(view))
         if timeline.known_since is None and is_fully_connected:
             # A healthy cluster has no new events, and earlier releases deleted all its old ones.
             expired_at = now - self._context.settings.history_days * DAY_S

@@ -11,7 +11,7 @@ This module does no I/O.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from math import inf
@@ -131,17 +131,23 @@ class Timeline:
     last_seen: Mapping[int, LastSeen]
 
 
-def build_timeline(stored: StoredHistory, now: float) -> Timeline:
-    record = stored.build_record(now)
+def build_timeline(
+    stored: StoredHistory, now: float, connected_now: Iterable[int] = ()
+) -> Timeline:
+    record = stored.build_record(now, connected_now)
     entries = list_entries(record)
     lanes = _draw_lanes(record)
+    known_since = min((lane.times[1] for lane in lanes.values() if lane.times[1:]), default=None)
+    for lane in lanes.values():
+        for gap in stored.gaps:
+            lane.fill(gap.since, gap.until, LaneState.UNKNOWN)
     crashes = [
         HistoryGap(record.to_clock_time(run.since), record.to_clock_time(run.until), CRASH_TEXT)
         for run in find_runs(record.states, lambda state: state.arbitrator)
         if run.value in (Arbitrator.CRASHED, Arbitrator.LEADERLESS)
     ]
     return Timeline(
-        known_since=min((lane.times[1] for lane in lanes.values() if lane.times[1:]), default=None),
+        known_since=known_since,
         incidents=list_incidents(record, entries),
         shutdowns=[to_clock_times(record, entry) for entry in entries if entry.is_shutdown],
         gaps=sorted([*stored.gaps, *crashes], key=lambda gap: gap.until),

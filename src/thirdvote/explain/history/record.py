@@ -1,7 +1,7 @@
 """Replay a cluster's events into its record, from which every statement about the past is read.
 
-1. The events are cut into *stretches*, wherever some are missing or the cluster was removed.
-   Nothing is carried over from one stretch to the next.
+1. The events are cut into *stretches*, wherever some turn out to be missing, or the cluster was
+   removed. Each stretch is replayed by itself.
 2. Each event is dated to when it happened, which for a silence is earlier than it was noticed.
 3. `_Replay` feeds them to `LastKnownCluster`, which also explains the present, and keeps the state
    after each one.
@@ -63,6 +63,7 @@ def build_record(
     now: float,
     gaps_since: Iterable[float] = (),
     signs_of_life: Iterable[float] = (),
+    connected_now: Iterable[int] = (),
 ) -> Record:
     """Build the record of one cluster.
 
@@ -70,6 +71,7 @@ def build_record(
         events: The stored events of the cluster and of the arbitrator itself, in order.
         gaps_since: The times after which events may be missing.
         signs_of_life: Further times at which the arbitrator ran, which help to date a crash.
+        connected_now: Nodes that are known to be connected, which can reveal a missing return.
     """
     ordered, to_clock_time = undo_clock_steps(list(events))
     alive_at = list(signs_of_life)
@@ -85,10 +87,13 @@ def build_record(
             last_events[event.node] = event
     alive_at.sort()
 
+    gaps = sorted(gaps_since)
     states: list[State] = []
-    for stretch, until in _cut_into_stretches(ordered, gaps_since):
+    for stretch, until in _cut_into_stretches(ordered, gaps, set(connected_now)):
         replay = _Replay(not_before=states[-1].at if states else -inf)
-        if replayed := replay.run(_date_changes(stretch, alive_at)):
+        is_after_gap = bool(states) and states[-1].at in gaps
+        earlier_witnesses = states[-2].reports.keys() if is_after_gap else ()
+        if replayed := replay.run(_date_changes(stretch, alive_at), earlier_witnesses):
             hindsight.correct(replayed, min(until, now))
             states += replayed
             if until < inf:
@@ -108,6 +113,7 @@ def undo_clock_steps(events: Sequence[LogEvent]) -> tuple[list[LogEvent], Callab
 
     Return the events, and a function that converts a moved time back to the recorded one.
     """
+    events = _correct_boot_times(events)
     moved = list(events)
     # For each step, oldest first: its moved time, and how far the events before it were moved.
     steps: list[tuple[float, float]] = []
@@ -130,31 +136,60 @@ def undo_clock_steps(events: Sequence[LogEvent]) -> tuple[list[LogEvent], Callab
     return moved, to_clock_time
 
 
+def _correct_boot_times(events: Sequence[LogEvent]) -> list[LogEvent]:
+    """Date a start after the previous event if its host's clock was corrected soon afterwards."""
+    corrected = list(events)
+    for index, event in enumerate(events[1:], 1):
+        previous_at = corrected[index - 1].at
+        if event.node is None and previous_at - event.at > MIN_BACKWARD_STEP_S:
+            later = (other.at for other in events[index:] if other.node is not None)
+            if next(later, -inf) >= previous_at:
+                corrected[index] = replace(event, at=previous_at)
+    return corrected
+
+
 def _cut_into_stretches(
-    events: Iterable[LogEvent], gaps_since: Iterable[float]
+    events: Iterable[LogEvent], gaps: Sequence[float], connected_now: set[int]
 ) -> Iterator[tuple[list[LogEvent], float]]:
-    """Yield the events of each stretch, which begin with that of a node, and when it ends."""
-    gaps = iter(sorted(gaps_since))
-    next_gap_at = next(gaps, inf)
+    """Yield the events of each stretch, and when it ends.
+
+    A gap may not concern this cluster at all. It ends a stretch only if a node turns out to have
+    connected or disconnected without an event.
+    """
     stretch: list[LogEvent] = []
+    # When each node was last mentioned, and whether it was connected then.
+    last_known: dict[int, tuple[float, bool]] = {}
     is_removed = False
+
+    def cut_if_contradicted(
+        node: int, at: float, *, is_connected: bool
+    ) -> Iterator[tuple[list[LogEvent], float]]:
+        known_at, was_connected = last_known.get(node, (at, is_connected))
+        index = bisect_left(gaps, known_at)
+        if was_connected != is_connected and index < len(gaps) and gaps[index] < at:
+            yield [event for event in stretch if event.at <= gaps[index]], gaps[index]
+            stretch[:] = [event for event in stretch if event.at > gaps[index]]
+
     for event in events:
-        while event.at > next_gap_at:
-            yield stretch, next_gap_at
-            stretch = []
-            next_gap_at = next(gaps, inf)
         if event.event == EventKind.REMOVED:
             # The daemons are stopped around this time to remove the device. No node is lost.
             yield [old for old in stretch if old.at < event.at - SETTLE_TIME_S], event.at
-            stretch = []
+            stretch.clear()
             is_removed = True
         elif event.event in _NODE_EVENTS and event.node is not None:
             is_removed = is_removed and event.event not in (EventKind.JOINED, EventKind.CHANGED)
+            yield from cut_if_contradicted(
+                event.node, event.at, is_connected=event.event != EventKind.JOINED
+            )
+            last_known[event.node] = (event.at, event.event != EventKind.LEFT)
             if not is_removed:
                 stretch.append(event)
         elif event.event in _RESTART_EVENTS and stretch:
+            last_known = dict.fromkeys(last_known, (event.at, False))
             stretch.append(event)
-    yield stretch, next_gap_at
+    for node in connected_now:
+        yield from cut_if_contradicted(node, inf, is_connected=True)
+    yield stretch, inf
 
 
 def _date_changes(events: Iterable[LogEvent], alive_at: Sequence[float]) -> list[_Change]:
@@ -173,7 +208,7 @@ def _date_changes(events: Iterable[LogEvent], alive_at: Sequence[float]) -> list
         elif event.event == EventKind.STOPPED:
             changes.append((at, Arbitrator.STOPPED))
         else:
-            if not is_stopped and event.details.silent_s:
+            if not is_stopped and (event.details.silent_s or event.details.arbitrator):
                 changes.append((max(latest_at, silent_since), Arbitrator.LEADERLESS))
             elif not is_stopped:
                 earlier = bisect_left(alive_at, at)
@@ -201,8 +236,8 @@ class _Replay:
         # A node that runs heuristics reports its quorum before its first ring.
         self._early_quorum: dict[int, bool] = {}
 
-    def run(self, changes: Sequence[_Change]) -> list[State]:
-        self._assume_earlier_state(changes)
+    def run(self, changes: Sequence[_Change], earlier_witnesses: Iterable[int]) -> list[State]:
+        self._assume_earlier_state(changes, set(earlier_witnesses))
         for at, change in changes:
             if isinstance(change, Arbitrator):
                 self._arbitrator = change
@@ -213,16 +248,18 @@ class _Replay:
                 self._on_node_event(change, at)
         return self._states
 
-    def _assume_earlier_state(self, changes: Sequence[_Change]) -> None:
+    def _assume_earlier_state(
+        self, changes: Sequence[_Change], earlier_witnesses: set[int]
+    ) -> None:
         """Make up for deleted events: nodes that have not just joined were connected and well."""
         first_kinds: dict[int, str] = {}
-        members: set[int] = set()
+        members = set(earlier_witnesses)
         for _, event in takewhile(lambda change: isinstance(change[1], LogEvent), changes):
             if isinstance(event, LogEvent) and event.node is not None:
                 first_kinds.setdefault(event.node, event.event)
                 members.update((event.node, *event.details.members))
         joined = {node for node, kind in first_kinds.items() if kind == EventKind.JOINED}
-        if joined == first_kinds.keys():
+        if not changes or joined >= first_kinds.keys() | earlier_witnesses:
             return
         at, _ = changes[0]
         self._configured = frozenset(members)
@@ -265,16 +302,18 @@ class _Replay:
         is_quorate = self._early_quorum.pop(node, None)
         # A quorate node whose ring only grows does not always report its quorum again.
         stays_quorate = previous is not None and previous.is_quorate and not departed
-        if stays_quorate or members >= self._configured or not details.configured:
+        is_from_0_1 = not details.configured and not details.ring_id
+        if stays_quorate or members >= self._configured or is_from_0_1:
             is_quorate = True
         self._reports[node] = Report(members, details.ring_id, is_quorate)
 
         if departed:
             self._break_ring(node, at)
             at = self._date_departure(departed, at, details.detection_s)
-        has_reunited = self._split <= members and len(members) > 1
-        if has_reunited or not self._split:
-            self._split = self._find_split()
+        # Nodes report a new ring one after the other. After a restart, one side connects first.
+        if all(self._reports[other].members == members for other in members & self._reports.keys()):
+            has_reunited = self._split <= members and len(members) > 1
+            self._split = self._find_split() or (frozenset() if has_reunited else self._split)
         self._add_state(at)
 
     def _break_ring(self, node: int, at: float) -> None:
@@ -301,7 +340,7 @@ class _Replay:
         return at - detection_s
 
     def _find_split(self) -> frozenset[int]:
-        rings = {report.members for report in self._reports.values()}
+        rings = {report.members for report in self._reports.values() if not report.is_outdated}
         if len(rings) == 1:
             return frozenset()
         sides = [ring for ring in rings if any(map(ring.isdisjoint, rings))]
