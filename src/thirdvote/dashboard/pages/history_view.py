@@ -57,6 +57,9 @@ class Period(NamedTuple):
         """Return whether another period overlaps this one. It has no end if `until` is None."""
         return since < self.until and (until is None or until >= self.since)
 
+    def select(self, incidents: Iterable[Incident]) -> list[Incident]:
+        return [incident for incident in incidents if self.overlaps(incident.began, incident.ended)]
+
 
 @dataclass(frozen=True, slots=True)
 class IncidentRow:
@@ -121,12 +124,7 @@ class ClusterHistory:
 
     @cached_property
     def incidents(self) -> list[Incident]:
-        incidents = reversed(self.timeline.incidents)
-        return [
-            incident
-            for incident in incidents
-            if self._period.overlaps(incident.began, incident.ended)
-        ]
+        return self._period.select(reversed(self.timeline.incidents))
 
     @cached_property
     def shutdowns(self) -> list[TimelineEntry]:
@@ -166,10 +164,7 @@ class ClusterHistory:
         return tuple(map(self._assess_day, map(Period, starts, [*starts[1:], inf])))
 
     def _assess_day(self, day: Period) -> Health | None:
-        incidents = [
-            incident for incident in self.incidents if day.overlaps(incident.began, incident.ended)
-        ]
-        if incidents:
+        if incidents := day.select(self.incidents):
             outages = (outage for incident in incidents for outage in incident.outages)
             has_outage = any(day.overlaps(outage.at, outage.until) for outage in outages)
             return Health.BAD if has_outage else Health.ODD

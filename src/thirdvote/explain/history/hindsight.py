@@ -21,6 +21,7 @@ from itertools import zip_longest
 from thirdvote.core.settings import RECONNECT_GRACE_S
 from thirdvote.explain.cluster_state import MAX_DAEMON_START_S, MAX_SHUTDOWN_S, OutageCause
 from thirdvote.explain.history.states import (
+    IN_RING,
     MIN_REPORTED_OUTAGE_S,
     PLANNED,
     SETTLE_TIME_S,
@@ -50,11 +51,6 @@ USUAL_SHUTDOWN_S = 100.0
 
 # Corosync's ring number grows by 4 with each new ring, and by 1 more with a reboot.
 TWO_RINGS = 8
-
-# The states of a node that other nodes can still reach.
-_IN_RING = frozenset(
-    {OutageCause.NO_DAEMON, OutageCause.HANGS, OutageCause.CUT_OFF, Presence.STOPPING}
-)
 
 # What a state turns out to have been if the node is still in the same ring afterwards.
 _STATES_OF_SURVIVORS: dict[NodeState, NodeState] = {
@@ -221,7 +217,7 @@ def _settle(
         return Presence.OFF
 
     # The first node to return does not report a new loss of those that left with it.
-    is_gone = isinstance(value, OutageCause) and value not in _IN_RING
+    is_gone = isinstance(value, OutageCause) and value not in IN_RING
     is_known_loss = is_gone and previous in (Presence.AWAY, Presence.OFF)
     is_known_stop = value is Presence.OFF and previous is OutageCause.NO_DAEMON
     return previous if is_known_loss or is_known_stop else value
@@ -232,7 +228,7 @@ def _get_tolerance_s(
 ) -> float:
     """Return how long a run has to last to be more than a step between two other states."""
     connects_next = next_value is Presence.CONNECTED
-    if run.value in _IN_RING and not was_connected:
+    if run.value in IN_RING and not was_connected:
         # The node is starting, or is reconnecting after a restart of the arbitrator.
         return MAX_DAEMON_START_S
     if run.value is Presence.STOPPING and connects_next:
@@ -240,6 +236,6 @@ def _get_tolerance_s(
         return MAX_DAEMON_RESTART_S if has_quorum else MIN_REPORTED_OUTAGE_S
     if run.value is Presence.AWAY and next_value is not None:
         return MAX_RECONNECT_S
-    is_unnoticed_loss = run.value in _IN_RING - PLANNED and next_value and not connects_next
+    is_unnoticed_loss = run.value in IN_RING - PLANNED and next_value and not connects_next
     is_late = run.value is OutageCause.UNSEEN and connects_next
     return SETTLE_TIME_S if is_unnoticed_loss or is_late else 0.0

@@ -9,13 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from enum import StrEnum
+from enum import Enum
 from itertools import pairwise
 from math import inf
 from typing import NamedTuple
 
 from thirdvote.core.model.event_details import OperatorAction
 from thirdvote.explain.history.states import (
+    IN_RING,
     MIN_REPORTED_OUTAGE_S,
     NOT_ABSENT,
     PLANNED,
@@ -45,49 +46,33 @@ MAX_WAIT_AFTER_START_S = 300.0
 RECURRENCE_WINDOW_S = 3_600.0
 
 
-class IncidentKind(StrEnum):
-    """What a timeline entry reports."""
+class IncidentKind(Enum):
+    """What an entry reports, and its text. Those about an absent node are named after its state."""
 
-    # The node is silent, and no other node can reach it.
-    LOST = "lost"
-    SHUT_DOWN = "shut-down"
-    # The node's daemon and Corosync are gone without having been stopped.
-    CRASHED = "crashed"
-    # The node was not connected when it went offline, so the reason is unknown.
-    UNSEEN = "unseen"
-    # The node closed the connection itself, and no other node can reach it. Its Corosync has
-    # stopped, or its network was briefly down.
-    NO_COROSYNC = "no-corosync"
-    # The other nodes can still reach the node, but its daemon has exited.
-    NO_DAEMON = "no-daemon"
-    # The other nodes can still reach the node, but its daemon does not respond.
-    HANGS = "hangs"
-    # The other nodes can reach the node, but the arbitrator cannot.
-    CUT_OFF = "cut-off"
-    # The nodes cannot reach each other, but the arbitrator can reach both partitions.
-    SPLIT = "split"
-    # These three are explained in `Presence`.
-    STOPPING = "stopping"
-    OFF = "off"
-    AWAY = "away"
+    LOST = "{nodes} lost power or {its} network connection"
+    SHUT_DOWN = "{nodes} {was} shut down"
+    CRASHED = "{nodes} crashed"
+    UNSEEN = "{nodes} went offline for an unknown reason"
+    NO_COROSYNC = "{nodes} lost {its} network connection, or {its} Corosync stopped"
+    NO_DAEMON = "corosync-qdevice was not running on {nodes}"
+    HANGS = "corosync-qdevice did not answer on {nodes}"
+    CUT_OFF = "{nodes} lost {its} connection to the arbitrator"
+    STOPPING = "corosync-qdevice was stopped on {nodes}"
+    OFF = "{nodes} {was} shut down, or {its} {daemon} {was} stopped"
+    AWAY = "{nodes} could not reach the arbitrator"
+    BACK = "{nodes} {is} back"
+    SPLIT = "{nodes} lost contact with the others"
+    REUNITED = "{nodes} can reach the others again"
     # The arbitrator's absence is listed only if it may have cost quorum.
-    ARBITRATOR_STOPPED = "arbitrator-stopped"
-    ARBITRATOR_FAILED = "arbitrator-failed"
-    NO_QUORUM = "no-quorum"
-    QUORUM_UNKNOWN = "quorum-unknown"
-    # Nodes were started, but got no quorum.
-    WAITING = "waiting"
-    # These nodes have quorum, after an outage of `seconds`.
-    QUORATE = "went-on"
-    BACK = "back"
-    # The nodes can reach each other again.
-    REUNITED = "together"
-    # An identical incident has begun. `occurrences` counts them, including the first.
-    RECURRED = "again"
-    # An administrator has released the node.
-    RELEASED = "released"
-    # An administrator has run `thirdvote-take-over` on the node.
-    TOOK_OVER = "took-over"
+    ARBITRATOR_STOPPED = "the arbitrator was stopped"
+    ARBITRATOR_FAILED = "the arbitrator failed"
+    NO_QUORUM = "the cluster lost quorum"
+    QUORUM_UNKNOWN = "the cluster may have lost quorum"
+    WAITING = "the cluster waited for quorum"
+    QUORATE = "{nodes} kept quorum"
+    RECURRED = "the same thing happened again"
+    RELEASED = "an administrator released {nodes}"
+    TOOK_OVER = "an administrator completed a takeover on {nodes}"
 
 
 # The ways in which a node can drop out of the ring without a clean shutdown.
@@ -95,14 +80,10 @@ FAILURES = frozenset(
     {IncidentKind.LOST, IncidentKind.UNSEEN, IncidentKind.CRASHED, IncidentKind.NO_COROSYNC}
 )
 
-# The ways in which a single node can be lost.
-LOSSES = FAILURES | {
-    IncidentKind.SHUT_DOWN,
-    IncidentKind.STOPPING,
-    IncidentKind.NO_DAEMON,
-    IncidentKind.HANGS,
-    IncidentKind.CUT_OFF,
-}
+_PLANNED_KINDS = frozenset(IncidentKind[state.name] for state in PLANNED)
+
+# The ways in which a node can be absent while another one reports on it.
+LOSSES = FAILURES | {IncidentKind.SHUT_DOWN} | {IncidentKind[state.name] for state in IN_RING}
 
 QUORUM_LOSSES = frozenset(
     {IncidentKind.NO_QUORUM, IncidentKind.QUORUM_UNKNOWN, IncidentKind.WAITING}
@@ -141,7 +122,7 @@ class TimelineEntry(NamedTuple):
 
     @property
     def is_planned(self) -> bool:
-        return self.kind.value in PLANNED
+        return self.kind in _PLANNED_KINDS
 
     @property
     def is_shutdown(self) -> bool:
@@ -194,15 +175,9 @@ class Incident:
 
 def list_entries(record: Record) -> list[TimelineEntry]:
     """Return an entry for each change and each intervention, oldest first."""
-    entries = [
-        *_describe_kept_quorum(record),
-        *_describe_nodes(record),
-        *_describe_splits(record),
-        *(
-            TimelineEntry(at, _KINDS_BY_ACTION[action], (node,), until=at)
-            for at, action, node in record.interventions
-        ),
-    ]
+    entries = [*_describe_kept_quorum(record), *_describe_nodes(record), *_describe_splits(record)]
+    for at, action, node in record.interventions:
+        entries.append(TimelineEntry(at, _KINDS_BY_ACTION[action], (node,), until=at))
     for run in find_runs(record.states, _may_lack_quorum):
         if run.value:
             entries += _describe_quorum_loss(run, record.now)
@@ -212,12 +187,7 @@ def list_entries(record: Record) -> list[TimelineEntry]:
 
 def list_all_incidents(record: Record) -> list[Incident]:
     """Return the incidents, including planned ones, oldest first."""
-    return _group_entries(record, list_entries(record), with_planned=True)
-
-
-def list_incidents(record: Record, entries: Iterable[TimelineEntry]) -> list[Incident]:
-    """Return the unplanned incidents. Each timeline begins with the nodes that were already off."""
-    return _group_entries(record, entries, with_planned=False)
+    return list_incidents(record, list_entries(record), with_planned=True)
 
 
 def to_clock_times(record: Record, entry: TimelineEntry) -> TimelineEntry:
@@ -237,14 +207,10 @@ def _describe_nodes(record: Record) -> Iterator[TimelineEntry]:
                 yield TimelineEntry(run.since, IncidentKind.BACK, (node,))
             was_absent = run.value not in NOT_ABSENT
             if was_absent:
-                yield TimelineEntry(
-                    run.since,
-                    IncidentKind(run.value),
-                    (node,),
-                    run.length_s(record.now),
-                    run.until,
-                    is_exact=not any(node in state.maybe_back for state in run.states),
-                )
+                kind = IncidentKind[run.value.name]
+                seconds = run.length_s(record.now)
+                is_exact = not any(node in state.maybe_back for state in run.states)
+                yield TimelineEntry(run.since, kind, (node,), seconds, run.until, is_exact)
 
 
 def _describe_splits(record: Record) -> Iterator[TimelineEntry]:
@@ -312,9 +278,10 @@ def _describe_quorum_loss(run: Run[bool], now: float) -> Iterator[TimelineEntry]
         yield TimelineEntry(run.until, IncidentKind.QUORATE, nodes, seconds, is_exact=is_exact)
 
 
-def _group_entries(
-    record: Record, entries: Iterable[TimelineEntry], *, with_planned: bool
+def list_incidents(
+    record: Record, entries: Iterable[TimelineEntry], *, with_planned: bool = False
 ) -> list[Incident]:
+    """Group entries into incidents. Each timeline begins with the nodes that were already off."""
     # When each incident began and ended, and its entries.
     groups: list[tuple[float, float, list[TimelineEntry]]] = []
     shutdowns: dict[tuple[int, ...], TimelineEntry] = {}
@@ -336,9 +303,8 @@ def _group_entries(
     for began, ended, timeline in groups:
         shift_s = record.to_clock_time(began) - began
         moved = tuple(to_clock_times(record, entry) for entry in timeline)
-        incidents.append(
-            Incident(began + shift_s, None if ended == inf else ended + shift_s, moved)
-        )
+        ended_at = None if ended == inf else ended + shift_s
+        incidents.append(Incident(began + shift_s, ended_at, moved))
     return incidents
 
 

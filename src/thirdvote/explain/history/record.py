@@ -28,7 +28,6 @@ from thirdvote.explain.history import hindsight
 from thirdvote.explain.history.states import (
     SETTLE_TIME_S,
     Arbitrator,
-    Intervention,
     LastSeen,
     NodeState,
     Presence,
@@ -56,6 +55,8 @@ RESOLUTION_S = 0.001
 
 # A node's event or the arbitrator's new state, and when it happened.
 _Change = tuple[float, LogEvent | Arbitrator]
+# Events, and when the state after them stops being known.
+_Stretch = tuple[list[LogEvent], float]
 
 
 def build_record(
@@ -82,7 +83,7 @@ def build_record(
             if event.event == EventKind.HISTORY and event.details.silent_s:
                 alive_at.append(event.at - event.details.silent_s)
         elif event.details.action is not None:
-            interventions.append(Intervention(event.at, event.details.action, event.node))
+            interventions.append((event.at, event.details.action, event.node))
         elif event.event in _NODE_EVENTS:
             last_events[event.node] = event
     alive_at.sort()
@@ -150,8 +151,8 @@ def _correct_boot_times(events: Sequence[LogEvent]) -> list[LogEvent]:
 
 def _cut_into_stretches(
     events: Iterable[LogEvent], gaps: Sequence[float], connected_now: set[int]
-) -> Iterator[tuple[list[LogEvent], float]]:
-    """Yield the events of each stretch, and when it ends.
+) -> Iterator[_Stretch]:
+    """Yield the stretches, oldest first.
 
     A gap may not concern this cluster at all. It ends a stretch only if a node turns out to have
     connected or disconnected without an event.
@@ -161,9 +162,7 @@ def _cut_into_stretches(
     last_known: dict[int, tuple[float, bool]] = {}
     is_removed = False
 
-    def cut_if_contradicted(
-        node: int, at: float, *, is_connected: bool
-    ) -> Iterator[tuple[list[LogEvent], float]]:
+    def cut_if_contradicted(node: int, at: float, is_connected: bool) -> Iterator[_Stretch]:
         known_at, was_connected = last_known.get(node, (at, is_connected))
         index = bisect_left(gaps, known_at)
         if was_connected != is_connected and index < len(gaps) and gaps[index] < at:
@@ -178,9 +177,7 @@ def _cut_into_stretches(
             is_removed = True
         elif event.event in _NODE_EVENTS and event.node is not None:
             is_removed = is_removed and event.event not in (EventKind.JOINED, EventKind.CHANGED)
-            yield from cut_if_contradicted(
-                event.node, event.at, is_connected=event.event != EventKind.JOINED
-            )
+            yield from cut_if_contradicted(event.node, event.at, event.event != EventKind.JOINED)
             last_known[event.node] = (event.at, event.event != EventKind.LEFT)
             if not is_removed:
                 stretch.append(event)

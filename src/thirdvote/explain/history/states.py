@@ -45,6 +45,8 @@ class Presence(StrEnum):
 NodeState = Presence | OutageCause
 
 PLANNED = frozenset({OutageCause.SHUT_DOWN, Presence.STOPPING, Presence.OFF})
+# The states of a disconnected node that other nodes can still reach.
+IN_RING = {OutageCause.NO_DAEMON, OutageCause.HANGS, OutageCause.CUT_OFF, Presence.STOPPING}
 NOT_ABSENT = frozenset({Presence.CONNECTED, Presence.RUNNING, Presence.UNKNOWN})
 
 
@@ -166,12 +168,6 @@ def find_node_runs(states: Sequence[State]) -> dict[int, list[Run[NodeState]]]:
     return {node: trace(node) for node in sorted(set().union(*(state.nodes for state in states)))}
 
 
-class Intervention(NamedTuple):
-    at: float
-    action: OperatorAction
-    node: int
-
-
 class LastSeen(NamedTuple):
     """When a node was last heard from before it left, and its address, which may be empty."""
 
@@ -185,7 +181,8 @@ class Record:
 
     now: float
     states: Sequence[State]
-    interventions: Sequence[Intervention]
+    # When an administrator did what to which node.
+    interventions: Sequence[tuple[float, OperatorAction, int]]
     # For the nodes whose last event is their departure.
     last_seen: Mapping[int, LastSeen]
     # Times in the record never go back. This converts one to what the wall clock showed.

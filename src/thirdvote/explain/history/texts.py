@@ -5,43 +5,12 @@ from __future__ import annotations
 from thirdvote.core.model.node_names import NodeNames, format_node, join_words
 from thirdvote.explain.history.incidents import IncidentKind, TimelineEntry
 
-# A pair has the texts for one node and for several.
-_TEXTS: dict[IncidentKind, str | tuple[str, str]] = {
-    IncidentKind.LOST: (
-        "{} lost power or its network connection",
-        "{} lost power or their network connection",
-    ),
-    IncidentKind.UNSEEN: "{} went offline for an unknown reason",
-    IncidentKind.SHUT_DOWN: ("{} was shut down", "{} were shut down"),
-    IncidentKind.CRASHED: "{} crashed",
-    IncidentKind.NO_COROSYNC: (
-        "{} lost its network connection, or its Corosync stopped",
-        "{} lost their network connection, or their Corosync stopped",
-    ),
-    IncidentKind.NO_DAEMON: "corosync-qdevice was not running on {}",
-    IncidentKind.HANGS: "corosync-qdevice did not answer on {}",
-    IncidentKind.CUT_OFF: (
-        "{} lost its connection to the arbitrator",
-        "{} lost their connection to the arbitrator",
-    ),
-    IncidentKind.SPLIT: ("{} lost contact with the others", "{} lost contact"),
-    IncidentKind.STOPPING: "corosync-qdevice was stopped on {}",
-    IncidentKind.OFF: (
-        "{} was shut down, or its daemon was stopped",
-        "{} were shut down, or their daemons were stopped",
-    ),
-    IncidentKind.AWAY: ("{} could not reach the arbitrator", "no node could reach the arbitrator"),
-    IncidentKind.NO_QUORUM: "the cluster lost quorum",
-    IncidentKind.QUORUM_UNKNOWN: "the cluster may have lost quorum",
-    IncidentKind.ARBITRATOR_STOPPED: "the arbitrator was stopped",
-    IncidentKind.ARBITRATOR_FAILED: "the arbitrator failed",
-    IncidentKind.WAITING: "the cluster waited for quorum",
-    IncidentKind.QUORATE: "{} kept quorum",
-    IncidentKind.BACK: ("{} is back", "{} are back"),
-    IncidentKind.REUNITED: ("{} can reach the others again", "{} can reach each other again"),
-    IncidentKind.RECURRED: "the same thing happened again",
-    IncidentKind.RELEASED: "an administrator released {}",
-    IncidentKind.TOOK_OVER: "an administrator completed a takeover on {}",
+_SINGULAR_WORDS = {"its": "its", "is": "is", "was": "was", "daemon": "daemon"}
+_PLURAL_WORDS = {"its": "their", "is": "are", "was": "were", "daemon": "daemons"}
+_PLURAL_TEXTS = {
+    IncidentKind.AWAY: "no node could reach the arbitrator",
+    IncidentKind.SPLIT: "{nodes} lost contact",
+    IncidentKind.REUNITED: "{nodes} can reach each other again",
 }
 
 # Nodes that were without quorum for less than this are said to have kept it.
@@ -54,11 +23,10 @@ def format_entry(entry: TimelineEntry, names: NodeNames) -> str:
     if entry.kind is IncidentKind.QUORATE and entry.seconds >= IMMEDIATE_THRESHOLD_S:
         return f"{nodes} regained quorum after {format_length(entry)}"
 
-    template = _TEXTS[entry.kind]
-    if isinstance(template, tuple):
-        singular, plural = template
-        template = singular if len(entry.nodes) == 1 else plural
-    text = template.format(nodes)
+    if len(entry.nodes) > 1:
+        text = _PLURAL_TEXTS.get(entry.kind, entry.kind.value).format(nodes=nodes, **_PLURAL_WORDS)
+    else:
+        text = entry.kind.value.format(nodes=nodes, **_SINGULAR_WORDS)
     if entry.kind is IncidentKind.RECURRED:
         return f"{text}, for the {_format_ordinal(entry.occurrences)} time"
     return text if entry.is_dated else f"{text}, at this time or later"
@@ -66,11 +34,7 @@ def format_entry(entry: TimelineEntry, names: NodeNames) -> str:
 
 def format_length(entry: TimelineEntry) -> str:
     """Format an entry's duration, such as "9 s" or "up to 2 h 5 min"."""
-    return (
-        format_seconds(entry.seconds)
-        if entry.is_exact
-        else f"up to {format_seconds(entry.seconds)}"
-    )
+    return ("" if entry.is_exact else "up to ") + format_seconds(entry.seconds)
 
 
 def format_seconds(seconds: float) -> str:
