@@ -127,7 +127,11 @@ def test_killed_run_can_be_repeated_after_power_cut(lab):
     # A complete run shows which step writes the file on the second node.
     url = lab.token()
     steps = [description for _, description in paste(lab, url, "--yes").steps]
-    write_step = next(index for index, step in enumerate(steps) if step.startswith("n2: write"))
+    write_step = next(
+        index
+        for index, step in enumerate(steps)
+        if step.startswith("n2: write") and "corosync.conf" in step
+    )
     remove_device(lab, url)
 
     url = lab.token()

@@ -16,7 +16,7 @@ from tests.support.hypothesis_examples import scale_examples
 from tests.support.samples.ledgers import move_to_another_disk, read_records
 from thirdvote.arbitrator.ledger_file import LedgerFile
 from thirdvote.arbitrator.ledger_writer import RETRY_INTERVAL_S, LedgerWriter
-from thirdvote.sim import world
+from thirdvote.sim import invariants, world
 from thirdvote.sim.arbitrator import Disk
 from thirdvote.sim.faults import run
 from thirdvote.sim.schedule import (
@@ -130,6 +130,14 @@ class RealDisk(Disk):
 @pytest.fixture
 def simulate(tmp_path, monkeypatch):
     directories = (tmp_path / str(number) for number in count())
+
+    # A full disk makes the real writer abandon the ledger, so the next start may wait longer.
+    damages_ledger = invariants.damages_ledger
+    monkeypatch.setattr(
+        invariants,
+        "damages_ledger",
+        lambda fault: damages_ledger(fault) or isinstance(fault, DiskFails),
+    )
 
     def simulate(setup, faults, until, stops_cleanly=lambda: True):
         disks = []

@@ -66,6 +66,7 @@ def _make_waiting_cluster(name, now):
             [2],
             "2.1c",
             has_vote=False,
+            quorate=False,
             because="pve1 may still report quorum by the vote that it had",
         ),
     )

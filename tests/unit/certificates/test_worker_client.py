@@ -36,12 +36,18 @@ def test_worker_creates_certificates_once(tmp_path):
         created=True,
         certificate_details=first.certificate_details,
         is_ca_unused=True,
+        key_pin=first.key_pin,
     )
+    assert first.key_pin
     assert first.certificate_details.keys() == {"authority", "server"}
 
     second = worker_client.prepare_data(tmp_path)
     assert second == worker_client.ServerCredentials(
-        first.paths, created=False, certificate_details=first.certificate_details, is_ca_unused=True
+        first.paths,
+        created=False,
+        certificate_details=first.certificate_details,
+        is_ca_unused=True,
+        key_pin=first.key_pin,
     )
 
 
