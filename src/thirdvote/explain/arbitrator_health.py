@@ -59,7 +59,7 @@ class ArbitratorProblem:
     reason: str = ""
     # The day on which the certificate expires.
     until: str | None = None
-    # Identifies a certificate problem that is not about a cluster.
+    # Identifies the problem among those of its kind, if `about` does not.
     key: str = ""
 
     @property
@@ -174,7 +174,13 @@ def _check_settings(status: StatusResponse) -> Iterator[ArbitratorProblem]:
     # Earlier versions lack this key: they refused to start with an invalid setting.
     for setting in status.get("wrong_settings", ()):
         kind = KINDS_BY_ID.get(setting.get("kind", ""), FindingKind.SETTING_WRONG)
-        yield ArbitratorProblem(kind, setting["effect"], setting["hint"], reason=setting["text"])
+        yield ArbitratorProblem(
+            kind,
+            setting["effect"],
+            setting["hint"],
+            reason=setting["text"],
+            key=setting.get("key", ""),
+        )
 
 
 def memory_problem(storage: str, hint: str, *, is_alone: bool) -> ArbitratorProblem:

@@ -17,6 +17,8 @@ class InvalidSetting(TypedDict):
     hint: str
     # The ID of a `FindingKind`. The default is `SETTING_WRONG`.
     kind: NotRequired[str]
+    # See `ArbitratorProblem.key`.
+    key: NotRequired[str]
 
 
 class StatusResponse(TypedDict, total=False):

@@ -298,6 +298,8 @@ class ChildSupervisor:
                     "hint": hint,
                     "kind": kind,
                 }
+                if key := fields.get("key"):
+                    self._invalid_settings[effect]["key"] = escape_unprintable(str(key))
 
 
 def _describe_spawn_failure(error: Exception) -> str:

@@ -24,7 +24,6 @@ from tests.support.samples.clusters import (
 from tests.support.servers.dashboard import NOW, STATUS, create_dashboard
 from thirdvote.api.codec import to_json
 from thirdvote.api.shapes import Absent, Certificates, ClusterView, OwnCertificate
-from thirdvote.core.settings.invalid_setting import WrongSetting
 from thirdvote.errors import UserError
 from thirdvote.explain.cluster_health import assess_cluster, assess_offline_cluster
 from thirdvote.explain.history.incidents import Incident, IncidentKind, TimelineEntry
@@ -312,6 +311,7 @@ async def test_broker_rejection_is_reported_until_connected(tmp_path):
         "text": "",
         "hint": "",
         "kind": "setting-wrong",
+        "key": "mqtt",
     }
 
 
@@ -320,8 +320,9 @@ async def test_mqtt_problem_is_not_published_to_broker(tmp_path, monkeypatch):
     dashboard = create_dashboard(tmp_path, mqtt="mqtt://localhost", mqtt_prefix="homeassistant")
     mqtt = MqttPublisher(dashboard.context)
     sent = capture_messages(mqtt, monkeypatch)
-    problem = WrongSetting(effect=publisher.FAILURE_IMPACT_TEXT, text="no connection")
-    dashboard.context.live_state.set_status(to_json(replace(STATUS, wrong_settings=(problem,))))
+    simulate_connack(mqtt, "Not authorized")
+    problem = dashboard.events[0] | {"effect": "any wording"}
+    dashboard.context.live_state.set_status(to_json(STATUS) | {"wrong_settings": [problem]})
 
     await mqtt._publish_arbitrator()
 
