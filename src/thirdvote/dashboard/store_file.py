@@ -125,16 +125,23 @@ AND (cluster = ? OR bucket = 'voter') ORDER BY id
 # Old events that describe the current state must stay. For each cluster, they begin with the last
 # expired report of a ring by each of its nodes. The arbitrator's starts and stops since then stay
 # too. So does the newest event, because IDs continue from it.
+#
+# If only one node has reported a ring, its last expired `joined` and `quorum` stay as well. The
+# record would otherwise assume that all members of that ring were connected and had quorum.
 _DELETE_EXPIRED_EVENTS_SQL = """
 WITH last_rings AS (
   SELECT cluster, max(events.id) AS id FROM events JOIN clusters ON name = cluster
   WHERE time < :before AND event = 'changed' AND (fact IS NULL OR instr(fact, '"members"'))
     AND node IN (SELECT value FROM json_each(nodes))
   GROUP BY cluster, node
-), firsts AS (SELECT cluster, min(id) AS id FROM last_rings GROUP BY cluster)
+), firsts AS (SELECT cluster, min(id) AS id, count(*) AS witnesses FROM last_rings GROUP BY cluster)
 DELETE FROM events WHERE time < :before AND id < (SELECT max(id) FROM events) AND id NOT IN (
   SELECT events.id FROM firsts JOIN events USING (cluster)
   WHERE events.id >= firsts.id AND event IN ('joined', 'left', 'changed', 'quorum', 'removed')
+  UNION ALL SELECT max(events.id) FROM firsts JOIN events USING (cluster)
+  WHERE witnesses = 1 AND events.id < firsts.id AND event IN ('joined', 'quorum')
+    AND node = (SELECT node FROM events AS ring WHERE ring.id = firsts.id)
+  GROUP BY cluster, event
   UNION ALL SELECT id FROM events
   WHERE event IN ('started', 'stopped', 'history') AND id > (SELECT min(id) FROM firsts)
 )

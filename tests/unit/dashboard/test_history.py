@@ -327,6 +327,23 @@ async def test_failover_after_quiet_months_is_measured(load, store, is_state_kep
     assert history.known_since == pytest.approx(ago(149 if is_state_kept else 2), abs=10)
 
 
+@pytest.mark.parametrize("members", [BOTH, (1,)], ids=["daemon never ran", "no quorum"])
+def test_expiry_keeps_the_state_of_an_only_witness(tmp_path, members):
+    script = EventScript(ago(200))
+    script.events.clear()
+    # A node that runs heuristics reports its quorum before its ring.
+    script.add(ago(200), "joined", 1).add(ago(200), "quorum", 1, quorate=members == BOTH)
+    script.add(ago(200), "changed", 1, members=members, configured=BOTH)
+    with closing(StoreFile(tmp_path / "dashboard.db", 100)) as file:
+        file.append(script.events)
+        file.record_snapshot([NODE_2_AWAY], known_until=None, now=NOW)
+        state = file.read_history("office").build_record(NOW).states[-1]
+
+        file.delete_expired(before=ago(90), now=NOW)
+
+        assert file.read_history("office").build_record(NOW).states[-1] == state
+
+
 async def test_crash_is_dated_by_the_last_sign_of_life(tmp_path, store):
     """The terminal has no round trips, so the arbitrator stores that time in an event."""
     events = EventScript(ago(9)).shut_down(ago(8), 2).events
