@@ -89,6 +89,7 @@ def test_command_is_withheld_if_it_could_cost_quorum(cluster, status, tmp_path):
 def test_installed_command_is_advised_without_https():
     (finding,) = run_doctor(AFTER_PVECM, HEALTHY_STATUS)
     assert finding.remedy[-1] == "thirdvote tune"
+    assert "enroll-https" in finding.remedy[0]
 
 
 def test_shortcut_of_status_hides_no_unfinished_setup():

@@ -38,6 +38,7 @@ from thirdvote.explain.steps import capitalize
 from thirdvote.types import NodeId
 
 GUESTS_TEXT = "its HA guests need 2 to 3 minutes to restart. Others stay down"
+NO_HTTPS_HINT = "turn on `enroll-https` first, or the nodes cannot report their setup"
 
 
 class Mark(Enum):
@@ -285,6 +286,8 @@ def advise_on_tuning(
     if ledger_state != "ok" or not _is_settled(condition):
         return "the command for this appears once all nodes are up and nothing else is left to do"
     instruction, command = describe_tuning(tune_command)
+    if tune_command is None:
+        instruction = f"{NO_HTTPS_HINT}. {capitalize(instruction)}"
     return f"{instruction} `{command}`"
 
 
