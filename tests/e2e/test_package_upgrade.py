@@ -177,8 +177,9 @@ def test_removed_daemon_stays_stopped(node, action):
 def test_own_daemon_is_not_displaced(lab, node):
     node.use_own_daemon()
     try:
-        # In this direction, systemd may apply Conflicts= only after a first start has failed.
-        node.shell(f"systemctl stop thirdvote-node; systemctl start {DAEMON}")
+        # While thirdvote-node is enabled, systemd may ignore its Conflicts=. See the unit file.
+        node.shell(f"systemctl disable --now thirdvote-node; systemctl start {DAEMON}")
+        node.run("systemctl", "enable", "thirdvote-node")
         # In the worst case, the switch comes while the hook is waiting.
         assert upgrade(node, after_stop="systemctl start thirdvote-node") == 0
 
