@@ -183,7 +183,7 @@ class Player:
                 self._run_for(int(FLAP_RESOLVE_DELAY_S))
             self._look()
             # Every story ends with a restart, which must not change the past.
-            self._end_arbitrator(is_clean=True)
+            self._disruptions.append(Disruption(Kind.STOP, ARBITRATOR, self._now, self._now + 1))
             self._run_for(FINAL_RESTART_S)
             self._look()
             self._end_arbitrator(is_clean=True)
@@ -299,7 +299,7 @@ class Player:
             self._shutdown_ends_at[node] = inf
             if not self._has(Kind.POWER_CUT, node) and not self._has(Kind.SHUTDOWN, node):
                 self._down_by[node] = None
-                faults.power_on(self._world, node)
+                self._boot(node)
         elif self._has(Kind.POWER_CUT, node):
             self._down_by[node] = self._down_by[node] or Kind.POWER_CUT
             faults.cut_power(self._world, node)
@@ -313,12 +313,23 @@ class Player:
             limits_s = PASTED_SHUTDOWN_S if node in self._tuned_nodes else PVECM_SHUTDOWN_S
             self._shutdown_ends_at[node] = self._now + self._random.randint(*limits_s)
             host.daemon.terminate()
-        elif self._has(Kind.STOP, node):
+        elif self._has(Kind.STOP, node) or self._has(Kind.DISABLE, node):
             host.daemon.terminate()
         elif self._has(Kind.TUNE, node):
             self._tune(node)
         elif host.daemon.stays_off:
             host.daemon.start()
+
+    def _boot(self, node):
+        faults.power_on(self._world, node)
+        if self._has(Kind.DISABLE, node):
+            self._world.nodes[node].daemon.lose_power()
+        # systemd starts a daemon that was only stopped.
+        self._disruptions = [
+            item
+            for item in self._disruptions
+            if (item.kind, item.host) != (Kind.STOP, node) or item.since > self._now
+        ]
 
     def _tune(self, node):
         host = self._world.nodes[node]

@@ -50,6 +50,8 @@ class Kind(StrEnum):
     SPLIT = "split"
     # A clean stop of corosync-qdevice on a node, or of thirdvote on the arbitrator.
     STOP = "stop"
+    # A stop of corosync-qdevice that even a reboot does not end.
+    DISABLE = "disable"
     STOP_DASHBOARD = "stop dashboard"
     # A stop of corosync-qdevice, after which the node has the settings of the pasted command.
     TUNE = "tune"
@@ -133,7 +135,7 @@ def _draw_events(random):
         "arbitrator unplugged": [(Kind.UNPLUG, ARBITRATOR, 0, any_s)],
         "dashboard restart": [(Kind.STOP_DASHBOARD, ARBITRATOR, 0, restart_s)],
         "daemon restart": [(Kind.STOP, node, 0, restart_s)],
-        "daemon stop": [(Kind.STOP, node, 0, any_s)],
+        "daemon stop": [(Kind.DISABLE, node, 0, any_s)],
         "quick reboot": [(Kind.SHUTDOWN, node, 0, random.randint(*QUICK_REBOOT_S))],
         "slow reboot": [(Kind.SHUTDOWN, node, 0, random.randint(*SLOW_REBOOT_S))],
         "arbitrator off": [(Kind.SHUTDOWN, ARBITRATOR, 0, random.randint(*ANY_NAS_REBOOT_S))],
