@@ -52,6 +52,7 @@ from thirdvote.explain.cluster_state import (
     JOIN_GRACE_S,
     OfflineState,
     classify_offline_cluster,
+    find_confirmed_shutdowns,
     find_planned_absences,
     find_shut_down_nodes,
     find_stopping_nodes,
@@ -361,7 +362,7 @@ def describe_failures(
         clauses.append("the nodes cannot reach each other")
 
     unsure = [node for node in lost if node in cluster.unsure]
-    shut_down = find_shut_down_nodes(cluster)
+    shut_down = find_confirmed_shutdowns(cluster)
     stopped = [node for node in lost if node in shut_down and node not in unsure]
     offline = [node for node in lost if node not in stopped and node not in unsure]
     if unsure:

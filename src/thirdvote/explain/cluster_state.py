@@ -174,6 +174,12 @@ def find_shut_down_nodes(cluster: Cluster) -> set[int]:
     return {node.node for node in cluster.unconnected if _is_in_power_cycle(node)}
 
 
+def find_confirmed_shutdowns(cluster: Cluster) -> set[int]:
+    """Return the shut down nodes, except those that may only have stopped their daemon."""
+    unwitnessed = {node.node for node in cluster.unconnected if node.unwitnessed}
+    return find_shut_down_nodes(cluster) - unwitnessed
+
+
 def find_planned_absences(cluster: Cluster) -> set[int]:
     """Return the nodes that may be off, and are shutting down, are off or are starting."""
     absent = find_shut_down_nodes(cluster)
@@ -248,6 +254,8 @@ class LastKnownNode:
     reachable_since: float = inf
     # Whether its daemon was stopped, and nothing shows that the node has failed since.
     stopped_cleanly: bool = False
+    # Whether no connected node was left in its ring, to report what became of it.
+    is_unwitnessed: bool = False
     # Whether a connected node had it in its ring at the last event, although it is disconnected.
     is_in_ring: bool = False
 
@@ -268,12 +276,15 @@ class LastKnownNode:
             reached_s=max(0.0, round(until - self.reachable_since, 3)),
             returned=has_returned,
             stopped_cleanly=self.stopped_cleanly,
+            unwitnessed=self.is_unwitnessed,
         )
 
     def set_in_ring(self, is_in_ring: bool, now: float) -> None:
         """Record whether a connected node has this disconnected node in its ring."""
         has_dropped_out = self.is_in_ring and not is_in_ring
         self.is_in_ring = is_in_ring
+        if is_in_ring:
+            self.is_unwitnessed = False
         # A node that ran without its daemon cannot tell us whether it was shut down or has failed.
         has_returned = self.ended_at < self.reachable_since
         if has_dropped_out and (has_returned or now - self.reachable_since >= MAX_SHUTDOWN_S):
@@ -316,12 +327,14 @@ class LastKnownCluster:
             node.stopped_cleanly = node.ending is DisconnectKind.STOPPED
             node.ended_at = self._last_seen_at
             node.reachable_since = node.ended_at if node_id in self._reachable_nodes() else inf
+            node.is_unwitnessed = node.reachable_since == inf
             was_last_node = not self._is_connected
             self.ending = node.ending if was_last_node else None
             self.left_at = event.at if was_last_node else inf
             if was_last_node:
                 # Judge the others now. The time until the next ring says nothing about them.
                 for other in self.nodes.values():
+                    other.is_unwitnessed |= other.is_in_ring
                     other.set_in_ring(False, now)
         else:
             members = frozenset[int](details.members)
@@ -376,6 +389,7 @@ class LastKnownCluster:
                 node.host = old_node.host
                 node.ending = old_node.ending
                 node.stopped_cleanly = old_node.stopped_cleanly
+                node.is_unwitnessed = old_node.is_unwitnessed
                 node.is_in_ring = node.is_in_ring or old_node.is_in_ring
                 node.ended_at = old_node.ended_at
                 node.reachable_since = min(node.reachable_since, old_node.reachable_since)

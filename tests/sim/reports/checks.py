@@ -169,7 +169,7 @@ def check_rows(recording):
 
 
 def check_durations(recording):
-    """The history says about how long quorum was missing, and how long a node was off."""
+    """The history says about how long quorum was missing, and how long a node was away."""
     blind_periods = find_periods(recording, is_blind)
     gaps = find_periods(recording, lambda truth: not truth.has_quorum)
     for at, text in _list_past_lines(recording):
@@ -177,7 +177,7 @@ def check_durations(recording):
             subject = "without quorum"
             # Quorum may have returned unseen, at any time in a period without a connected node.
             unseen = [span.start for span in blind_periods if abs(span.stop - at) < RECONNECT_S]
-            since = min([at, *unseen]) - RECONNECT_S
+            since = min([at - RECONNECT_S, *unseen])
             actual = [gap for gap in gaps if since < gap.stop < at + RECONNECT_S]
             # Quorum is not needed while all nodes are shut down, so the count may start after that.
             outages = find_periods(recording, is_outage)
@@ -186,11 +186,10 @@ def check_durations(recording):
                 claims.parse_duration(text), measure_longest_s(waits), text
             ):
                 continue
-        elif match := re.match(r"pve(\d) was off(, or had no daemon,)? for", text):
-            subject = "node off"
-            is_off = claims.has_no_daemon if match[2] else claims.is_shut_down
-            periods = find_periods(recording, about(int(match[1]), is_off))
-            actual = [span for span in periods if span.start - LAG_S < at < span.stop]
+        elif match := re.match(r"pve(\d) .* It was back after", text):
+            subject = "node away"
+            periods = find_periods(recording, about(int(match[1]), claims.is_unseen))
+            actual = [range(int(at), span.stop) for span in periods if at < span.stop][:1]
         else:
             continue
         actual_s = max(map(len, actual), default=0)

@@ -54,6 +54,12 @@ def is_disconnected(truth, node):
     return not node.is_connected
 
 
+def is_unseen(truth, node):
+    """Return whether no connected node can tell the arbitrator that this one is back."""
+    has_witness = truth.have_contact and any(other.is_connected for other in truth.nodes.values())
+    return not node.is_connected and (node.down_by is not None or not has_witness)
+
+
 def has_no_daemon(truth, node):
     return not node.has_daemon
 
@@ -106,6 +112,9 @@ PRESENT = {
     "N may be down": is_anything,
     "N keeps running": is_quorate,
     "N is waiting": is_waiting,
+    "N (has|have) no vote from the arbitrator": lambda truth, _: (
+        not all(is_healthy(truth, node) for node in truth.nodes.values())
+    ),
     "N is not connected( to the arbitrator)?": is_disconnected,
     "N is shutting down, or its daemon was stopped": has_no_daemon,
     "N is shutting down, starting or without a daemon": has_no_daemon,
@@ -148,9 +157,15 @@ PRESENT_REMARKS = (
     "the cluster(?= has no quorum)",
     "(?<=no quorum) for a moment",
     "^(The problem (has existed|lasted)) (since D|from D to D)(, with interruptions)?",
-    r"the vote waits until [\d:]+ for N, which may still report quorum",
+    r"(the vote waits|waiting) until [\d:]+ for N, which may still report quorum",
     r"(its daemon was stopped at|silent since|its connection ended at) [\d:]+",
+    r"its daemon gave up the connection at [\d:]+",
+    r"it is not connected, and may have lost contact with the other nodes just before [\d:]+",
     r"not heard since the arbitrator started at [\d:]+",
+    "it gets the vote as soon as the ledger has a record of it",
+    "Then it gets the vote: the other half is not connected",
+    # The simulator has no guests.
+    "a guest may be running on two nodes|check that no guest runs on two nodes",
     # These are about an earlier time, and `check_recollections` compares them with that.
     CRASH_PATTERN,
     WAS_RUNNING_PATTERN,
@@ -174,8 +189,8 @@ PRESENT_REMARKS = (
 
 # Lines of a history, which claim something about their time. Every line must match one.
 PAST = {
-    "N (was|were) (shut down(?!, or)|off for)": is_shut_down,
-    "N (was|were) (shut down, or (its|their) daemon|off, or had no daemon)": has_no_daemon,
+    "N (was|were) shut down(?!, or)": is_shut_down,
+    "N (was|were) shut down, or (its|their) daemon": has_no_daemon,
     "corosync-qdevice was stopped on N": has_no_daemon,
     "N could not reach the arbitrator": is_disconnected,
     "the arbitrator (was stopped|failed)": lambda truth, _: not truth.is_arbitrator_running,
@@ -217,7 +232,7 @@ OUTCOMES = {
 
 # The endings of the clauses above. Durations and "or later" have their own checks.
 PAST_REMARKS = (
-    "(for|after) (up to )?T",
+    "(for|(It was back )?after) (up to )?T",
     "at this time or later",
     "lost power or (its|their) network( connection)?",
     "or (its|their) (daemons? (was|were)|Corosync) stopped",

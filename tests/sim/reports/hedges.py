@@ -85,7 +85,7 @@ def _list_hedges(recording):
     for read_at, lines in recording.list_readings():
         for at, text in lines:
             length_s = claims.parse_duration(text)
-            period = (at - length_s, at) if "after" in text else (at, at + length_s)
+            period = (at - length_s, at) if "quorum after" in text else (at, at + length_s)
             if at < read_at - LAG_S:
                 texts.add((read_at, *period, text))
     for look in recording.looks:

@@ -93,7 +93,7 @@ async def take_look(arbitrator, dashboard):
     events = (await arbitrator.request({"command": "history"}))["events"]
     incident = await IncidentCache(dashboard.store).fetch(view)
     mqtt = json.loads(build_cluster_state(view, incident))
-    node_rows = build_node_rows(view, history.last_seen)
+    node_rows = build_node_rows(view, history.timeline.last_seen)
     convert = asyncio.get_running_loop().to_story_time
     return Look(
         at=round(time.monotonic()),

@@ -25,9 +25,12 @@ pytestmark = pytest.mark.slow
 # A story takes about a second of processor time.
 SEED_COUNT = 24
 
+# Stories with overlapping events, each of which needs a rule that the first seeds do not.
+HARD_SEEDS = (50057, 50183, 50275, 50303, 50452, 50506, 50522, 50720, 50866, 51104, 51277)
+
 # By seed or by name. The single events alternate between the two ways to connect a cluster.
 STORIES = {
-    **{seed: draw_story(seed) for seed in range(SEED_COUNT)},
+    **{seed: draw_story(seed) for seed in (*range(SEED_COUNT), *HARD_SEEDS)},
     **{
         event: draw_story(1, [event], is_pasted=index % 2 == 1, may_be_off=True)
         for index, event in enumerate(EVENTS)

@@ -160,7 +160,7 @@ async def test_failure_during_long_shutdown_ends_on_return(load):
     assert (row.title, row.is_ongoing) == ("Node 1 lost power or its network", False)
     assert history.days == (*[Health.GOOD] * 3, Health.BAD, *[Health.GOOD] * 3)
     assert [span.state for span in history.lanes[2]] == [LaneState.SHUT_DOWN]
-    assert history.last_seen == {2: (ago(20), "192.0.2.2")}
+    assert history.timeline.last_seen == {2: (ago(20), "192.0.2.2")}
     assert history.last_failover is None
 
 
@@ -324,7 +324,7 @@ async def test_failover_after_quiet_months_is_measured(load, store, is_state_kep
 
     assert [row.outcome for row in history.build_rows(9)] == ["Failover in 8 s"]
     assert len(history.timeline.incidents) == 1
-    assert history.known_since == pytest.approx(ago(149 if is_state_kept else 2), abs=10)
+    assert history.timeline.known_since == pytest.approx(ago(149 if is_state_kept else 2), abs=10)
 
 
 @pytest.mark.parametrize("members", [BOTH, (1,)], ids=["daemon never ran", "no quorum"])

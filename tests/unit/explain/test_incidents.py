@@ -113,6 +113,25 @@ def test_brief_reconnection_is_not_an_incident(offline_s, entry_count):
     assert sum(len(incident.timeline) for incident in incidents) == entry_count
 
 
+def test_silence_that_begins_before_the_other_node_connects_is_reported():
+    events = [
+        joined(0.0, 1),
+        ring(0.0, 1, BOTH),
+        joined(0.5, 2),
+        ring(0.5, 2, BOTH),
+        left(20.0, 1, silent_s=19.9),
+        joined(40.0, 1),
+        ring(40.0, 1, BOTH),
+    ]
+
+    [incident] = build_incidents(events, 600.0)
+
+    assert format_timeline(incident) == [
+        "pve1 lost its connection to the arbitrator",
+        "pve1 is back",
+    ]
+
+
 def test_incident_ends_if_quorum_is_reported_before_ring():
     """A node that runs heuristics reports its quorum before its new ring."""
     events = [

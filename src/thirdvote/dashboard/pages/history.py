@@ -95,7 +95,7 @@ class HistoryLoader:
     ) -> ClusterHistory:
         now = time.time()
         window = parse_window(query, datetime.fromtimestamp(now, UTC))
-        if timeline.known_since is not None:
+        if timeline.known_since < inf:
             window = window.trim(datetime.fromtimestamp(timeline.known_since, UTC))
         state = self._context.live_state
         known_until = inf if state.fresh_status else parse_timestamp(state.answered_at, now)
@@ -119,7 +119,7 @@ class HistoryLoader:
         now = time.time()
         is_fully_connected = _is_fully_connected(view)
         timeline = await asyncio.to_thread(build_timeline, stored, now, find_connect_times(view))
-        if timeline.known_since is None and is_fully_connected:
+        if timeline.known_since == inf and is_fully_connected:
             # A healthy cluster has no new events, and earlier releases deleted all its old ones.
             expired_at = now - self._context.settings.history_days * DAY_S
             known_since = max(expired_at, *find_connect_times(view).values())

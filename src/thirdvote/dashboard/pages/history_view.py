@@ -5,7 +5,7 @@ This module does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cached_property
@@ -31,7 +31,6 @@ from thirdvote.explain.history.incidents import (
     IncidentKind,
     TimelineEntry,
 )
-from thirdvote.explain.history.states import LastSeen
 from thirdvote.explain.history.texts import (
     IMMEDIATE_THRESHOLD_S,
     format_entry,
@@ -95,14 +94,6 @@ class ClusterHistory:
         return names_by_id(self.view.names)
 
     @property
-    def known_since(self) -> float | None:
-        return self.timeline.known_since
-
-    @property
-    def last_seen(self) -> Mapping[int, LastSeen]:
-        return self.timeline.last_seen
-
-    @property
     def last_incident_at(self) -> float | None:
         """When the latest incident ended, or began if it is ongoing. It may precede the window."""
         if not self.timeline.incidents:
@@ -139,7 +130,7 @@ class ClusterHistory:
     @property
     def is_recorded(self) -> bool:
         """Whether the records begin before the window ends."""
-        return self.known_since is not None and self.known_since < self._period.until
+        return self.timeline.known_since < self._period.until
 
     @property
     def longest_without_quorum(self) -> str:
@@ -168,7 +159,7 @@ class ClusterHistory:
             outages = (outage for incident in incidents for outage in incident.outages)
             has_outage = any(day.overlaps(outage.at, outage.until) for outage in outages)
             return Health.BAD if has_outage else Health.ODD
-        if self.known_since is None or not self.known_since < day.until <= self.known_until:
+        if not self.timeline.known_since < day.until <= self.known_until:
             return None
         is_unknown = any(day.overlaps(*period) for period in self._unknown_periods)
         return None if is_unknown else Health.GOOD
@@ -202,7 +193,7 @@ class ClusterHistory:
         """Return a lane's spans, corrected by the current state, because events may be missing."""
         lane = self.timeline.lanes.get(node, Lane()).copy()
         if connected_since is not None:
-            lane.recolour(connected_since, inf, {LaneState.UNKNOWN: LaneState.ONLINE})
+            lane.fill(connected_since, inf, LaneState.ONLINE, only=LaneState.UNKNOWN)
         elif lane.states[-1] in (LaneState.ONLINE, LaneState.NO_QUORUM):
             lane.states[-1] = LaneState.UNKNOWN
         lane.fill(self.known_until, inf, LaneState.UNKNOWN)
@@ -258,11 +249,9 @@ class ClusterHistory:
         return f"{count} of {self.format_nodes(nodes)}"
 
     def describe_shutdown(self, shutdown: TimelineEntry) -> str:
-        if shutdown.until == inf:
-            return f"{self._capitalize(format_entry(shutdown, self.names))}."
-        node = self._capitalize(self.format_nodes(shutdown.nodes))
-        state = "off" if shutdown.kind is IncidentKind.SHUT_DOWN else "off, or had no daemon,"
-        return f"{node} was {state} for {format_length(shutdown)}."
+        # How long it was off is unknown, because it may have started without a network.
+        ending = "" if shutdown.until == inf else f" It was back after {format_length(shutdown)}."
+        return f"{self._capitalize(format_entry(shutdown, self.names))}.{ending}"
 
     def format_nodes(self, nodes: Sequence[int]) -> str:
         return join_words(format_node(node, self.names) for node in nodes)

@@ -10,7 +10,7 @@ from thirdvote.core.model.node_names import names_by_id
 from thirdvote.dashboard.pages.banner import State, is_taking_over, rate_cluster
 from thirdvote.explain.causes import CAUSE_SUMMARIES
 from thirdvote.explain.cluster_health import is_off_as_planned, list_nodes_by_id
-from thirdvote.explain.cluster_state import rank_causes_in_cluster
+from thirdvote.explain.cluster_state import find_confirmed_shutdowns, rank_causes_in_cluster
 from thirdvote.explain.history.states import LastSeen
 from thirdvote.explain.may_be_off import describe_consequences
 from thirdvote.explain.pmxcfs_divergence import is_proxmox
@@ -66,7 +66,8 @@ def _rate_node(view: ClusterView, node_id: int, node: Node | None) -> tuple[Stat
     is_lost = view.cluster is None or node_id in view.condition.lost
     if is_off_as_planned(view, node_id):
         # Only another node can confirm that this one is off.
-        return State.OFF, "Off" if is_lost and view.cluster is not None else "Daemon stopped"
+        confirmed = () if view.cluster is None else find_confirmed_shutdowns(view.cluster)
+        return State.OFF, "Off" if is_lost and node_id in confirmed else "Daemon stopped"
     if is_lost:
         # Without a connected node, nobody can tell the arbitrator that a node is offline.
         activity = "Not connected" if view.cluster is None else "Offline"

@@ -87,14 +87,14 @@ class Lane:
         self.times.append(max(at, self.times[-1]))
         self.states.append(state)
 
-    def fill(self, since: float, until: float, state: LaneState) -> None:
-        self.recolour(since, until, dict.fromkeys(LaneState, state))
-
-    def recolour(self, since: float, until: float, changes: Mapping[LaneState, LaneState]) -> None:
-        """Replace the states that are keys of `changes` during a period."""
+    def fill(
+        self, since: float, until: float, state: LaneState, only: LaneState | None = None
+    ) -> None:
+        """Set the state during a period, or in those parts of it whose state is `only`."""
         if since < until:
             for index in range(self._split(since), self._split(until)):
-                self.states[index] = changes.get(self.states[index], self.states[index])
+                if only in (None, self.states[index]):
+                    self.states[index] = state
 
     def _split(self, at: float) -> int:
         """Return the index of the state that begins at a time, inserting one if necessary."""
@@ -121,8 +121,8 @@ class Lane:
 class Timeline:
     """All that is known about a cluster's past. Sequences are sorted oldest first."""
 
-    # The time of the cluster's oldest event, or None if it has none.
-    known_since: float | None
+    # The time of the cluster's oldest event, or `inf` if it has none.
+    known_since: float
     incidents: Sequence[Incident]
     shutdowns: Sequence[TimelineEntry]
     gaps: Sequence[HistoryGap]
@@ -137,7 +137,7 @@ def build_timeline(
     record = stored.build_record(now, connected_now)
     entries = list_entries(record)
     lanes = _draw_lanes(record)
-    known_since = min((lane.times[1] for lane in lanes.values() if lane.times[1:]), default=None)
+    known_since = min((lane.times[1] for lane in lanes.values() if lane.times[1:]), default=inf)
     for lane in lanes.values():
         for gap in stored.gaps:
             lane.fill(gap.since, gap.until, LaneState.UNKNOWN)

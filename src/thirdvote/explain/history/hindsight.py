@@ -23,6 +23,7 @@ from thirdvote.explain.cluster_state import MAX_DAEMON_START_S, MAX_SHUTDOWN_S, 
 from thirdvote.explain.history.states import (
     IN_RING,
     MIN_REPORTED_OUTAGE_S,
+    NOT_ABSENT,
     PLANNED,
     SETTLE_TIME_S,
     Arbitrator,
@@ -65,7 +66,7 @@ def correct(states: Sequence[State], now: float) -> None:
     """Correct the states in place. The first one must have a witness."""
     periods = find_runs(states, lambda state: bool(state.reports))
     for blind, seen in zip_longest(periods[1::2], periods[2::2]):
-        _judge_blind_period(blind, [] if seen is None else seen.states, now)
+        _judge_blind_period(blind, seen, now)
 
     for node, runs in find_node_runs(states).items():
         settled: NodeState = Presence.UNKNOWN
@@ -84,8 +85,9 @@ def correct(states: Sequence[State], now: float) -> None:
                 state.split = frozenset()
 
 
-def _judge_blind_period(blind: Run[bool], seen_again: Sequence[State], now: float) -> None:
-    """Fill in a blind period. `seen_again` are the states from its end to the next such period."""
+def _judge_blind_period(blind: Run[bool], seen: Run[bool] | None, now: float) -> None:
+    """Fill in a blind period. `seen` lasts from its end to the next such period."""
+    seen_again = [] if seen is None else seen.states
     before = blind.before
     after = blind.after
     assert before is not None
@@ -97,40 +99,51 @@ def _judge_blind_period(blind: Run[bool], seen_again: Sequence[State], now: floa
         if report.ring_id and (report.members, report.ring_id) in old_rings
         for node in report.members
     )
-    _correct_nodes(blind, survivors, _find_daemonless(seen_again, now), now)
+    stopped = {node for node in before.reachable if blind.states[0].nodes.get(node) is Presence.OFF}
+    daemonless = {node for node in stopped if _has_kept_running(node, blind, seen, now)}
+    _correct_nodes(blind, survivors, daemonless, now)
 
     quorum = _judge_quorum(blind, seen_again, has_same_ring=bool(survivors))
     has_new_ring = bool(new_reports) and not survivors and all(ring_id for _, ring_id in old_rings)
+    were_all_absent = any(NOT_ABSENT.isdisjoint(state.nodes.values()) for state in blind.states)
     for state in blind.states:
         state.quorum = quorum
-        state.has_new_ring_after = has_new_ring
+        state.is_in_doubt = quorum is Quorum.UNKNOWN and (has_new_ring or were_all_absent)
         if quorum is Quorum.YES:
             state.quorate = survivors
 
     if after is not None:
+        # Nodes that return together connect one after the other.
+        rings = (state.reachable for state in seen_again if state.at < after.at + MAX_RECONNECT_S)
+        has_unseen_ring = after.sequence >= before.sequence + TWO_RINGS
+        started = frozenset(before.nodes if has_unseen_ring else stopped.union(*rings))
         for state in _find_unobserved_states(blind, before):
-            started = frozenset(state.nodes) if _has_unseen_ring(before, after) else after.reachable
             state.maybe_back = started - survivors
 
 
-def _has_unseen_ring(before: State, after: State) -> bool:
-    last_seen = max(report.sequence for report in before.reports.values())
-    return any(report.sequence >= last_seen + TWO_RINGS for report in after.reports.values())
-
-
-def _find_daemonless(seen_again: Sequence[State], now: float) -> frozenset[int]:
-    """Return the nodes that run after a blind period, but do not connect as they would at boot."""
-    due_at = seen_again[0].at + MAX_DAEMON_START_S if seen_again else now
-    if now <= due_at:
-        return frozenset()
-    witnesses = (state.reports for state in seen_again if state.at < due_at)
-    return seen_again[0].reachable.difference(*witnesses)
+def _has_kept_running(node: int, blind: Run[bool], seen: Run[bool] | None, now: float) -> bool:
+    """Return whether the states after a blind period show that a node was not shut down in it."""
+    later = [] if seen is None else seen.states
+    rejoined = next((state for state in later if node in state.reachable), None)
+    if blind.before is None or seen is None or rejoined is None:
+        return False
+    in_ring = find_runs(later, lambda state: state.nodes.get(node) in IN_RING)
+    first_wait = next((run for run in in_ring if run.value and run.states[0] is rejoined), None)
+    if first_wait and first_wait.length_s(min(seen.until, now)) > MAX_DAEMON_START_S:
+        return True
+    # A node that boots forms a ring of its own before it joins others.
+    rings = (report for report in rejoined.reports.values() if {node} < report.members)
+    has_joined_directly = any(
+        0 < ring.sequence - blind.before.sequence < TWO_RINGS for ring in rings
+    )
+    return has_joined_directly and blind.length_s(now) > USUAL_SHUTDOWN_S
 
 
 def _correct_nodes(
-    blind: Run[bool], survivors: frozenset[int], daemonless: frozenset[int], now: float
+    blind: Run[bool], survivors: frozenset[int], daemonless: set[int], now: float
 ) -> None:
     grace_s = RECONNECT_GRACE_S if blind.after is None else MAX_RECONNECT_AFTER_START_S
+    away = [node for node, value in blind.states[0].nodes.items() if value is Presence.AWAY]
     for run in find_runs(blind.states, lambda state: state.arbitrator):
         length_s = run.length_s(min(blind.until, now))
         is_overdue = run.value is Arbitrator.RUNNING and length_s >= grace_s
@@ -139,7 +152,8 @@ def _correct_nodes(
                 if value is Presence.UNKNOWN and is_overdue:
                     state.nodes[node] = Presence.AWAY
                 elif node in survivors:
-                    state.nodes[node] = _STATES_OF_SURVIVORS.get(value, value)
+                    revised = _STATES_OF_SURVIVORS.get(value, value)
+                    state.nodes[node] = OutageCause.CUT_OFF if away == [node] else revised
                 elif value is Presence.OFF and node in daemonless:
                     state.nodes[node] = OutageCause.NO_DAEMON
 
@@ -163,8 +177,8 @@ def _is_certain(blind: Run[bool]) -> bool:
     assert blind.after is not None
     arbitrator = blind.states[0].arbitrator
     # The owner of a node that was already waiting may have given up, and shut it down.
-    may_have_stopped = not blind.before.quorate and arbitrator is not Arbitrator.RUNNING
-    may_have_met = _has_unseen_ring(blind.before, blind.after)
+    may_have_stopped = blind.before.is_waiting and arbitrator is not Arbitrator.RUNNING
+    may_have_met = blind.after.sequence >= blind.before.sequence + TWO_RINGS
     return arbitrator is not Arbitrator.CRASHED and not may_have_stopped and not may_have_met
 
 
@@ -205,16 +219,14 @@ def _settle(
     next_value = None if following is None else following.value
     length_s = run.length_s(now)
     if length_s < _get_tolerance_s(run, next_value, was_connected=was_connected):
-        return previous
+        has_started = previous is OutageCause.SHUT_DOWN and next_value is Presence.CONNECTED
+        return Presence.CONNECTED if has_started else previous
     if value is Presence.STOPPING:
         if next_value in PLANNED and next_value is not None and length_s < USUAL_SHUTDOWN_S:
-            return next_value
+            # A witness that stayed for a while has shown that only the daemon was stopped so far.
+            return value if next_value is Presence.OFF and length_s > SETTLE_TIME_S else next_value
         may_be_slow = next_value in (None, OutageCause.SHUT_DOWN) and length_s < MAX_SHUTDOWN_S
         return value if may_be_slow else OutageCause.NO_DAEMON
-    was_alone = was_connected and run.before is not None and len(run.before.split) == 2
-    if value is OutageCause.SHUT_DOWN and was_alone:
-        # The other side of a split cannot tell whether the node has followed its daemon.
-        return Presence.OFF
 
     # The first node to return does not report a new loss of those that left with it.
     is_gone = isinstance(value, OutageCause) and value not in IN_RING
@@ -229,8 +241,10 @@ def _get_tolerance_s(
     """Return how long a run has to last to be more than a step between two other states."""
     connects_next = next_value is Presence.CONNECTED
     if run.value in IN_RING and not was_connected:
-        # The node is starting, or is reconnecting after a restart of the arbitrator.
-        return MAX_DAEMON_START_S
+        # The node is starting, or is reconnecting after a restart of the arbitrator. After an
+        # outage, it is missed sooner, so that the incident does not seem to be over.
+        is_overdue = next_value is None and run.before is not None and run.before.may_lack_quorum
+        return SETTLE_TIME_S if is_overdue else MAX_DAEMON_START_S
     if run.value is Presence.STOPPING and connects_next:
         has_quorum = all(state.quorum is Quorum.YES for state in run.states)
         return MAX_DAEMON_RESTART_S if has_quorum else MIN_REPORTED_OUTAGE_S

@@ -26,7 +26,6 @@ from thirdvote.explain.history.states import (
     Quorum,
     Record,
     Run,
-    State,
     find_node_runs,
     find_runs,
 )
@@ -178,9 +177,9 @@ def list_entries(record: Record) -> list[TimelineEntry]:
     entries = [*_describe_kept_quorum(record), *_describe_nodes(record), *_describe_splits(record)]
     for at, action, node in record.interventions:
         entries.append(TimelineEntry(at, _KINDS_BY_ACTION[action], (node,), until=at))
-    for run in find_runs(record.states, _may_lack_quorum):
+    for run in find_runs(record.states, lambda state: state.may_lack_quorum):
         if run.value:
-            entries += _describe_quorum_loss(run, record.now)
+            entries += _describe_quorum_loss(run, record)
     # The sort is stable, so a cause stays ahead of its consequence.
     return sorted(entries, key=lambda entry: entry.at)
 
@@ -201,12 +200,10 @@ def to_clock_times(record: Record, entry: TimelineEntry) -> TimelineEntry:
 
 def _describe_nodes(record: Record) -> Iterator[TimelineEntry]:
     for node, runs in find_node_runs(record.states).items():
-        was_absent = False
-        for run in runs:
-            if run.value is Presence.CONNECTED and was_absent:
+        for previous, run in zip([None, *runs], runs, strict=False):
+            if run.value is Presence.CONNECTED and previous and previous.value not in NOT_ABSENT:
                 yield TimelineEntry(run.since, IncidentKind.BACK, (node,))
-            was_absent = run.value not in NOT_ABSENT
-            if was_absent:
+            elif run.value not in NOT_ABSENT:
                 kind = IncidentKind[run.value.name]
                 seconds = run.length_s(record.now)
                 is_exact = not any(node in state.maybe_back for state in run.states)
@@ -232,28 +229,23 @@ def _describe_kept_quorum(record: Record) -> Iterator[TimelineEntry]:
             yield TimelineEntry(following.at, IncidentKind.QUORATE, tuple(sorted(state.quorate)))
 
 
-def _may_lack_quorum(state: State) -> bool:
-    if state.quorum is Quorum.UNKNOWN:
-        # The arbitrator's own absence alone is no reason to doubt it.
-        are_all_absent = bool(state.nodes) and NOT_ABSENT.isdisjoint(state.nodes.values())
-        return state.has_new_ring_after or are_all_absent
-    return state.quorum in (Quorum.NO, Quorum.PARTLY)
-
-
-def _describe_quorum_loss(run: Run[bool], now: float) -> Iterator[TimelineEntry]:
+def _describe_quorum_loss(run: Run[bool], record: Record) -> Iterator[TimelineEntry]:
     first = run.states[0]
-    seconds = run.length_s(now)
+    seconds = run.length_s(record.now)
     is_exact = all(state.quorum is Quorum.NO for state in run.states)
     was_seen = all(state.reports for state in run.states)
     had_quorum = frozenset() if run.before is None else run.before.quorate
 
     kind = IncidentKind.NO_QUORUM
-    limit_s = SETTLE_TIME_S if was_seen else MIN_REPORTED_OUTAGE_S
+    is_refused = run.after is None and run.states[-1].is_waiting
+    limit_s = SETTLE_TIME_S if was_seen and not is_refused else MIN_REPORTED_OUTAGE_S
     if first.quorum is Quorum.UNKNOWN:
         kind = IncidentKind.QUORUM_UNKNOWN
     elif not had_quorum:
         kind = IncidentKind.WAITING
-        limit_s = MIN_REPORTED_OUTAGE_S if run.after is None else MAX_WAIT_AFTER_START_S
+        needed_help = any(run.since <= at <= run.until for at, _, _ in record.interventions)
+        ended_by_itself = run.after is not None and not needed_help
+        limit_s = MAX_WAIT_AFTER_START_S if ended_by_itself else MIN_REPORTED_OUTAGE_S
 
     is_reported = seconds >= limit_s
     if is_reported:

@@ -369,8 +369,8 @@ class _Replay:
         node = self._cluster.nodes[node_id].to_known_node(node_id, self._at)
         is_stopping = node.stopped_cleanly and not was_running(node)
         if self._reports:
-            if node.reached and is_stopping:
-                return Presence.STOPPING
+            if is_stopping and (node.reached or node.unwitnessed):
+                return Presence.STOPPING if node.reached else Presence.OFF
             return rank_node_causes(node, is_reachable=node.reached)[0]
 
         last_state = self._states[-1]

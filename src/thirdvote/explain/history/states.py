@@ -111,13 +111,26 @@ class State:
     split: frozenset[int] = frozenset()
     # While blind: the absent nodes that may be back already.
     maybe_back: frozenset[int] = frozenset()
-    # While blind: whether the nodes turned out not to have simply kept running.
-    has_new_ring_after: bool = False
+    # While blind: whether anything but the arbitrator's own absence casts doubt on quorum.
+    is_in_doubt: bool = False
 
     @property
     def reachable(self) -> frozenset[int]:
         """The nodes in the ring of any witness."""
         return frozenset[int]().union(*(report.members for report in self.reports.values()))
+
+    @property
+    def sequence(self) -> int:
+        return max(report.sequence for report in self.reports.values())
+
+    @property
+    def may_lack_quorum(self) -> bool:
+        return self.is_in_doubt or self.quorum in (Quorum.NO, Quorum.PARTLY)
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether every witness says that it has no quorum, which none does in a failover."""
+        return all(report.is_quorate is False for report in self.reports.values())
 
     @property
     def needs_vote(self) -> bool:
