@@ -22,6 +22,7 @@ from thirdvote.extras.mqtt.messages import build_cluster_state
 from thirdvote.extras.mqtt.publisher import IncidentCache
 
 TIMELINE_LINE_RE = re.compile(r"(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d) \S+: (.*)")
+PAST_TITLE_RE = re.compile(r" (had no quorum|(was|were) offline) for ")
 
 # Pairs of a time in the story and a sentence.
 Lines = list[tuple[float, str]]
@@ -37,6 +38,8 @@ class Message:
     is_urgent: bool
     is_emergency: bool
     is_good_news: bool
+    # Whether it reports a failure or an outage that had already ended.
+    is_about_past: bool
     title: str
     # The lines ahead of the advice and the timeline.
     summary: list[str]
@@ -76,6 +79,7 @@ def read_message(item):
         is_urgent=item.is_urgent,
         is_emergency=item.is_emergency,
         is_good_news=item.is_well,
+        is_about_past=bool(PAST_TITLE_RE.search(item.title)),
         title=item.title,
         summary=list(summary),
         timeline=_to_story_time(
