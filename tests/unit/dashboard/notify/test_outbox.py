@@ -157,6 +157,38 @@ def test_full_queue_keeps_emergencies(outbox, monkeypatch):
     assert [message.time for message in outbox.get_due_messages(UNFILTERED, 9.0)] == [0.0, 3.0, 4.0]
 
 
+def test_withdrawn_item_is_sent_to_nobody(outbox):
+    enqueue(outbox, EMERGENCY, make_item("branch"), at=1.0)
+    assert not outbox.withdraw("office", 2.0, TARGETS)
+    assert outbox.withdraw("office", 1.0, TARGETS)
+
+    (message,) = outbox.get_due_messages(UNFILTERED, now=1.0)
+    assert message.items == (make_item("branch"),)
+    assert outbox.get_state(URGENT).waiting == 0
+
+    assert outbox.withdraw("branch", 1.0, TARGETS)
+    assert outbox.next_attempt_at() is None
+
+
+def test_item_that_one_target_has_is_not_withdrawn(outbox):
+    enqueue(outbox, EMERGENCY, at=1.0)
+    list(deliver(outbox, TARGETS, "", lambda url, message: None, only_key=URGENT.key))
+    assert not outbox.withdraw("office", 1.0, TARGETS)
+    assert outbox.get_state(UNFILTERED).waiting == 1
+
+
+def test_item_is_not_withdrawn_while_it_is_sent(outbox):
+    enqueue(outbox, make_item(), at=1.0)
+    results = []
+    deliver_all(outbox, lambda *_: results.append(outbox.withdraw("office", 1.0, TARGETS)))
+    assert results == [False]
+
+
+def test_warning_about_guests_is_not_withdrawn(outbox):
+    enqueue(outbox, replace(EMERGENCY, has_warning=True), at=1.0)
+    assert not outbox.withdraw("office", 1.0, TARGETS)
+
+
 def deliver_items(outbox, *items):
     """Queue a message for each item, and return the titles in the order of their delivery."""
     sent = []
