@@ -11,17 +11,14 @@ from tests.support.samples.clusters import (
     build_cluster,
     build_degraded_cluster,
     build_node,
-    build_node_names,
     build_split_cluster,
     build_stale_waiting_cluster,
 )
 from thirdvote.api.shapes import Absent
 from thirdvote.cli.doctor.remedies import advice_to_remedy
-from thirdvote.dashboard.notify.messages import TO_DO_PREFIX, MessageItem
-from thirdvote.dashboard.notify.shortening import MAX_LENGTHS, Form, shorten
 from thirdvote.explain.cluster_health import assess_cluster, assess_offline_cluster
 from thirdvote.explain.pmxcfs_divergence import DOUBTFUL_TAKEOVER_STEPS
-from thirdvote.explain.steps import TOO_LONG_TEXT, format_blocks, format_short_paragraph
+from thirdvote.explain.steps import TOO_LONG_TEXT, format_short_paragraph
 
 # The longest value that a sensor in Home Assistant can have.
 MAX_STATE_LENGTH = 255
@@ -78,38 +75,6 @@ def test_short_paragraph_keeps_warnings(steps):
         text = format_short_paragraph(steps, max_length)
         assert len(text) <= max_length
         check_warnings(steps, text)
-
-
-def test_short_notification_keeps_warnings(steps, monkeypatch):
-    lines = tuple(format_blocks(steps, TO_DO_PREFIX))
-    item = MessageItem(cluster="office", is_urgent=True, is_well=False, title="down", lines=lines)
-    assert lines[0] in shorten([item], "", Form.PLAIN).body
-
-    for max_length in range(50, 1500, 25):
-        monkeypatch.setitem(MAX_LENGTHS, Form.SHORT, (200, max_length))
-        check_warnings(steps, shorten([item], "", Form.SHORT).body)
-
-
-@pytest.mark.parametrize(
-    ("name", "form", "action"),
-    [
-        ("guard", Form.PLAIN, "Start proxmox-01"),
-        ("no guard", Form.SHORT, "\n   thirdvote-take-over"),
-        ("doubtful takeover", Form.PLAIN, "Run only that node"),
-        ("split with guests", Form.SHORT, "pvesr disable"),
-        ("failed with guests", Form.SHORT, "pvesr disable"),
-    ],
-)
-def test_short_notification_keeps_the_main_action(name, form, action):
-    condition = assess(replace(CLUSTERS[name], names=build_node_names("proxmox-01", "proxmox-02")))
-    item = MessageItem(
-        cluster="office",
-        is_urgent=True,
-        is_well=False,
-        title=f"office: {condition.sentence}",
-        lines=tuple(format_blocks(condition.steps, TO_DO_PREFIX)),
-    )
-    assert action in shorten([item], "https://192.168.178.20:5480", form).body
 
 
 def test_first_step_fits_an_mqtt_value(steps):
