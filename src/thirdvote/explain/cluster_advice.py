@@ -30,10 +30,12 @@ from thirdvote.types import Algorithm, NodeId
 # For a cluster that has grown. The new node has no certificate, and does not need one.
 REMOVE_DEVICE_STEP = Step(
     title="remove the quorum device",
+    caution="do this only while all nodes are up",
     text="the cluster does not need an arbitrator. While this arbitrator is down, the cluster "
     "survives the loss of one node fewer than without an arbitrator. Open enrolment, add ` remove` "
     "to the end of the printed command, and paste it on a node",
     command="thirdvote enroll open",
+    action=StepAction.OPEN_ENROLMENT,
 )
 
 # For a device with so many votes that all nodes together have no quorum without it.
@@ -46,10 +48,12 @@ REDUCE_VOTES_STEPS = (
 )
 
 REPAIR_LEDGER_STEP = Step(
-    title="ask the arbitrator how to repair its ledger", command="thirdvote status"
+    title="find out how to repair the arbitrator's ledger",
+    command="thirdvote status",
+    action=StepAction.SHOW_PROBLEMS,
 )
 
-SELF_RECOVERY_STEP = Step(title="wait", text="the cluster recovers by itself")
+SELF_RECOVERY_STEP = Step(title="wait until the cluster recovers by itself")
 
 # For a node that was connected a moment ago, or has just started.
 RETRY_STEP = Step(title="wait a few seconds, then check again", text="nodes connect by themselves")
@@ -176,10 +180,12 @@ def _advise_on_proxmox_split(cluster: Cluster, problems: Sequence[ClusterProblem
     others = {node.node for node in cluster.nodes if not node.has_vote}
     if not voting or not others or cluster.ha_guests == "none":
         return ()
+    cut_off = others.union(_find_lost_nodes(problems))
     return node_advice.advise_on_proxmox_split(
         quorate=_format_nodes(cluster, voting),
-        cut_off=_format_nodes(cluster, others.union(_find_lost_nodes(problems))),
+        cut_off=_format_nodes(cluster, cut_off),
         survivor=_format_nodes(cluster, [min(voting)]),
+        is_plural=len(cut_off) > 1,
     )
 
 
@@ -194,6 +200,7 @@ def _advise_on_proxmox_failover(cluster: Cluster, problems: Sequence[ClusterProb
         cause=causes[failed[0]] if len(failed) == 1 else OutageCause.LOST,
         failed=_format_nodes(cluster, failed),
         survivor=pmxcfs_divergence.format_surviving_node(cluster, lost),
+        is_plural=len(failed) > 1,
     )
 
 
@@ -226,12 +233,12 @@ def _advise_on_problem(problem: ClusterProblem, cluster: Cluster) -> Steps:
             )
             return (start_daemon,)
 
-    causes = rank_causes_in_cluster(cluster, node_id, is_reachable=is_reachable)
+    cause = rank_causes_in_cluster(cluster, node_id, is_reachable=is_reachable)[0]
     if is_reachable:
-        return node_advice.advise_on_running_node(causes, node_name)
-    if causes[0] is OutageCause.SHUT_DOWN and cluster.ha_guests != "none":
+        return node_advice.advise_on_running_node(cause, node_name)
+    if cause is OutageCause.SHUT_DOWN and cluster.ha_guests != "none":
         return node_advice.advise_on_stopped_proxmox_node(node_name)
-    return node_advice.advise_on_unreachable_node(causes[0], node_name)
+    return node_advice.advise_on_unreachable_node(cause, node_name)
 
 
 def _find_lost_nodes(problems: Sequence[ClusterProblem]) -> list[NodeId]:

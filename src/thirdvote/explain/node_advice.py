@@ -6,14 +6,13 @@ still be running, and the steps have to be safe in that case too.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import replace
 
 from thirdvote.api.shapes import Refused, Step
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.explain import manual
 from thirdvote.explain.cluster_state import OutageCause
-from thirdvote.explain.steps import Steps
+from thirdvote.explain.steps import StepAction, Steps
 
 RESTART_DAEMON_COMMAND = "systemctl restart corosync-qdevice"
 
@@ -23,15 +22,15 @@ REPAIR_NETWORK_STEP = Step(title="repair the network between the nodes", manual=
 def advise_on_missing_vote(cluster: str) -> Steps:
     """Return the advice for nodes that get no vote, if there is none that is more specific."""
     command = format_command("thirdvote", "clusters", cluster)
-    return (Step(title="find out why the vote is missing", command=command),)
+    title = "find out why the vote is missing"
+    return (Step(title=title, command=command, action=StepAction.SHOW_VOTES),)
 
 
-def fallback_step(cluster: str, last: str, others: str) -> Step:
+def fallback_step(last: str, others: str) -> Step:
     """Return the step for an offline cluster whose `last` running nodes cannot start."""
     return Step(
         title=f"only if {last} cannot start, start {others} instead",
-        text="the arbitrator then shows the next step",
-        command=format_command("thirdvote", "clusters", cluster),
+        text="then check here for the next step",
     )
 
 
@@ -58,14 +57,24 @@ def advise_on_stopped_proxmox_node(node: str) -> Steps:
     return replace(start, caution=caution, manual=manual.FROZEN_GUESTS), check_corosync
 
 
-def advise_on_failover(cause: OutageCause, failed: str, survivor: str) -> Steps:
+def advise_on_failover(cause: OutageCause, failed: str, survivor: str, *, is_plural: bool) -> Steps:
     """Return the steps for failed Proxmox VE nodes, while `survivor` has quorum."""
     caution = (
         f"if you use ZFS replication, do not let {failed} rejoin yet, or newer data there can be "
-        "overwritten. If a node is off, unplug its power cable"
+        "overwritten"
     )
+    # A node that has only lost its network may still be running guests.
+    if is_plural:
+        unplug = f"unplug the power cables of {failed}, unless they are still running"
+    else:
+        unplug = f"unplug {failed}'s power cable, unless the node is still running"
     return (
-        replace(_first_check_step(cause, failed), caution=caution, manual=manual.FAILED_NODE),
+        replace(
+            _first_check_step(cause, failed),
+            caution=caution,
+            text=f"to prevent that, {unplug}",
+            manual=manual.FAILED_NODE,
+        ),
         *_advise_on_guests(failed, survivor),
         replace(
             _corosync_step(cause, failed),
@@ -75,12 +84,17 @@ def advise_on_failover(cause: OutageCause, failed: str, survivor: str) -> Steps:
     )
 
 
-def advise_on_proxmox_split(quorate: str, cut_off: str, survivor: str) -> Steps:
-    """Return the steps for a split Proxmox VE cluster. `survivor` is one of the `quorate` nodes."""
+def advise_on_proxmox_split(quorate: str, cut_off: str, survivor: str, *, is_plural: bool) -> Steps:
+    """Return the steps for a split Proxmox VE cluster.
+
+    `survivor` is one of the `quorate` nodes, and `is_plural` says whether several are `cut_off`.
+    """
+    itself = "themselves" if is_plural else "itself"
     check_network = Step(
         title="check the network between the nodes",
-        caution=f"do not restart {quorate}: {cut_off} cannot take over automatically. If you use "
-        f"ZFS replication, repair nothing yet, or newer data on {cut_off} can be overwritten",
+        caution=f"do not restart {quorate}. With HA guests, {cut_off} will restart {itself}. With "
+        "ZFS replication, repair nothing yet, or newer data there can be overwritten",
+        text=f"without {quorate}, {cut_off} cannot take over automatically",
         host=survivor,
         command="corosync-cfgtool -s",
         manual=manual.SPLIT,
@@ -139,19 +153,25 @@ def _corosync_step(cause: OutageCause, node: str) -> Step:
     return Step(title=f"if {node} is running, check Corosync", host=node, command=command)
 
 
-def advise_on_running_node(causes: Sequence[OutageCause], node: str) -> Steps:
-    """Return a step for each reason why a running node may not be connected, likeliest first."""
+def advise_on_running_node(cause: OutageCause, node: str) -> Steps:
+    """Return the steps for a running node that is not connected, by the most likely cause."""
+    check_network = network_step(node)
     check_daemon = Step(
         title=f"check the quorum device on {node}",
         host=node,
         command="corosync-qdevice-tool -s",
         manual=manual.MISSING_VOTE,
     )
-    fixes = [_connection_step(cause, node) for cause in causes]
-    if causes[0] is OutageCause.CUT_OFF:
-        # The connection broke while the node kept running, so start with the network.
-        return network_step(node), check_daemon, *fixes[1:]
-    return check_daemon, *fixes
+    if cause is OutageCause.CUT_OFF:
+        return check_network, replace(check_daemon, text="the manual explains each result")
+    restart_daemon = Step(
+        title="if the daemon does not answer, restart it",
+        text="this also starts Corosync",
+        host=node,
+        command=RESTART_DAEMON_COMMAND,
+    )
+    title = f"if the state is not `Connected`, {check_network.title}"
+    return check_daemon, restart_daemon, replace(check_network, title=title)
 
 
 def network_step(nodes: str) -> Step:
@@ -162,30 +182,3 @@ def network_step(nodes: str) -> Step:
         text="check cables, switches, any VPN or Internet connection, and whether the "
         "arbitrator's port is open",
     )
-
-
-def _connection_step(cause: OutageCause, node: str) -> Step:
-    """Return how to recognise a cause in the output of `corosync-qdevice-tool -s`, and fix it."""
-    match cause:
-        case OutageCause.CUT_OFF:
-            step = network_step(node)
-            return replace(step, title=f"if the state is not `Connected`, {step.title}")
-        case OutageCause.OTHER_ARBITRATOR:
-            return Step(
-                title="if the state is `Connected`, look for a second arbitrator",
-                text="if this problem remains, another arbitrator has this address and its "
-                "certificates: stop one of them",
-            )
-        case OutageCause.NO_CERTIFICATE:
-            return Step(
-                title=f"if {node} is new or reinstalled, give it a certificate",
-                text=f"open enrolment, and paste the printed command on {node}",
-                command="thirdvote enroll open",
-            )
-        case _:
-            return Step(
-                title="if the daemon does not answer, restart it",
-                text="this also starts Corosync",
-                host=node,
-                command=RESTART_DAEMON_COMMAND,
-            )

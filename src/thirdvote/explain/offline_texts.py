@@ -10,11 +10,10 @@ from collections.abc import Iterable, Sized
 from dataclasses import replace
 from typing import NamedTuple
 
-from thirdvote.api.shapes import Absent, LastResort, Step
+from thirdvote.api.shapes import Absent, Step
 from thirdvote.core.model.event_details import DisconnectKind
 from thirdvote.core.model.node_names import join_words, names_by_id
 from thirdvote.core.portable.grammar import is_or_are
-from thirdvote.core.portable.quoting import format_command
 from thirdvote.explain import manual, node_advice, pmxcfs_divergence
 from thirdvote.explain.cluster_state import (
     OfflineState,
@@ -39,6 +38,7 @@ RESTART_DAEMONS_STEP = Step(
     text="also check their network connection to the arbitrator",
     host="each node",
     command=node_advice.RESTART_DAEMON_COMMAND,
+    manual=manual.NOT_CONNECTED,
 )
 
 
@@ -65,7 +65,7 @@ def describe_offline_cluster(cluster: Absent, state: OfflineState) -> Descriptio
         if state is OfflineState.OFF:
             first, *others = start_order
             first = replace(first, title=f"when you need the cluster, {first.title}")
-            steps = (first, *others, RESTART_DAEMONS_STEP, _revoke_step(cluster))
+            steps = (first, *others, RESTART_DAEMONS_STEP)
             return Description(sentence, steps)
     return Description(sentence, takeover_steps + steps)
 
@@ -90,46 +90,17 @@ def _describe_state(cluster: Absent, state: OfflineState) -> Description:
 
 def _advise_on_unknown_cause(cluster: Absent) -> Steps:
     """Return the steps for a cluster that may be off, unreachable or gone."""
-    return (
-        Step(title="if the nodes are down, start them"),
-        *_advise_on_connection(cluster),
-        replace(
-            _new_address_step(cluster, "if the arbitrator's address has changed"),
-            caution="if the old address is configured, first correct `enroll-address` in the "
-            "settings",
-        ),
-        _revoke_step(cluster),
-    )
-
-
-def _new_address_step(cluster: Absent, case: str) -> Step:
-    return Step(
-        title=f"{case}, move the nodes to the new address",
-        text="open enrolment, and paste the printed command on a node",
-        command=f"thirdvote enroll open --cluster {format_command(cluster.name)} --replace",
-        manual=manual.ADDRESS_CHANGE,
-    )
-
-
-def _revoke_step(cluster: Absent) -> Step:
-    return Step(
-        title="revoke its certificates",
-        command=format_command("thirdvote", "ca", "revoke", cluster.name),
-        last_resort=LastResort(
-            case="only if the cluster was renamed, or no longer uses this arbitrator",
-            warning="a revocation cannot be undone",
-            loss="nodes with these certificates get no vote until you connect the cluster again",
-        ),
-    )
+    start = Step(title="if the nodes are down, start them", manual=manual.NOT_CONNECTED)
+    return start, *_advise_on_connection(cluster)
 
 
 def _describe_rejection(cluster: Absent) -> Description:
     rejection = cluster.refused
     assert rejection is not None
+    check_node = Step(title=f"check the machine at {rejection.address}", manual=manual.MISSING_VOTE)
     return Description(
         f"no node has the arbitrator's vote. {rejection.address} is refused: {rejection.text}",
-        node_advice.advise_on_rejection(rejection)
-        or node_advice.advise_on_missing_vote(cluster.name),
+        node_advice.advise_on_rejection(rejection) or (check_node,),
     )
 
 
@@ -141,7 +112,11 @@ def _describe_lost_address(cluster: Absent) -> Description:
             text="you can usually do this in the router. If the address belongs to a VPN, "
             "reconnect the VPN",
         )
-        steps: Steps = (restore_address, _new_address_step(cluster, "if this is not possible"))
+        move_nodes = Step(
+            title="if this is not possible, move the nodes to the new address",
+            manual=manual.ADDRESS_CHANGE,
+        )
+        steps: Steps = (restore_address, move_nodes)
     else:
         current_address = "It has no address in any network"
         # A host drops an address from DHCP when it loses its link, or when the router stays off.
@@ -164,7 +139,7 @@ def _describe_running_cluster(cluster: Absent) -> Description:
         f"no node is connected, but {_format_nodes(cluster, running)} {was_or_were(running)} "
         "running when the last connection ended. So the cluster may be running without the "
         "arbitrator's vote",
-        (*_advise_on_connection(cluster), _revoke_step(cluster)),
+        _advise_on_connection(cluster),
     )
 
 
@@ -172,18 +147,18 @@ def _describe_stopped_cluster(cluster: Absent) -> Description:
     start = Step(title="start the cluster's nodes when you need them")
     if not cluster.needed_vote:
         # No node was seen to leave, so perhaps only the daemons have stopped, as in an upgrade.
-        return Description(STOPPED_TEXT, (RESTART_DAEMONS_STEP, start, _revoke_step(cluster)))
+        return Description(STOPPED_TEXT, (RESTART_DAEMONS_STEP, start))
     last = _format_nodes(cluster, cluster.last)
     order = f"first start {last}, which {was_or_were(cluster.last)} shut down last"
     start = replace(start, caution=order)
-    return Description(STOPPED_TEXT, (start, RESTART_DAEMONS_STEP, _revoke_step(cluster)))
+    return Description(STOPPED_TEXT, (start, RESTART_DAEMONS_STEP))
 
 
 def _describe_inquorate_cluster(cluster: Absent) -> Description:
     last = _format_nodes(cluster, cluster.last)
     other_nodes = set(cluster.nodes) - set(cluster.last)
     others = _format_nodes(cluster, other_nodes, "or") if other_nodes else "another node"
-    start_order = Step(title=f"start {last}"), node_advice.fallback_step(cluster.name, last, others)
+    start_order = Step(title=f"start {last}"), node_advice.fallback_step(last, others)
     return Description(
         f"{last} {is_or_are(cluster.last)} not connected, so the cluster has no quorum, unless "
         "another node has started",
@@ -198,16 +173,15 @@ def _advise_on_node_check(cluster: Absent) -> Steps:
 
 def _advise_on_connection(cluster: Absent) -> Steps:
     """Return what to check if nodes are running but do not connect."""
-    check_network = replace(node_advice.network_step("the nodes"), manual=manual.MISSING_VOTE)
-    return _advise_on_running_node(cluster) or (check_network,)
+    return _advise_on_running_node(cluster) or (node_advice.network_step("the nodes"),)
 
 
 def _advise_on_running_node(cluster: Absent) -> Steps:
     """Return what to check on the first node that may still be running, if there is one."""
     for node in cluster.unconnected:
         if may_be_running(node):
-            causes = rank_node_causes(node, is_reachable=True)
-            return node_advice.advise_on_running_node(causes, _format_nodes(cluster, [node.node]))
+            cause = rank_node_causes(node, is_reachable=True)[0]
+            return node_advice.advise_on_running_node(cause, _format_nodes(cluster, [node.node]))
     return ()
 
 

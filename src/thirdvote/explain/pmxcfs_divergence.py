@@ -73,8 +73,7 @@ REJOINED_TEXT = "a node has rejoined after a takeover"
 DOUBTFUL_TAKEOVER_STEPS = (
     Step(
         title="find out which node had quorum last",
-        caution="run only that node, and keep the others off until you have run "
-        f"`{TAKE_OVER_COMMAND}` on it",
+        caution="run only that node, and keep the others off until you have taken over on it",
         text="the ledger is outdated, and a takeover may be unfinished",
         manual=manual.TAKEOVER,
     ),
@@ -275,7 +274,7 @@ def advise_start_order(cluster: Absent) -> Steps:
         second_step = _mark_step(cluster, stale)
     else:
         second_step = Step(title=f"start {others} when {newest} {has_or_have(cluster.last)} quorum")
-    return first_step, second_step, fallback_step(cluster.name, newest, others)
+    return first_step, second_step, fallback_step(newest, others)
 
 
 def advise_on_unfinished_takeover(cluster: Cluster | Absent) -> Steps:
@@ -357,7 +356,11 @@ def _advise_starting(cluster: Cluster, lost: Collection[int]) -> Steps:
         # The newest copy is unknown. The waiting node may be the stale one, and would start its
         # guests when the other joins.
         return (
-            Step(title="find out which node had quorum last", manual=manual.WAITING_NODE),
+            Step(
+                title="find out which node had quorum last",
+                caution=f"do this before you start {newest}, or a guest could start twice",
+                manual=manual.WAITING_NODE,
+            ),
             Step(
                 title=f"if {newest} did, shut down {waiting}",
                 text=f"then start {newest}, and take over there before you start {waiting} again",

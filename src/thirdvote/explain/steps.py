@@ -4,6 +4,8 @@ Code that acts on advice reads the fields of a `Step`, never its wording. When y
 
 - Make it safe to stop after any step, because a shortened message keeps only the first ones. A
   warning belongs in the `caution` of the step that it is about.
+- A notification has only the first step's title and caution. Keep them short, and free of commands.
+- Cover the likely cause, and link to the manual for rare ones.
 - Do not start a text with a name, because its first letter is capitalised.
 - Use a cluster's name only in `command`. It may contain backticks, which mark up the other fields.
 """
@@ -26,6 +28,10 @@ class StepAction(StrEnum):
 
     RELEASE = "release"
     TAKE_OVER = "take-over"
+    # The dashboard can do these itself, so it shows a link instead of the command.
+    OPEN_ENROLMENT = "open-enrolment"
+    SHOW_PROBLEMS = "show-problems"
+    SHOW_VOTES = "show-votes"
 
 
 def capitalize(text: str) -> str:

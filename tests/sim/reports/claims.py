@@ -178,7 +178,7 @@ PRESENT_REMARKS = (
     "no guest can start without N, which may have a newer configuration",
     "If another arbitrator answers at the same address, both sides can get quorum after a split",
     # Instructions. The title of a step that starts like this states no fact.
-    "^(when you need the cluster, )?(first )?(start|check|repair|release|revoke|wait)( [^.;:]*)?$",
+    "^(when you need the cluster, )?(first )?(start|check|repair|release|wait)( [^.;:]*)?$",
     "^(unplug|disconnect|leave|take over|finish|protect|enable|find out|look for) [^.;:]*$",
     "^(only if|if|unless) [^.;:]*, (start|restart|check|move|look|give|copy|shut down) [^.;:]*$",
     "do not (start|reconnect) N yet(, and do not repair its network( connection)?)?",

@@ -165,3 +165,11 @@ def test_release_remains_if_a_takeover_would_refuse(tmp_path, cluster, expected)
     browser, dashboard = open_browser(tmp_path, cluster)
     log_in(browser, dashboard)
     assert expected in get_card(browser, "/")
+
+
+def test_card_links_to_what_the_page_shows_itself(tmp_path):
+    browser, _ = open_browser(tmp_path, build_cluster(build_node(1), build_node(2, has_vote=False)))
+    card = get_card(browser, "/")
+    assert "thirdvote clusters" not in card
+    assert 'href="#protocol"' in card
+    assert 'id="protocol"' in browser.get("/").text

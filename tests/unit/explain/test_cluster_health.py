@@ -303,7 +303,7 @@ def test_disconnected_cluster_is_critical():
     assert result.health == Health.BAD
     assert result.lost == (1, 2)
     assert problem_kinds(result) == [ProblemKind.CLUSTER]
-    assert "`thirdvote ca revoke office`" in result.to_do
+    assert "see 'No node is connected'" in result.to_do
 
 
 def test_losing_last_node_reports_lost_quorum():
@@ -438,7 +438,7 @@ def test_long_disconnection_suggests_second_arbitrator():
     )
     result = assess_without_node_2(disconnected)
     assert result.sentence.endswith("both sides can get quorum after a split")
-    assert "another arbitrator has this address" in result.to_do
+    assert "see 'The vote is missing'" in result.to_do
 
     brief = assess_without_node_2(replace(disconnected, reached_s=20.0))
     assert brief.sentence == "both nodes are online, but node 2 is not connected to the arbitrator"
@@ -611,10 +611,10 @@ def test_rejected_node_is_not_also_reported_missing():
     assert result.health == Health.ODD
 
 
-def test_hint_suggests_enrolling_new_node():
+def test_hint_for_new_node_refers_to_the_manual():
     """A restart does not help a node that replaces a lost one."""
     hint = assess_cluster(build_cluster(build_node(1), names=NAMES)).to_do
-    assert "printed command on pve2. Run `thirdvote enroll open` on the arbitrator" in hint
+    assert "see 'The vote is missing'" in hint
 
 
 def test_ledger_failure_has_its_own_hint():

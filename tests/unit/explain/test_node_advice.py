@@ -6,7 +6,7 @@ from thirdvote.explain.steps import format_paragraph
 
 
 def test_network_advice_assumes_no_port_number():
-    advice = format_paragraph(advise_on_running_node([OutageCause.CUT_OFF], "pve2"))
+    advice = format_paragraph(advise_on_running_node(OutageCause.CUT_OFF, "pve2"))
 
     assert "port" in advice
     assert "5403" not in advice

@@ -269,7 +269,7 @@ def test_marked_takeover_does_not_hide_a_failing_ledger():
     cluster = build_cluster(
         build_node(1, members=[1], has_vote=False, why="ledger-fails"), released=(2,), marked=True
     )
-    assert "repair its ledger" in assess_cluster(cluster).to_do
+    assert "repair the arbitrator's ledger" in assess_cluster(cluster).to_do
 
 
 @pytest.mark.parametrize(

@@ -112,3 +112,16 @@ def test_every_node_that_is_released_is_unplugged_first():
     *_, unplug, release = assess(build_cluster(*nodes, holders=holders, ha_guests="possible")).steps
     assert "node 1 and node 2" in unplug.title
     assert release.command == "thirdvote release office"
+
+
+def test_first_step_suits_a_notification(steps):
+    text = f"{steps[0].title}. {steps[0].caution}"
+    assert len(text) <= 200
+    assert "`" not in text
+
+
+@pytest.mark.parametrize("name", ["failed", "split", "off", "unreachable", "failed with guests"])
+def test_ordinary_outage_offers_nothing_irreversible(name):
+    for step in assess(CLUSTERS[name]).steps:
+        assert step.last_resort is None
+        assert "thirdvote" not in step.command

@@ -7,7 +7,7 @@ as `#` comments. Its `fix`, if any, is the argument list of a command that `doct
 from __future__ import annotations
 
 from thirdvote.explain import split_trailing_command
-from thirdvote.explain.steps import Steps, format_footer, format_instructions
+from thirdvote.explain.steps import StepAction, Steps, format_footer, format_instructions
 
 ON_ARBITRATOR_COMMENT = "   # on the arbitrator"
 
@@ -26,7 +26,7 @@ def advice_to_remedy(steps: Steps) -> tuple[str, ...]:
         if step.command:
             # Pasting the whole remedy must not start a takeover or a release. It may finish
             # one, which loses nothing more, and so has no caution.
-            loses_data = step.last_resort or (step.action and step.caution)
+            loses_data = step.last_resort or (step.action == StepAction.TAKE_OVER and step.caution)
             lines.append(f"# `{step.command}`" if loses_data else step.command)
     lines += [f"# {line}" for line in format_footer(steps)]
     return tuple(lines)

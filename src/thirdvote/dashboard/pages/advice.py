@@ -12,7 +12,15 @@ from thirdvote.dashboard.context import DashboardContext, get_principal
 from thirdvote.dashboard.step_commands import adapt_commands
 from thirdvote.errors import UserError
 from thirdvote.explain.cluster_advice import advise_early_release, has_releasable_holder
+from thirdvote.explain.readiness import Link
 from thirdvote.explain.steps import StepAction, Steps
+
+# These replace the commands for which the dashboard needs no terminal.
+LINKS_BY_ACTION: dict[str, Link] = {
+    StepAction.OPEN_ENROLMENT: Link("Get the command", "/enrol"),
+    StepAction.SHOW_PROBLEMS: Link("Read the notice at the top of this page", "#main"),
+    StepAction.SHOW_VOTES: Link("Show the reason for each node", "#protocol"),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +56,9 @@ class Advice:
     def manual(self) -> ManualSection | None:
         """The section about the whole situation, to which the card's heading links."""
         return next((step.manual for step in self.steps if step.manual), None)
+
+    def get_link(self, step: Step) -> Link | None:
+        return LINKS_BY_ACTION.get(step.action)
 
     def offers_form(self, step: Step) -> bool:
         return self.can_release and step.action == StepAction.RELEASE

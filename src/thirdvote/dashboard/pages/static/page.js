@@ -365,8 +365,8 @@ document.addEventListener("click", (event) => {
     event.preventDefault();
     navigate(link.href);
   }
-  const pin = event.target.closest(".pins a");
-  if (pin) document.querySelector(pin.getAttribute("href")).open = true;
+  const foldLink = event.target.closest(".pins a, a[href='#protocol']");
+  if (foldLink) document.querySelector(foldLink.getAttribute("href")).open = true;
   const copyButton = event.target.closest("button[data-copy]");
   if (copyButton) {
     copyText(document.getElementById(copyButton.dataset.copy)).then((copied) => {
