@@ -130,7 +130,7 @@ def _has_kept_running(node: int, blind: Run[bool], seen: Run[bool] | None, now: 
     in_ring = find_runs(later, lambda state: state.nodes.get(node) in IN_RING)
     first_wait = next((run for run in in_ring if run.value and run.states[0] is rejoined), None)
     if first_wait and first_wait.length_s(min(seen.until, now)) > MAX_DAEMON_START_S:
-        return True
+        return blind.length_s(now) > SETTLE_TIME_S
     # A node that boots forms a ring of its own before it joins others.
     rings = (report for report in rejoined.reports.values() if {node} < report.members)
     has_joined_directly = any(
@@ -197,7 +197,7 @@ def _has_kept_vote(before: State, seen_again: Sequence[State]) -> bool:
 def _find_unobserved_states(blind: Run[bool], before: State) -> Sequence[State]:
     """Return the states of a finished blind period in which a node may have started unnoticed."""
     states = blind.states
-    if all(states[0].nodes.get(witness) in PLANNED for witness in before.reports):
+    if all(states[0].nodes.get(node) in PLANNED for node in before.reachable):
         # Nothing suggests a fault in the network, so a node connects as soon as both sides run.
         has_just_started = len(states) > 1 and blind.until - states[-1].at < SETTLE_TIME_S
         states = states[-2:] if has_just_started else []
@@ -222,10 +222,11 @@ def _settle(
         has_started = previous is OutageCause.SHUT_DOWN and next_value is Presence.CONNECTED
         return Presence.CONNECTED if has_started else previous
     if value is Presence.STOPPING:
-        if next_value in PLANNED and next_value is not None and length_s < USUAL_SHUTDOWN_S:
-            # A witness that stayed for a while has shown that only the daemon was stopped so far.
-            return value if next_value is Presence.OFF and length_s > SETTLE_TIME_S else next_value
-        may_be_slow = next_value in (None, OutageCause.SHUT_DOWN) and length_s < MAX_SHUTDOWN_S
+        # A doubt that arises only when the last witness leaves gets an entry of its own.
+        merge_s = SETTLE_TIME_S if next_value is Presence.OFF else USUAL_SHUTDOWN_S
+        if next_value in PLANNED and next_value is not None and length_s < merge_s:
+            return next_value
+        may_be_slow = next_value in (None, *PLANNED) and length_s < MAX_SHUTDOWN_S
         return value if may_be_slow else OutageCause.NO_DAEMON
 
     # The first node to return does not report a new loss of those that left with it.

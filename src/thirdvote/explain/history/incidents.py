@@ -244,7 +244,7 @@ def _describe_quorum_loss(run: Run[bool], record: Record) -> Iterator[TimelineEn
     elif not had_quorum:
         kind = IncidentKind.WAITING
         needed_help = any(run.since <= at <= run.until for at, _, _ in record.interventions)
-        ended_by_itself = run.after is not None and not needed_help
+        ended_by_itself = run.after is not None and was_seen and not needed_help
         limit_s = MAX_WAIT_AFTER_START_S if ended_by_itself else MIN_REPORTED_OUTAGE_S
 
     is_reported = seconds >= limit_s
