@@ -60,7 +60,7 @@ class DashboardSettings(Settings):
     @classmethod
     def from_settings(cls, settings: Settings) -> DashboardSettings:
         """Copy the arbitrator's settings, except for the enrolment password."""
-        return settings.for_child(cls, enroll_password="")
+        return settings.for_child(cls, enroll_password="", given=settings.given)
 
     def is_needed(self) -> bool:
         """Return whether the process has any work. This may block on the disk."""
