@@ -9,13 +9,15 @@ import re
 from datetime import datetime
 from itertools import pairwise
 
-from tests.sim.reports import claims
+from tests.sim.reports import alert_checks, claims
 from tests.sim.reports.hedges import HEDGE_CHECKS
 from tests.sim.reports.periods import (
     DURATION_TOLERANCE_S,
     LAG_S,
+    LASTING_S,
     RECONNECT_S,
     about,
+    classify_outage,
     find_periods,
     find_row_end,
     is_blind,
@@ -29,30 +31,7 @@ from tests.sim.reports.stories import NODES
 from thirdvote.api.shapes import Health
 from thirdvote.dashboard.pages.banner import State
 
-# A loss of quorum is *lasting* if it outlasts the urgent delay of 75 s, and the lag.
-LASTING_S = 75 + LAG_S
-
-# The same for a lost node, and for a wait for a node that may only be restarting.
-NOTIFY_S = 315 + LAG_S
-
-# A node that is absent for longer may be notified, unless it may be off.
-NOTIFY_DELAY_S = 300
-
-# A shutdown of all nodes is notified after this time, unless all of them may be off.
-ALL_OFF_NOTIFY_S = 3_600
-
-# The classes that are about missing or surplus alerts. All others are false statements.
-ALERT_CLASSES = (
-    "no urgent alert",
-    "alert closed twice",
-    "alert never closed",
-    "urgent alert without an outage",
-    "failed node not alerted",
-    "stopped cluster not alerted",
-    "routine: message",
-)
-
-# Events that cause no message if they do not overlap. A night needs "May be off" for that.
+# Events that are no incident if they do not overlap.
 ROUTINE_EVENTS = {
     "night",
     "holiday",
@@ -217,46 +196,17 @@ def check_lanes(recording):
                 yield f"false lane: {state}", f"pve{node} from {since:.0f} to {until:.0f}"
 
 
-def _classify_outage(recording, outage):
-    """Return how the arbitrator could know of an outage, or None if it could not."""
-
-    def measure_s(condition):
-        periods = find_periods(recording, condition, outage.start, outage.stop)
-        return max(map(len, periods), default=0)
-
-    may_be_restarting = any(measure_s(about(node, claims.is_shut_down)) for node in NODES)
-    if measure_s(lambda truth: not is_blind(truth)) > (
-        NOTIFY_S if may_be_restarting else LASTING_S
-    ):
-        return "node waits"
-    last_seen = next(truth for truth in recording.truths[outage.start :: -1] if not is_blind(truth))
-    before = recording.truths[outage.start - LAG_S]
-    # A node that is alone needs the vote, so it has no quorum while it is not connected.
-    was_alone = not last_seen.have_contact and not before.have_contact
-    if measure_s(lambda truth: truth.is_arbitrator_running and is_blind(truth)) > LASTING_S:
-        return "lone node gone" if was_alone else "both nodes gone"
-    if was_alone and measure_s(lambda truth: not truth.is_arbitrator_running) > LASTING_S:
-        return "lone node without arbitrator"
-    return None
-
-
 def check_outages(recording):
-    """Every lasting loss of quorum is alerted as urgent, if only afterwards, and is in the history.
+    """Every lasting loss of quorum is in the history.
 
     An outage that the arbitrator cannot know of is excused, but must not be denied.
     """
     final = recording.looks[-1]
-    urgent = [item for item in recording.messages if item.is_about_cluster and item.is_urgent]
     for outage in find_periods(recording, is_outage):
-        kind = _classify_outage(recording, outage) if len(outage) > LASTING_S else None
+        kind = classify_outage(recording, outage)
         if kind is None:
             continue
         example = f"no quorum from {outage.start} to {outage.stop}"
-        was_open = [item.is_emergency for item in urgent if item.at < outage.start][-1:] == [True]
-        seen_again = find_periods(recording, lambda truth: not is_blind(truth), outage.stop)[0]
-        is_alerted = any(outage.start <= item.at < seen_again.start + LASTING_S for item in urgent)
-        if not was_open and not is_alerted:
-            yield f"no urgent alert: {kind}", example
         is_in_history = any(
             row.health is Health.BAD
             and row.began_at < outage.stop
@@ -278,70 +228,11 @@ def check_outages(recording):
             yield "wrong duration: longest", f"{stated_s:.0f} s, really {shortest_s} s"
 
 
-def check_messages(recording):
-    """A failed node is alerted. Each alert is closed exactly once, even for urgent-only targets."""
-    messages = recording.list_alerts()
-    is_open = False
-    is_emergency_open = False
-    for message in messages:
-        if message.is_good_news and not is_open:
-            yield "alert closed twice", f"{message.at}: {message.title}"
-        is_open = not message.is_good_news
-        if message.is_urgent:
-            is_emergency_open = message.is_emergency
-    if is_open or is_emergency_open:
-        yield "alert never closed", f"{messages[-1].at}: {messages[-1].title}"
-
-    for message in messages:
-        outages = find_periods(recording, is_outage, message.at - LASTING_S, message.at + 1)
-        if message.is_emergency and not outages:
-            yield "urgent alert without an outage", f"{message.at}: {message.title}"
-
-    def is_visibly_lost(truth, node):
-        has_failed = claims.is_offline(truth, node) and not claims.is_shut_down(truth, node)
-        return has_failed and not is_blind(truth)
-
-    for node in NODES:
-        for period in find_periods(recording, about(node, is_visibly_lost)):
-            latest = [message for message in messages if message.at <= period.stop][-1:]
-            if len(period) > NOTIFY_S and all(message.is_good_news for message in latest):
-                yield "failed node not alerted", f"pve{node} from {period.start} to {period.stop}"
-
-
-def _find_overdue_stops(recording):
-    """Return the periods in which a shutdown of all nodes has lasted long enough to be notified."""
-
-    def is_all_off(truth):
-        is_off = all(claims.is_shut_down(truth, node) for node in truth.nodes.values())
-        return is_off and truth.is_arbitrator_running
-
-    if recording.story.nodes_that_may_be_off == NODES:
-        return []
-    stops = find_periods(recording, is_all_off)
-    return [stop[ALL_OFF_NOTIFY_S:] for stop in stops if len(stop) > ALL_OFF_NOTIFY_S]
-
-
-def check_stopped_cluster(recording):
-    """A shutdown of all nodes is notified after an hour, unless all of them may be off."""
-    for stop in _find_overdue_stops(recording):
-        alerts = [item for item in recording.list_alerts() if item.at <= stop.start + LASTING_S]
-        if len(stop) > LASTING_S and all(item.is_good_news for item in alerts[-1:]):
-            yield "stopped cluster not alerted", f"due at {stop.start}"
-
-
 def check_routine(recording):
-    """Planned nights and restarts cause no message and no incident."""
+    """Planned nights and restarts cause no incident."""
     story = recording.story
     if story.has_overlap or not ROUTINE_EVENTS.issuperset(story.events):
         return
-    due_times = [stop.start for stop in _find_overdue_stops(recording)]
-    for node in set(NODES) - set(story.nodes_that_may_be_off):
-        is_missed = about(node, lambda truth, node: not node.is_connected and not is_blind(truth))
-        absences = find_periods(recording, is_missed)
-        due_times += [span[NOTIFY_DELAY_S] for span in absences if len(span) > NOTIFY_DELAY_S]
-    for message in recording.messages:
-        if all(message.at < due_at - LAG_S for due_at in due_times):
-            yield "routine: message", f"{message.at}: {message.title}"
     for row in recording.looks[-1].rows:
         yield "routine: incident", f"{row.began_at:.0f}: {row.title}"
 
@@ -396,8 +287,7 @@ CHECKS = (
     check_durations,
     check_lanes,
     check_outages,
-    check_messages,
-    check_stopped_cluster,
+    alert_checks.check_alerts,
     check_routine,
     check_agreement,
     check_restart,
@@ -405,7 +295,7 @@ CHECKS = (
 
 
 def is_about_alerts(name):
-    return name.startswith(ALERT_CLASSES)
+    return name.startswith(alert_checks.PREFIX)
 
 
 def find_violations(recording):

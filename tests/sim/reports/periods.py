@@ -1,9 +1,16 @@
 """Find periods in the truth of a recording, and define how closely a report must match them."""
 
 from tests.sim.reports import claims
+from tests.sim.reports.stories import NODES
 
 # A statement may be out of date by this much, and a time in the history may be off by as much.
 LAG_S = 40
+
+# A loss of quorum is *lasting* if it outlasts the urgent delay of 75 s, and the lag.
+LASTING_S = 75 + LAG_S
+
+# The same for a lost node, and for a wait for a node that may only be restarting.
+NOTIFY_S = 315 + LAG_S
 
 # The nodes connect and report within this time, once they can.
 RECONNECT_S = 10
@@ -63,3 +70,28 @@ def is_outage(truth):
 
 def is_blind(truth):
     return not any(node.is_connected for node in truth.nodes.values())
+
+
+def classify_outage(recording, outage):
+    """Return how the arbitrator could know of a lasting outage, or None if it could not."""
+    if len(outage) <= LASTING_S:
+        return None
+
+    def measure_s(condition):
+        periods = find_periods(recording, condition, outage.start, outage.stop)
+        return max(map(len, periods), default=0)
+
+    may_be_restarting = any(measure_s(about(node, claims.is_shut_down)) for node in NODES)
+    if measure_s(lambda truth: not is_blind(truth)) > (
+        NOTIFY_S if may_be_restarting else LASTING_S
+    ):
+        return "node waits"
+    last_seen = next(truth for truth in recording.truths[outage.start :: -1] if not is_blind(truth))
+    before = recording.truths[outage.start - LAG_S]
+    # A node that is alone needs the vote, so it has no quorum while it is not connected.
+    was_alone = not last_seen.have_contact and not before.have_contact
+    if measure_s(lambda truth: truth.is_arbitrator_running and is_blind(truth)) > LASTING_S:
+        return "lone node gone" if was_alone else "both nodes gone"
+    if was_alone and measure_s(lambda truth: not truth.is_arbitrator_running) > LASTING_S:
+        return "lone node without arbitrator"
+    return None

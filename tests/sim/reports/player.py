@@ -119,7 +119,7 @@ class Recording:
     def list_alerts(self):
         """Return the messages about the cluster's present state. One about the past has no end."""
         messages = (message for message in self.messages if message.is_about_cluster)
-        return [message for message in messages if " had " not in message.title]
+        return [message for message in messages if not message.is_about_past]
 
 
 class HomeWorld(World):

@@ -57,7 +57,9 @@ class MissedIncidents:
         self._changes: dict[Alert, AlertState | None] = {}
 
     def request_review(self, cluster: str, now: float) -> None:
-        self._reviews[cluster] = [now + delay_s for delay_s in REVIEW_DELAYS_S]
+        first, last = (now + delay_s for delay_s in REVIEW_DELAYS_S)
+        # A cluster that keeps changing must not postpone its review for ever.
+        self._reviews[cluster] = [min([first, *self._reviews.get(cluster, ())]), first, last]
 
     def next_deadline(self) -> float:
         return min((min(times) for times in self._reviews.values() if times), default=inf)
