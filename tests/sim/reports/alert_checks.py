@@ -27,6 +27,9 @@ SHUTDOWN_S = 600
 # The other node misses one that is gone for this long.
 DETECTION_S = 20
 
+# After this many failures, one alert stays open until they have stopped.
+FLAP_COUNT = 4
+
 # The name of each class of violation starts with this. All other classes are false statements.
 PREFIX = "alert: "
 
@@ -145,7 +148,9 @@ def check_outages(recording):
 def check_incidents(recording):
     """Whatever the history shows as an outage or a failover has had a message."""
     final = recording.looks[-1]
-    for row in final.rows:
+    for index, row in enumerate(final.rows):
+        if index >= FLAP_COUNT and _is_reported(recording, row.began_at, row.began_at):
+            continue
         is_serious = row.health is Health.BAD or row.outcome.startswith("Failover")
         until = find_row_end(final, row) + LASTING_S
         if is_serious and not _list_messages(recording, row.began_at, until):

@@ -6,6 +6,12 @@ from thirdvote.sim.schedule import ARBITRATOR
 # Longer than events are kept. Only the wall clock jumps, because playing months would take hours.
 MONTHS_S = 120 * 86_400
 
+
+def _repeat(kind, host, duration_s):
+    """Return a disruption eight times, five minutes apart."""
+    return [(kind, host, at, at + duration_s) for at in range(300, 2_700, 300)]
+
+
 FIXED_STORIES = {
     # pve1 had quorum last, so pve2 waits for it from second 300 on.
     "stale node is shut down": write_story(
@@ -44,5 +50,18 @@ FIXED_STORIES = {
     "arbitrator fails at night": write_story(
         (Kind.SHUTDOWN, 2, 90, 500), (Kind.POWER_CUT, ARBITRATOR, 200, 350)
     ),
+    "quick crash": write_story((Kind.POWER_CUT, 2, 90, 125)),
+    "quick crashes": write_story(*_repeat(Kind.POWER_CUT, 2, 30)),
+    "crashes": write_story(*_repeat(Kind.POWER_CUT, 2, 100)),
+    "crashes at night": write_story(
+        (Kind.SHUTDOWN, 2, 90, 2_700), *_repeat(Kind.POWER_CUT, 1, 100)
+    ),
+    "reboots": write_story(*_repeat(Kind.SHUTDOWN, 2, 150), may_be_off=False, is_pasted=False),
+    "network blips": write_story(*_repeat(Kind.UNPLUG, ARBITRATOR, 100), is_pasted=False),
+    "restarts": write_story(*_repeat(Kind.STOP, ARBITRATOR, 5), is_pasted=False),
+    "restarts at night": write_story(
+        (Kind.SHUTDOWN, 2, 90, 2_700), *_repeat(Kind.STOP, ARBITRATOR, 4)
+    ),
+    "daemon stays stopped": write_story((Kind.STOP, 2, 90, 1_200)),
     "long holiday": write_story((Kind.SHUTDOWN, 2, 90, 4_160), (Kind.SHUTDOWN, 1, 200, 4_100)),
 }

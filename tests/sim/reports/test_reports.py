@@ -15,7 +15,7 @@ from tests.sim.reports.known_failures import KNOWN_FAILURES
 from tests.sim.reports.player import play
 from tests.sim.reports.stories import EVENTS, Kind, draw_story, write_story
 from thirdvote.api.shapes import ProblemKind
-from thirdvote.dashboard.notify import rules
+from thirdvote.dashboard.notify import missed, rules, service
 from thirdvote.dashboard.pages.banner import State
 from thirdvote.dashboard.pages.timeline import LaneState, Span
 from thirdvote.explain import cluster_health, cluster_state
@@ -165,15 +165,43 @@ def test_checks_notice_a_wrong_look(record, changes, name):
 def test_checks_notice_a_message_at_night(monkeypatch, tmp_path):
     monkeypatch.setattr(cluster_health, "find_planned_absences", lambda _: set())
     recording = play(draw_story(1, ["night"], may_be_off=True), tmp_path)
-    assert "routine: message" in find_violations(recording)
+    assert "alert: needless message" in find_violations(recording)
 
 
 def test_checks_notice_a_missing_alert(monkeypatch, tmp_path):
     monkeypatch.setitem(rules.DELAYS_S, ProblemKind.QUORUM, 3_600.0)
-    monkeypatch.setitem(rules.DELAYS_S, ProblemKind.LOST, 3_600.0)
-    story = write_story((Kind.SHUTDOWN, 2, 90, 250), (Kind.UNPLUG, 1, 200, 700))
+    monkeypatch.setattr(service, "FAILURE_DELAY_S", 3_600.0)
+    story = write_story((Kind.SHUTDOWN, 2, 90, 250), (Kind.UNPLUG, 1, 200, 450))
     violations = find_violations(play(story, tmp_path))
-    assert {"no urgent alert: node waits", "failed node not alerted"} <= violations.keys()
+    assert "alert: outage is not reported: node waits" in violations
+    assert "alert: failed node is not reported" in violations
+
+
+@pytest.mark.parametrize(
+    ("key", "name"),
+    [
+        ("quick crash", "failed node is not reported"),
+        ("arbitrator reboots at night", "outage is not reported: lone node without arbitrator"),
+        ("switch reboot", "incident has no message"),
+    ],
+)
+def test_checks_notice_a_missed_incident(monkeypatch, tmp_path, key, name):
+    monkeypatch.setattr(missed.MissedIncidents, "pop_missed", lambda *_: [])
+    assert f"alert: {name}" in find_violations(play(STORIES[key], tmp_path))
+
+
+def test_checks_notice_a_repeated_report(monkeypatch, tmp_path):
+    monkeypatch.setattr(missed.MissedIncidents, "_mark", lambda *_: None)
+    assert "alert: reported twice" in find_violations(play(STORIES["quick crash"], tmp_path))
+
+
+@pytest.mark.parametrize(
+    ("key", "count"),
+    [("quick crash", 1), ("quick crashes", 5), ("crashes", 8), ("crashes at night", 8)],
+)
+def test_crashes_do_not_flood_the_phone(record, key, count):
+    """The fourth crash is the last to be reported, until the node has run for a while."""
+    assert len(record(key).messages) == count
 
 
 def test_checks_notice_a_wrong_cause(monkeypatch, tmp_path):

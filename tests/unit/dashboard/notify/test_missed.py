@@ -1,0 +1,121 @@
+"""Tests for the messages that depend on the history. `tests/sim/reports` has whole stories."""
+
+import pytest
+
+from tests.support.samples.clusters import build_cluster, build_log_event
+from tests.support.servers.dashboard import NOW, FakeHistoryStore, create_dashboard
+from tests.support.servers.notification_service import UNREACHABLE_URL
+from thirdvote.api.shapes import Absent
+from thirdvote.core.model.event_details import DisconnectKind, EventDetails
+from thirdvote.core.model.events import EventKind
+from thirdvote.core.model.reasons import Reason, ReasonCode
+from thirdvote.dashboard.notify.outbox import Outbox
+from thirdvote.dashboard.notify.service import NotificationService
+from thirdvote.dashboard.notify.targets import load_targets
+
+
+class Office:
+    """A cluster of two nodes, and a notification service that cannot deliver anything."""
+
+    def __init__(self, directory, **settings):
+        self.now = 1_000_000.0
+        self.history = FakeHistoryStore(happened=[])
+        self.context = create_dashboard(
+            directory, build_cluster(), history=self.history, notify=UNREACHABLE_URL, **settings
+        ).context
+        self.outbox = Outbox(directory)
+        [self.target] = load_targets(self.context.settings)
+        self.form_ring((1, 2), "1.9")
+        self.now += 100
+
+    async def start(self):
+        self.service = NotificationService(self.context, lambda: self.now)
+        await self.service.restore()
+        self.context.live_state.subscribe(self.service.on_change)
+
+    def _log(self, kind, node, **details):
+        self.history.happened.append(build_log_event(self.now, kind, node, EventDetails(**details)))
+
+    def form_ring(self, nodes, ring_id):
+        reason = Reason(ReasonCode.RING, nodes, detail=ring_id)
+        for node in nodes:
+            self._log(EventKind.CHANGED, node, members=nodes, configured=(1, 2), reason=reason)
+            self._log(EventKind.QUORUM, node, quorate=True)
+        self.context.live_state.set_clusters([build_cluster()], NOW)
+
+    def crash_briefly(self):
+        self._log(EventKind.LEFT, 2, disconnect_kind=DisconnectKind.SILENT)
+        self.form_ring((1,), "1.d")
+        self.now += 35
+        self.form_ring((1, 2), "1.12")
+
+    def vanish(self):
+        for node in (1, 2):
+            self._log(EventKind.LEFT, node, disconnect_kind=DisconnectKind.SILENT)
+        self.context.live_state.set_clusters([], NOW, [Absent(name="office", nodes=(1, 2))])
+
+    async def wait(self, seconds):
+        """Let time pass, and return the whole queue."""
+        for _ in range(0, seconds, 5):
+            await self.service.queue_due_messages()
+            self.now += 5
+        return self.outbox.get_due_messages(self.target, self.now)
+
+
+async def test_brief_crash_is_reported_once_even_after_a_restart(tmp_path):
+    office = Office(tmp_path)
+    await office.start()
+    office.crash_briefly()
+    [message] = await office.wait(15)
+
+    await office.start()
+
+    assert await office.wait(200) == (message,)
+    assert not message.is_emergency
+
+
+async def test_own_delay_also_applies_to_a_crash(tmp_path):
+    office = Office(tmp_path, given=("notify-delay",))
+    await office.start()
+    office.crash_briefly()
+    assert await office.wait(600) == ()
+
+
+@pytest.mark.parametrize(("age_s", "count"), [(3, 1), (3_600, 0)])
+async def test_first_start_reports_no_old_incident(tmp_path, age_s, count):
+    office = Office(tmp_path)
+    office.crash_briefly()
+    office.now += age_s
+    await office.start()
+    assert len(await office.wait(100)) == count
+
+
+async def test_crash_is_reported_after_a_start_with_an_earlier_clock(tmp_path):
+    office = Office(tmp_path)
+    for count in (1, 2):
+        await office.start()
+        await office.wait(10)
+        office.crash_briefly()
+        assert len(await office.wait(100)) == count
+        office.now -= 3_600
+
+
+@pytest.mark.parametrize(
+    ("ring_id", "is_delivered", "good_news"),
+    [("1.9", False, []), ("1.9", True, [True]), ("1.12", False, [False, True])],
+)
+async def test_undelivered_alert_is_dropped_if_only_the_network_was_down(
+    tmp_path, ring_id, is_delivered, good_news
+):
+    office = Office(tmp_path)
+    await office.start()
+    office.vanish()
+    assert await office.wait(300) == ()
+    [alert] = await office.wait(30)
+    assert alert.is_emergency
+    if is_delivered:
+        office.outbox.record_sent(office.target, alert.id, office.now)
+
+    office.form_ring((1, 2), ring_id)
+
+    assert [message.items[0].is_well for message in await office.wait(300)] == good_news
