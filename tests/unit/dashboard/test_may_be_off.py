@@ -76,6 +76,19 @@ def test_api_call_reaches_badge_and_metrics(admin, tmp_path):
     assert "node 2 was shut down" in badge
 
 
+@pytest.mark.parametrize(
+    ("node", "value"), [(SHUT_DOWN, 1), (KnownNode(node=2, ending="silent"), 0)]
+)
+def test_metric_shows_a_shutdown_without_the_switch(admin, tmp_path, node, value):
+    cluster = build_cluster(build_node(1, members=(1,)), unconnected=(node,))
+    admin.dashboard.context.live_state.set_clusters([cluster], NOW)
+
+    headers = {"Authorization": f"Bearer {create_write_token(tmp_path)}"}
+    metrics = admin.browser.get("/metrics", headers=headers).text
+    assert 'thirdvote_node_shut_down{cluster="office",node="1"} 0' in metrics
+    assert f'thirdvote_node_shut_down{{cluster="office",node="2"}} {value}' in metrics
+
+
 @pytest.mark.parametrize(("may_be_off", "is_planned"), [((1, 2), True), ((2,), False)])
 def test_offline_cluster_keeps_its_switches(admin, may_be_off, is_planned):
     live_state = admin.dashboard.context.live_state
