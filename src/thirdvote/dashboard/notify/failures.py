@@ -1,60 +1,131 @@
-"""The kinds of failure that `attempts.py` distinguishes.
-
-Each is an error message for the user, whose type says what it means for a retry. A plain `str` is
-an error that the message may have caused.
-"""
+"""Why a message could not be sent, whether to try again, and what the owner should change."""
 
 from __future__ import annotations
 
-import re
-
-# No connection, or a mail server has refused the login or a recipient. The service has not seen the
-# message, so a shorter form cannot help, and more attempts could get the account locked.
-_NOT_CAUSED_BY_MESSAGE = re.compile(
-    r"Connection refused|No route to host|unreachable|name resolution|not known|connect timeout"
-    r"|certificate verify|Relay access denied|: (53[045]|5\d\d 5\.1\.\d+)\b"
-)
-
-# The HTTP statuses for a wrong login or address, or a rate limit. ntfy appends two digits to the
-# status. A plain 403 is not among them, because it can be a filter that rejects the text.
-_RARELY_CAUSED_BY_MESSAGE = re.compile(r"error=(401|404|429|530|(401|403|404|429)\d\d)\b")
-
-# These are usually brief outages, so the message is only suspected when they happen again.
-_LIKELY_OUTAGE = re.compile(r"error=50[234]|: 4\d\d |timed out|connection error", re.IGNORECASE)
+from enum import Enum, IntEnum, auto, unique
+from typing import NamedTuple
 
 
-class FinalFailure(str):
-    """An error after which a message is not sent again, because it may have reached somebody.
+class Retry(IntEnum):
+    """What follows a failure (see `attempts.py`). If an attempt has several, the highest counts."""
 
-    A retry would repeat the message for those recipients, and keep later messages from them.
+    # The service has not seen the message. More attempts could get the account locked.
+    WAIT = auto()
+    # The error probably applies to all messages, but a waiting alert must not depend on that.
+    WAIT_UNLESS_BLOCKING = auto()
+    # The error usually ends soon, so the message is only suspected when it happens again.
+    WAIT_ONCE = auto()
+    # The message may have caused the error.
+    SHORTEN = auto()
+    # Somebody may have the message. Retries would repeat it, and keep later ones from them.
+    NEVER = auto()
+
+
+@unique
+class Cause(Enum):
+    """The likeliest reason for a failure, with its retry policy and its hint.
+
+    A second hint gives the same advice in terms of the email form.
     """
 
-    __slots__ = ()
+    def __init__(self, retry: Retry, hint: str = "", form_hint: str = "") -> None:
+        self.retry = retry
+        self.hint = hint
+        self.form_hint = form_hint or hint
+
+    UNKNOWN = Retry.SHORTEN
+    OUTAGE = Retry.WAIT_ONCE
+    MAY_HAVE_ARRIVED = Retry.NEVER
+    INVALID_URL = Retry.WAIT
+    UNKNOWN_HOST = (
+        Retry.WAIT,
+        "Check the host name in the URL, and that DNS works on the arbitrator",
+        "Check the name under Server, and that DNS works on the arbitrator",
+    )
+    NO_CONNECTION = (
+        Retry.WAIT,
+        "Check the host and the port in the URL, and that no firewall blocks them",
+        "Check Server and Port. Most providers use port 587 or 465, and many networks block 25",
+    )
+    UNTRUSTED_CERTIFICATE = (
+        Retry.WAIT,
+        "If you trust this server, end the URL with ?verify=no, or with &verify=no after other "
+        "options",
+        "Check that Server is the name in the certificate. If the certificate is self-signed and "
+        'you trust this server, select "Accept any certificate"',
+    )
+
+    # These concern services that use HTTP.
+    UNAVAILABLE = Retry.WAIT_UNLESS_BLOCKING
+    NO_TLS = (
+        Retry.WAIT_ONCE,
+        "If the server has no TLS on this port, remove the s before ://, as in ntfy://",
+    )
+    TOKEN_REFUSED = (Retry.WAIT_UNLESS_BLOCKING, "Check the token or the password in the URL")
+    # This can also be a filter that rejects the text.
+    FORBIDDEN = (Retry.SHORTEN, "Check the token or the password in the URL")
+    NOT_FOUND = (
+        Retry.WAIT_UNLESS_BLOCKING,
+        "Check that the URL is complete, and its token still exists",
+    )
+    RELAY_FAILED = (Retry.NEVER, "At least one of this server's services failed, so check its log")
+    OLD_RELAY = (Retry.SHORTEN, "If the server runs Apprise API 1.x, add ?v=1 to the URL")
+
+    # These concern mail servers.
+    NOT_SMTP = (
+        Retry.WAIT,
+        "Use the provider's server and port for outgoing mail (SMTP), not those for IMAP or POP3",
+    )
+    NO_STARTTLS = (
+        Retry.WAIT,
+        "If the server has no TLS, write mailto:// instead of mailtos://",
+        "If the server has no TLS, set Encryption to None",
+    )
+    NEEDS_STARTTLS = (
+        Retry.WAIT,
+        "This port seems to use STARTTLS, so remove mode=ssl from the URL, or use port 465",
+        "Set Encryption to STARTTLS, or use port 465 for SSL/TLS",
+    )
+    NEEDS_SSL = (
+        Retry.WAIT,
+        "If its port is 465, add &mode=ssl to the URL",
+        "If its port is 465, set Encryption to SSL/TLS",
+    )
+    NEEDS_ENCRYPTION = (
+        Retry.WAIT,
+        "Write mailtos:// instead of mailto://. If the server needs no login, leave it out",
+        "Set Encryption to STARTTLS. If the server needs no login, leave User name empty",
+    )
+    NEEDS_LOGIN = (
+        Retry.WAIT,
+        "The server needs a login, so add USER:PASSWORD@ to the URL",
+        "The server needs a login, so enter a user name and a password",
+    )
+    LOGIN_NOT_OFFERED = (
+        Retry.WAIT,
+        "This port offers no login, so use port 587 or leave out USER:PASSWORD@",
+        "This port offers no login, so use port 587 or leave the user name and the password empty",
+    )
+    LOGIN_REFUSED = (
+        Retry.WAIT,
+        "Check the user name and the password. Many providers accept only an app password, "
+        "entered without spaces",
+    )
+    # Some servers check the sender only after they have read the message, as a spam filter does.
+    SENDER_REFUSED = (
+        Retry.SHORTEN,
+        "Set from= in the URL to an address that belongs to this account",
+        "Under From, enter an address that belongs to this account",
+    )
+    RECIPIENT_REFUSED = (
+        Retry.WAIT,
+        "Check the recipients in the URL",
+        "Check the addresses under To",
+    )
 
 
-class TargetFailure(str):
-    """An error that the message cannot have caused."""
+class Failure(NamedTuple):
+    """A failed attempt to send a message. `text` is for the owner, and never decides anything."""
 
-    __slots__ = ()
-
-
-class LikelyRefusal(str):
-    """An error that probably applies to all messages, such as a rate limit."""
-
-    __slots__ = ()
-
-
-class LikelyOutage(str):
-    """An error that usually ends soon."""
-
-    __slots__ = ()
-
-
-def classify_failure(apprise_reason: str, *, is_content_refused: bool = False) -> type[str]:
-    """Return the type for an error, given apprise's own words without our hints or redaction."""
-    # A spam filter can reply with any code and words. Trusting them would block the queue for good.
-    if not is_content_refused and _NOT_CAUSED_BY_MESSAGE.search(apprise_reason):
-        return TargetFailure
-    if _RARELY_CAUSED_BY_MESSAGE.search(apprise_reason):
-        return LikelyRefusal
-    return LikelyOutage if _LIKELY_OUTAGE.search(apprise_reason) else str
+    cause: Cause
+    text: str = ""

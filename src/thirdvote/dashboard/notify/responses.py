@@ -1,25 +1,30 @@
-"""Recognise the responses that apprise takes for a success, although nothing was delivered.
+"""Record what happens while apprise sends a message.
 
 apprise returns only whether a message was sent, and mostly judges by the HTTP status. This module
-wraps the libraries that apprise uses, in order to see the responses too. It changes no request.
+reads its log and wraps requests, in order to see the errors and the responses too. It changes no
+request. `smtp.py` does the same for email.
 
 It imports requests, which comes with apprise, so only the sending process may import it.
 """
 
 from __future__ import annotations
 
+import errno
+import logging
 import re
-import smtplib
+import socket
+import ssl
+import sys
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import urlsplit
 
-from requests import PreparedRequest, Response
+from requests import ConnectTimeout, PreparedRequest, Response
 from requests.adapters import HTTPAdapter
 
-from thirdvote.dashboard.notify.failures import FinalFailure
+from thirdvote.dashboard.notify.failures import Cause, Failure
 
 REDIRECT_TO_HTTPS_TEXT = (
     "the server redirects to HTTPS, which loses the message. Add an s to the URL's scheme, as in "
@@ -58,80 +63,143 @@ _WEB_PAGE_RE = re.compile(rb"<(!doctype html|html|head|body|meta|script|form)[\s
 # Pushover has no error code for this, and responds with status 200.
 _PUSHOVER_NO_DEVICE = b"no active devices"
 
+_CAUSES_BY_STATUS = {
+    401: Cause.TOKEN_REFUSED,
+    403: Cause.FORBIDDEN,
+    404: Cause.NOT_FOUND,
+    # These are a rate limit, and Cloudflare's status for a tunnel that is down.
+    **dict.fromkeys((429, 530), Cause.UNAVAILABLE),
+    **dict.fromkeys((502, 503, 504), Cause.OUTAGE),
+}
+
+_UNREACHABLE_ERRNOS = (errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH)
+
 
 @dataclass(slots=True)
-class Responses:
-    """What the servers have responded while one message was sent to one URL."""
+class Attempt:
+    """What has happened while apprise used one URL."""
 
-    service_name: str
-    # Set if an HTTP response shows that the message was lost, or may have been.
-    error: str | None = None
-    # The replies for the recipients that a mail server refused while it accepted others.
-    refusals: list[str] = field(default_factory=list)
-    # Whether a mail server accepted the login and a recipient, but then refused the message.
-    is_content_refused: bool = False
+    service_name: str = ""
+    verifies_certificate: bool = True
+    # apprise's warnings, and the errors behind them. Their texts may contain secrets.
+    warnings: list[str] = field(default_factory=list)
+    errors: list[Failure] = field(default_factory=list)
+    # Set if apprise may take a response for a success, although it does not confirm the message.
+    false_success: Failure | None = None
+    has_reached_somebody: bool = False
 
 
-# Each URL is used in a thread of its own, and so has its own context.
-_current: ContextVar[Responses] = ContextVar("responses")
+class _LogHandler(logging.Handler):
+    def emit(self, record: logging.LogRecord) -> None:
+        attempt = get_attempt()
+        message = record.getMessage()
+        if record.levelno < logging.WARNING:
+            attempt.has_reached_somebody |= message.startswith("Sent ")
+            return
+        if attempt.warnings and record.exc_info:
+            # apprise 1 reuses a failed connection, which raises a second, misleading exception.
+            return
+        # apprise 1.2 appends the raw exception.
+        attempt.warnings.append(message.partition(" Reason: ")[0])
+        # apprise warns while it handles the exception. `smtp.py` has already recorded its own.
+        error = sys.exception()
+        if isinstance(error, OSError) and attempt.service_name != "E-Mail":
+            attempt.errors.append(_classify_connection_error(error))
 
+
+# Each URL is used in a thread of its own. If apprise starts another, that inherits the context.
+_attempt: ContextVar[Attempt] = ContextVar("attempt")
+
+_log_handler = _LogHandler()
 _original_send = HTTPAdapter.send
-_original_sendmail = smtplib.SMTP.sendmail
-# `smtp_tls` may replace the module's attribute with a subclass.
-_SMTP = smtplib.SMTP
 
 
-def watch(service_name: str) -> Responses:
-    """Start to record this thread's responses in the returned object."""
+def start_attempt() -> None:
+    """Start a new record for this thread, and keep apprise's log out of ours."""
     HTTPAdapter.send = _send  # type: ignore[method-assign]
-    _SMTP.sendmail = _sendmail  # type: ignore[method-assign]
-    responses = Responses(service_name)
-    _current.set(responses)
-    return responses
+    logger = logging.getLogger("apprise")
+    logger.addHandler(_log_handler)
+    logger.setLevel(logging.INFO)
+    logger.propagate = False
+    _attempt.set(Attempt())
+
+
+def get_attempt() -> Attempt:
+    return _attempt.get(Attempt())
+
+
+def _classify_connection_error(error: OSError) -> Failure:
+    # requests and urllib3 wrap the socket's error in several of their own.
+    origin = error
+    wrapped: BaseException = error
+    while wrapped.__context__ is not None:
+        wrapped = wrapped.__context__
+        if isinstance(wrapped, OSError):
+            origin = wrapped
+
+    cause = Cause.OUTAGE
+    if isinstance(origin, ssl.SSLCertVerificationError):
+        cause = Cause.UNTRUSTED_CERTIFICATE
+    elif type(origin) is ssl.SSLError:
+        cause = Cause.NO_TLS
+    elif isinstance(origin, socket.gaierror):
+        cause = Cause.UNKNOWN_HOST
+    elif isinstance(error, ConnectTimeout) or origin.errno in _UNREACHABLE_ERRNOS:
+        cause = Cause.NO_CONNECTION
+    return Failure(cause, describe_connection_error(origin))
+
+
+def describe_connection_error(error: OSError) -> str:
+    """Return the words of the operating system or of OpenSSL. Any others could contain the URL."""
+    if isinstance(error.errno, int):
+        return re.sub(r"^\[SSL.*?\] | \(_ssl\.c:\d+\)$", "", error.strerror or "")
+    return "timed out" if isinstance(error, TimeoutError) else ""
 
 
 def _send(self: HTTPAdapter, request: PreparedRequest, *args: Any, **kwargs: Any) -> Response:
     response = _original_send(self, request, *args, **kwargs)
-    responses = _current.get(None)
+    attempt = get_attempt()
+    if response.status_code != HTTPStatus.OK and not response.is_redirect:
+        attempt.errors.append(Failure(_classify_status(attempt.service_name, response)))
     # A request without a body only looks something up, or follows a redirect.
-    if responses is not None and request.body and responses.error is None:
-        responses.error = _find_error(responses.service_name, response)
+    if request.body and attempt.false_success is None:
+        attempt.false_success = _find_false_success(attempt.service_name, response)
     return response
 
 
-def _find_error(service_name: str, response: Response) -> str | None:
+def _classify_status(service_name: str, response: Response) -> Cause:
+    status = response.status_code
+    if service_name == "Apprise API" and status == HTTPStatus.FAILED_DEPENDENCY:
+        return Cause.RELAY_FAILED
+    is_from_ntfy = service_name == "ntfy" and response.content.startswith(b"{")
+    if is_from_ntfy and status == HTTPStatus.FORBIDDEN:
+        return Cause.TOKEN_REFUSED
+    # apprise 2 sends the key in this header instead of the path, and older servers do not read it.
+    needs_new_relay = "X-Apprise-Config-ID" in response.request.headers
+    return _CAUSES_BY_STATUS.get(status, Cause.OLD_RELAY if needs_new_relay else Cause.UNKNOWN)
+
+
+def _find_false_success(service_name: str, response: Response) -> Failure | None:
     address = urlsplit(response.url)
     if address.hostname == _EXEMPT_HOST:
         return None
     # A webhook may have processed the message before it responded, so each retry could repeat it.
-    failure_type = str if service_name in API_SERVICES else FinalFailure
+    cause = Cause.UNKNOWN if service_name in API_SERVICES else Cause.MAY_HAVE_ARRIVED
     if response.status_code in _LOSSY_REDIRECTS:
         location = response.headers.get("Location", "").lower()
-        is_upgrade = address.scheme == "http" and location.startswith(f"https://{address.hostname}")
-        return REDIRECT_TO_HTTPS_TEXT if is_upgrade else failure_type(REDIRECT_TEXT)
+        if address.scheme == "http" and location.startswith(f"https://{address.hostname}"):
+            return Failure(Cause.UNKNOWN, REDIRECT_TO_HTTPS_TEXT)
+        return Failure(cause, REDIRECT_TEXT)
     if not HTTPStatus.OK <= response.status_code < HTTPStatus.MULTIPLE_CHOICES:
         return None
 
     # A JSON response may quote the message, and so contain anything.
     if response.content.lstrip().startswith(b"{"):
         has_no_device = service_name == "Pushover" and _PUSHOVER_NO_DEVICE in response.content
-        return NO_DEVICE_TEXT if has_no_device else None
+        return Failure(Cause.UNKNOWN, NO_DEVICE_TEXT) if has_no_device else None
     if _WEB_PAGE_RE.search(response.content):
-        return failure_type(WEB_PAGE_TEXT)
+        return Failure(cause, WEB_PAGE_TEXT)
     # A program that only imitates the service may have delivered the message, so do not repeat it.
-    return FinalFailure(UNCONFIRMED_TEXT) if service_name in _JSON_SERVICES else None
-
-
-def _sendmail(self: smtplib.SMTP, *args: Any, **kwargs: Any) -> dict[str, tuple[int, bytes]]:
-    responses = _current.get(None)
-    try:
-        refused = _original_sendmail(self, *args, **kwargs)
-    except smtplib.SMTPDataError:
-        if responses is not None:
-            responses.is_content_refused = True
-        raise
-    # smtplib raises an exception only if all recipients are refused. apprise 1 ignores the others.
-    if responses is not None:
-        for code, reply in refused.values():
-            responses.refusals.append(f"{code} {reply.decode(errors='replace')}")
-    return refused
+    if service_name in _JSON_SERVICES:
+        return Failure(Cause.MAY_HAVE_ARRIVED, UNCONFIRMED_TEXT)
+    return None

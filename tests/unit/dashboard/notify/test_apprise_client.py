@@ -2,22 +2,20 @@
 
 import io
 import json
+import socket
+import ssl
 from base64 import b64encode
 from dataclasses import replace
 from urllib.parse import parse_qsl
 
 import pytest
+import requests
 from requests import Response
 
 from tests.support.fakes.notification_servers import FakeSmtpServer
 from thirdvote.dashboard.notify import responses
-from thirdvote.dashboard.notify.apprise_client import (
-    AppriseLogCapture,
-    find_url_error,
-    redact,
-    send,
-)
-from thirdvote.dashboard.notify.failures import FinalFailure, TargetFailure
+from thirdvote.dashboard.notify.apprise_client import find_url_error, redact, send
+from thirdvote.dashboard.notify.failures import Cause, Retry
 from thirdvote.dashboard.notify.messages import MessageItem, render
 
 DASHBOARD_URL = "https://nas.example.org:5480"
@@ -33,13 +31,14 @@ GOTIFY = "gotifys://push.example.org/token"
 PUSHOVER = f"pover://{'u' * 30}@{'t' * 30}"
 TELEGRAM = f"tgram://123456789:{'t' * 35}"
 WEBHOOK = "jsons://hooks.example.org/path"
+RELAY = "apprises://apprise.example.org/key"
 MAIL = "mailto://127.0.0.1:1?from=me@example.org"
 API_URLS = [
     NTFY,
     GOTIFY,
     "hassios://home.example.org/token",
     "mmosts://chat.example.org/token",
-    "apprises://apprise.example.org/key",
+    RELAY,
 ]
 WEB_PAGE = "<!DOCTYPE html>\n<html><body>Log in</body></html>"
 
@@ -69,7 +68,6 @@ class FakeInternet:
 
 @pytest.fixture(autouse=True)
 def internet(apprise_log, monkeypatch):
-    AppriseLogCapture()
     fake = FakeInternet()
     monkeypatch.setattr(responses, "_original_send", fake.send)
     return fake
@@ -114,16 +112,16 @@ def test_redirect_that_loses_the_message_fails(internet, url, status):
     internet.respond = lambda request: redirect if request.body else (200, {}, "{}")
     error = send(url, MESSAGE)
 
-    assert error == responses.REDIRECT_TEXT
-    assert isinstance(error, FinalFailure) is (url == WEBHOOK)
+    assert error.text == responses.REDIRECT_TEXT
+    assert (error.cause.retry is Retry.NEVER) is (url == WEBHOOK)
 
 
 def test_redaction_does_not_change_the_kind_of_failure():
     with FakeSmtpServer(RCPT="554 5.7.1 Relay access denied") as smtp:
         error = send(f"{smtp.url()}&name=Relay", MESSAGE)
 
-    assert "Relay" not in error
-    assert isinstance(error, TargetFailure)
+    assert "Relay" not in error.text
+    assert error.cause.retry is Retry.WAIT
 
 
 @pytest.mark.parametrize(
@@ -132,7 +130,8 @@ def test_redaction_does_not_change_the_kind_of_failure():
 def test_redirect_to_https_must_keep_the_message(internet, status, error):
     redirect = (status, {"Location": "https://ntfy.example.org/"}, "")
     internet.respond = lambda request: redirect if "http:" in request.url else (200, {}, "{}")
-    assert send("ntfy://ntfy.example.org/topic", MESSAGE) == error
+    failure = send("ntfy://ntfy.example.org/topic", MESSAGE)
+    assert (failure and failure.text) == error
 
 
 @pytest.mark.parametrize("url", [*API_URLS, WEBHOOK])
@@ -141,9 +140,9 @@ def test_web_page_is_no_confirmation(internet, url, page):
     internet.respond = lambda request: (200, {}, page)
     error = send(url, MESSAGE)
 
-    assert error == responses.WEB_PAGE_TEXT
+    assert error.text == responses.WEB_PAGE_TEXT
     # A webhook may have processed the message, so a retry could repeat it.
-    assert isinstance(error, FinalFailure) is (url == WEBHOOK)
+    assert (error.cause.retry is Retry.NEVER) is (url == WEBHOOK)
 
 
 @pytest.mark.parametrize("body", ["", "ok", '{"echo": "<html>"}'])
@@ -156,13 +155,68 @@ def test_webhook_may_label_its_response_as_html(internet, body):
 @pytest.mark.parametrize("body", ["", "Welcome"])
 def test_default_response_of_a_proxy_is_no_confirmation(internet, url, body):
     internet.respond = lambda request: (200, {}, body)
-    assert isinstance(send(url, MESSAGE), FinalFailure)
+    assert send(url, MESSAGE).cause.retry is Retry.NEVER
+
+
+@pytest.mark.parametrize(
+    ("url", "status", "retry"),
+    [
+        (NTFY, 429, Retry.WAIT_UNLESS_BLOCKING),
+        (NTFY, 403, Retry.WAIT_UNLESS_BLOCKING),
+        (RELAY, 424, Retry.NEVER),
+        (RELAY, 503, Retry.WAIT_ONCE),
+        (WEBHOOK, 424, Retry.SHORTEN),
+    ],
+)
+def test_status_decides_the_retry(internet, url, status, retry):
+    internet.respond = lambda request: (status, {}, '{"code": 42901, "error": "unreachable"}')
+    assert send(url, MESSAGE).cause.retry is retry
+
+
+@pytest.mark.parametrize("status", [204, 400])
+def test_hint_for_an_old_relay_works(internet, status):
+    internet.respond = lambda request: (200 if request.url.endswith("/key") else status, {}, "")
+    failure = send(RELAY, MESSAGE)
+
+    # apprise 1 needs no option.
+    assert failure is None or "?v=1" in failure.text
+    assert send(f"{RELAY}?v=1", MESSAGE) is None
+
+
+@pytest.mark.parametrize(
+    ("wrapper", "origin", "cause", "text"),
+    [
+        (requests.ConnectionError, socket.gaierror(-2, "Unknown"), Cause.UNKNOWN_HOST, ": Unknown"),
+        (requests.ConnectTimeout, TimeoutError(), Cause.NO_CONNECTION, ": timed out"),
+        (requests.ReadTimeout, TimeoutError(), Cause.OUTAGE, ": timed out"),
+        (requests.ConnectionError, OSError("secret", "secret"), Cause.OUTAGE, "error"),
+        (
+            requests.ConnectionError,
+            ssl.SSLCertVerificationError(1, "[SSL: FAILED] self-signed (_ssl.c:1006)"),
+            Cause.UNTRUSTED_CERTIFICATE,
+            ": self-signed. If",
+        ),
+    ],
+)
+def test_connection_error_shows_only_its_origin(internet, wrapper, origin, cause, text):
+    def respond(request):
+        try:
+            raise origin
+        except OSError as error:
+            raise wrapper("url: /secret") from error
+
+    internet.respond = respond
+    failure = send(WEBHOOK, MESSAGE)
+
+    assert failure.cause is cause
+    assert text in failure.text
+    assert "secret" not in failure.text
 
 
 def test_pushover_without_a_device_fails(internet):
     body = '{"info":"no active devices to send to","status":1}'
     internet.respond = lambda request: (200, {}, body)
-    assert send(PUSHOVER, MESSAGE) == responses.NO_DEVICE_TEXT
+    assert send(PUSHOVER, MESSAGE).text == responses.NO_DEVICE_TEXT
 
 
 @pytest.mark.parametrize(("chats", "is_final"), [("41/42", True), ("42/43", True), ("42", False)])
@@ -173,8 +227,8 @@ def test_failure_is_final_if_another_chat_succeeds(internet, chats, is_final):
     internet.respond = respond
     error = send(f"{TELEGRAM}/{chats}", MESSAGE)
 
-    assert "403" in error
-    assert isinstance(error, FinalFailure) is is_final
+    assert "403" in error.text
+    assert (error.cause.retry is Retry.NEVER) is is_final
 
 
 @pytest.mark.parametrize(
@@ -192,8 +246,8 @@ def test_failure_is_final_if_another_mailbox_succeeds(recipients):
         error = send(f"mailto://127.0.0.1:{smtp.port}?from=me@example.org&{recipients}", MESSAGE)
 
     assert len(smtp.messages) == 1
-    assert "550" in error
-    assert isinstance(error, FinalFailure)
+    assert "550" in error.text
+    assert error.cause.retry is Retry.NEVER
 
 
 @pytest.mark.parametrize(

@@ -6,10 +6,10 @@ import pytest
 
 from tests.support.fakes.notification_servers import FakeSmtpServer, FakeWebhookServer
 from tests.support.ports import free_port
-from thirdvote.dashboard.notify.apprise_client import AppriseLogCapture, send
+from thirdvote.dashboard.notify.apprise_client import send
 from thirdvote.dashboard.notify.email_form import build_email_url
+from thirdvote.dashboard.notify.failures import Cause
 from thirdvote.dashboard.notify.messages import build_test_message
-from thirdvote.dashboard.notify.url_hints import CONNECTION_HINTS, Cause
 
 pytestmark = pytest.mark.usefixtures("apprise_log")
 
@@ -37,17 +37,12 @@ class FakeScriptedServer(FakeSmtpServer):
 
 
 def send_test(url):
-    AppriseLogCapture()
-    return str(send(url, build_test_message("")))
+    return send(url, build_test_message("")).text
 
 
 def submit_form(port, **fields):
     form = {"server": "127.0.0.1", "encryption": "none", "recipients": "you@example.org"}
     return send_test(build_email_url(form | {"port": str(port)} | fields))
-
-
-def form_hint(cause):
-    return CONNECTION_HINTS[cause].for_form or CONNECTION_HINTS[cause].for_url
 
 
 @pytest.mark.parametrize(
@@ -68,7 +63,7 @@ def form_hint(cause):
 )
 def test_mail_failure_names_the_field_to_change(server, fields, cause):
     with FakeSmtpServer(**server) as smtp:
-        assert form_hint(cause) in submit_form(smtp.port, **fields)
+        assert cause.form_hint in submit_form(smtp.port, **fields)
 
 
 @pytest.mark.parametrize(
@@ -76,7 +71,7 @@ def test_mail_failure_names_the_field_to_change(server, fields, cause):
 )
 def test_wrong_kind_of_port_is_recognized(script, cause):
     with FakeScriptedServer(*script) as server:
-        assert form_hint(cause) in submit_form(server.port)
+        assert cause.form_hint in submit_form(server.port)
 
 
 def test_refused_login_is_reported_although_server_hangs_up():
@@ -85,26 +80,45 @@ def test_refused_login_is_reported_although_server_hangs_up():
         error = submit_form(server.port, **LOGIN)
 
     assert "535 5.7.8" in error
-    assert form_hint(Cause.LOGIN_REFUSED) in error
+    assert Cause.LOGIN_REFUSED.form_hint in error
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [
+        (),
+        ("220 mail", "250-mail\r\n250 AUTH PLAIN"),
+        ("220 mail", "250-mail\r\n250 AUTH PLAIN", "235 ok"),
+        ("220 mail", "250-mail\r\n250 AUTH PLAIN", "235 ok", "250 ok"),
+    ],
+    ids=["greeting", "login", "sender", "recipient"],
+)
+def test_reply_is_shown_as_one_line_of_safe_text(steps):
+    reply = f'554-It\'s "ungültig".\r\n554 See {LOGIN["password"]} \x1b[2J'
+    with FakeScriptedServer(*steps, reply) as server:
+        error = submit_form(server.port, **LOGIN)
+
+    assert '554 It\'s "ungültig". See … ' in error
+    assert error.isprintable()
 
 
 def test_hint_uses_the_terms_in_which_target_was_entered():
     port = free_port()
-    hint = CONNECTION_HINTS[Cause.NO_CONNECTION]
+    cause = Cause.NO_CONNECTION
 
-    assert hint.for_form in submit_form(port)
-    assert hint.for_url in send_test(f"mailto://127.0.0.1:{port}?from=me@example.org")
-    assert hint.for_url in send_test(f"json://127.0.0.1:{port}")
+    assert cause.form_hint in submit_form(port)
+    assert cause.hint in send_test(f"mailto://127.0.0.1:{port}?from=me@example.org")
+    assert cause.hint in send_test(f"json://127.0.0.1:{port}")
 
 
 @pytest.mark.parametrize(("status", "cause"), [(401, Cause.TOKEN_REFUSED), (404, Cause.NOT_FOUND)])
 def test_http_status_gets_a_hint(status, cause):
     with FakeWebhookServer() as webhook:
         webhook.reject = lambda title, text: status
-        assert CONNECTION_HINTS[cause].for_url in send_test(webhook.url())
+        assert cause.hint in send_test(webhook.url())
 
 
 def test_https_to_a_plain_port_gets_a_hint():
     with FakeSmtpServer() as plain_server:
         error = send_test(f"jsons://127.0.0.1:{plain_server.port}")
-    assert CONNECTION_HINTS[Cause.NO_TLS].for_url in error
+    assert Cause.NO_TLS.hint in error

@@ -1,7 +1,7 @@
 """Tests for the outbox, which holds messages until they are delivered.
 
 Of the three `TARGETS`, the first gets every message, the second only urgent ones, and the third
-only those about the cluster "branch". A fake `send` returns an error text, or None for success.
+only those about the cluster "branch". A fake `send` returns a `Failure`, or None for success.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from thirdvote.dashboard.notify import apprise_client, delivery
 from thirdvote.dashboard.notify import outbox as outbox_module
 from thirdvote.dashboard.notify.alerts import Alert, NotificationKind
 from thirdvote.dashboard.notify.delivery import deliver
+from thirdvote.dashboard.notify.failures import Cause, Failure
 from thirdvote.dashboard.notify.messages import MessageItem, build_test_message
 from thirdvote.dashboard.notify.outbox import (
     MAX_MESSAGES_BEFORE_EMERGENCY,
@@ -38,6 +39,7 @@ UNFILTERED, URGENT, BRANCH = parse_targets(
     "json://h/secret-one\nonly=urgent json://h/secret-two\nclusters=branch json://h/three", "x"
 )
 TARGETS = (UNFILTERED, URGENT, BRANCH)
+REFUSED = Failure(Cause.UNKNOWN, "refused")
 LOST = Alert(ProblemKind.LOST, "office", 2)
 
 
@@ -220,7 +222,7 @@ def test_emergency_is_not_reduced_to_a_line_of_a_list(outbox):
 
 def test_failed_test_is_stored_and_postpones_nothing(outbox):
     enqueue(outbox, make_item(), at=1.0)
-    list(delivery.send_test_to_all(outbox, [UNFILTERED], "", lambda url, message: "refused"))
+    list(delivery.send_test_to_all(outbox, [UNFILTERED], "", lambda url, message: REFUSED))
 
     assert outbox.get_state(UNFILTERED).problem == "refused"
     assert outbox.next_attempt_at() == 0.0
@@ -335,7 +337,7 @@ def test_hanging_target_does_not_delay_a_new_message(outbox, monkeypatch):
             arrived.set()
             return None
         enqueue(outbox, EMERGENCY, at=2.0, targets=[URGENT])
-        return None if arrived.wait(WAIT_TIMEOUT_S) else "Connection refused"
+        return None if arrived.wait(WAIT_TIMEOUT_S) else REFUSED
 
     enqueue(outbox, make_item(), at=1.0)
     assert [result.error for result in deliver_all(outbox, send)] == [None, None]
@@ -360,7 +362,7 @@ def test_other_messages_wait_after_a_failure(outbox):
     enqueue(outbox, make_item(), at=1.0)
     enqueue(outbox, make_item(), at=2.0)
 
-    results = deliver_all(outbox, send=lambda url, message: "refused")
+    results = deliver_all(outbox, send=lambda url, message: REFUSED)
 
     assert results == [DeliveryResult("json (x, line 1)", "refused")]
     assert outbox.get_state(UNFILTERED).waiting == 2

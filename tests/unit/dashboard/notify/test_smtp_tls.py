@@ -10,16 +10,15 @@ import pytest
 
 from tests.support.fakes.notification_servers import FakeSmtpServer
 from tests.support.samples.tls_material import make_authority
-from thirdvote.dashboard.notify import smtp_tls
+from thirdvote.dashboard.notify import responses, smtp
 from thirdvote.dashboard.notify.email_form import build_email_url
 
 OLD_APPRISE = "apprise==1.2.0"
 
 SEND_SCRIPT = """
 import sys
-from thirdvote.dashboard.notify.delivery import AppriseLogCapture, send
+from thirdvote.dashboard.notify.delivery import send
 from thirdvote.dashboard.notify.messages import build_test_message
-AppriseLogCapture()
 for url in sys.argv[1:]:
     print(send(url, build_test_message("")))
 """
@@ -33,16 +32,17 @@ def mail_server(tmp_path):
         yield server
 
 
-def test_certificate_is_verified_unless_disabled(mail_server, monkeypatch):
+def test_certificate_is_verified_unless_disabled(mail_server, monkeypatch, apprise_log):
     for name in ("SMTP", "SMTP_SSL"):
         monkeypatch.setattr(smtplib, name, getattr(smtplib, name))  # Restored after the test.
-    smtp_tls.patch_smtplib(True)
+    responses.start_attempt()
+    smtp.patch_smtplib()
     with (
         smtplib.SMTP("127.0.0.1", mail_server.port) as server,
         pytest.raises(OSError, match="certificate verify failed"),
     ):
         server.starttls()
-    smtp_tls.patch_smtplib(False)
+    monkeypatch.setattr(responses.get_attempt(), "verifies_certificate", False)
     with smtplib.SMTP("127.0.0.1", mail_server.port) as server:
         reply_code, _ = server.starttls()
 
