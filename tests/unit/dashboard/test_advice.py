@@ -114,9 +114,10 @@ def test_name_is_typed_as_a_browser_displays_it(tmp_path, released):
 
 
 def test_only_the_arbitrators_commands_use_docker(tmp_path, monkeypatch):
-    monkeypatch.setattr(step_commands, "format_host_command", lambda line, _: f"docker {line}")
+    monkeypatch.setattr(step_commands, "format_host_command", lambda line, name: f"{name} {line}")
+    monkeypatch.setenv("ARBITRATOR_CONTAINER", "qdevice")
     browser, dashboard = open_browser(tmp_path, build_waiting_cluster())
-    assert ">docker thirdvote release office</pre>" in get_card(browser, "/")
+    assert ">qdevice thirdvote release office</pre>" in get_card(browser, "/")
 
     dashboard.context.live_state.set_cluster("office", build_degraded_cluster(), NOW)
     assert ">systemctl status corosync</pre>" in get_card(browser, "/")
