@@ -12,13 +12,23 @@ from thirdvote.core.model.node_names import NodeNames, format_node, names_by_id
 from thirdvote.core.portable.quoting import format_command
 
 
+def describe_failed_reboot(node: str, *, may_have_guests: bool) -> str:
+    """Warn that the switch hides a reboot that never ends, which looks like a shutdown."""
+    warning = f"if {node} does not come back from a reboot, you are not notified"
+    return f"{warning}, and its HA guests stay down" if may_have_guests else warning
+
+
 def describe_consequences(
     node_id: int, node_ids: Iterable[int], names: NodeNames, *, may_have_guests: bool = True
 ) -> list[str]:
     """Return what an administrator must know before running a cluster with this node off."""
     node = format_node(node_id, names)
+    failed_reboot = describe_failed_reboot(node, may_have_guests=may_have_guests)
     if not may_have_guests:
-        return [f"while {node} is off, the cluster may need the arbitrator for quorum"]
+        return [
+            failed_reboot,
+            f"while {node} is off, the cluster may need the arbitrator for quorum",
+        ]
     other_ids = [other_id for other_id in node_ids if other_id != node_id]
     if len(other_ids) == 1:
         other = format_node(other_ids[0], names)
@@ -30,6 +40,7 @@ def describe_consequences(
         )
         failure = f"if the other nodes fail meanwhile, {node} cannot take over by itself"
     return [
+        failed_reboot,
         f"while {node} is off, {dependency} itself when the arbitrator's host restarts",
         f"{failure}, because its configuration is stale",
     ]

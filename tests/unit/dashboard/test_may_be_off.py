@@ -46,10 +46,13 @@ def test_form_turns_the_switch_on_and_off(admin):
     assert before.count('name="allowed"') == 2
     assert "fences itself" in before
     assert "only after a confirmation" in before
+    warning = "node 2 does not come back from a reboot, you are not notified, and its HA guests"
+    assert before.count(warning) == 1
 
     page = submit(admin, allowed="on")
     assert 'class="banner off"' in page
     assert 'class="moon"' in page
+    assert page.count(warning) == 1
     assert page.count('name="allowed"') == 1
     assert "are online" not in page + admin.browser.get("/").text
 

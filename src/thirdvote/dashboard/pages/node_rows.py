@@ -6,13 +6,13 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from thirdvote.api.shapes import ClusterView, Node
-from thirdvote.core.model.node_names import names_by_id
+from thirdvote.core.model.node_names import format_node, names_by_id
 from thirdvote.dashboard.pages.banner import State, is_taking_over, rate_cluster
 from thirdvote.explain.causes import CAUSE_SUMMARIES
 from thirdvote.explain.cluster_health import is_off_as_planned, list_nodes_by_id
 from thirdvote.explain.cluster_state import find_confirmed_shutdowns, rank_causes_in_cluster
 from thirdvote.explain.history.states import LastSeen
-from thirdvote.explain.may_be_off import describe_consequences
+from thirdvote.explain.may_be_off import describe_consequences, describe_failed_reboot
 from thirdvote.explain.pmxcfs_divergence import is_proxmox
 from thirdvote.explain.readiness import has_quorum
 from thirdvote.types import strip_port
@@ -34,6 +34,8 @@ class NodeRow(NamedTuple):
     reaches: frozenset[int] | None
     # What to know before allowing it to be off.
     consequences: list[str]
+    # What to know while it is off as planned, or "".
+    caution: str
 
 
 def build_node_rows(view: ClusterView, last_seen: Mapping[int, LastSeen]) -> list[NodeRow]:
@@ -55,8 +57,14 @@ def build_node_rows(view: ClusterView, last_seen: Mapping[int, LastSeen]) -> lis
             left_at = last_seen[node_id].at
         vote = _explain_vote(view, node_id, node)
         consequences = describe_consequences(node_id, nodes, names, may_have_guests=may_have_guests)
+        caution = ""
+        if state is State.OFF:
+            label = format_node(node_id, names)
+            caution = describe_failed_reboot(label, may_have_guests=may_have_guests)
         rows.append(
-            NodeRow(node_id, state, activity, address, left_at, vote, reaches, consequences)
+            NodeRow(
+                node_id, state, activity, address, left_at, vote, reaches, consequences, caution
+            )
         )
     return rows
 
