@@ -99,6 +99,8 @@ def assess_readiness(
     if view.condition.steps:
         # Met checks would distract from the advice.
         checks = [check for check in checks if check.mark is not Mark.MET]
+        if not checks:
+            checks = [Check("Remaining steps", Mark.TO_DO, note='see "What to do now"')]
     return Readiness(verdict, checks)
 
 

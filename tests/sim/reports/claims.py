@@ -173,6 +173,7 @@ PRESENT_REMARKS = (
     "if (N|another node)( or the arbitrator)? fails, the cluster loses quorum",
     "^If (N|another node|the arbitrator) fails: Quorum is lost",
     "^If a node fails: Not predicted",
+    "^Remaining steps: $",
     r"^Votes: \d of 3",
     "^(Node setup|Timeouts|Boot guard|Notifications|Heartbeat|Last failover): (Installed)?$",
     "no guest can start without N, which may have a newer configuration",

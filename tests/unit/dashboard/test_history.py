@@ -237,6 +237,31 @@ async def test_release_and_takeover_are_listed(load, is_from_0_5):
     assert history.last_failover is None
 
 
+@pytest.mark.parametrize(
+    ("days_back", "changes", "is_shown"),
+    [
+        (0.5, {"ha_guests": "possible"}, True),
+        (8, {"ha_guests": "possible"}, False),
+        (0.5, {"ha_guests": "none"}, False),
+        (0.001, {"ha_guests": "possible", "released": (1,), "rejoined": (1,)}, False),
+    ],
+    ids=["next morning", "next week", "pacemaker", "current advice"],
+)
+def test_steps_after_takeover_outlast_the_warning(tmp_path, days_back, changes, is_shown):
+    script = EventScript(ago(30)).shut_down(ago(23), 2).shut_down(ago(22), 1)
+    script.start(ago(21), 2, quorate=False)
+    script.add(ago(20), "operator", 1, action=OperatorAction.RELEASE)
+    script.add(ago(20) + 1, "quorum", 2, quorate=True).start(ago(days_back), 1)
+    cluster = replace(JUST_CONNECTED, **changes)
+    browser = make_browser(tmp_path, FakeHistoryStore(happened=script.events), cluster)
+
+    card = browser.get("/").text.partition('id="takeover"')[2].partition("</section>")[0]
+    links = re.findall(r'href="(.*?)#(.*?)"', card)
+    assert bool(links) is is_shown
+    for path, anchor in links:
+        assert f'id="{anchor}"' in browser.get(path).text
+
+
 def test_status_page_names_takeover_but_not_failover(tmp_path):
     script = EventScript(ago(9)).cut_power(ago(5), 1).start(ago(4), 1).cut_power(ago(3), 1)
     script.add(ago(2), "operator", 2, action=OperatorAction.TAKE_OVER).start(ago(1), 1)

@@ -107,3 +107,8 @@ def test_errors_do_not_reveal_recipients_or_hosts():
         heartbeats=[replace(SENT, error="secret")],
     )
     assert "secret" not in repr(readiness)
+
+
+@pytest.mark.parametrize("flaw", FLAWS)
+def test_verdict_never_heads_an_empty_card(flaw):
+    assert assess(**FLAWS[flaw]).checks

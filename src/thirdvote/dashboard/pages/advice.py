@@ -1,19 +1,28 @@
-"""Collect the data for the card "What to do now": a cluster's steps, and its release forms."""
+"""Collect the data for the cards "What to do now" and "After the takeover"."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from math import inf
 
 from starlette.requests import Request
 
 from thirdvote.api.shapes import ClusterView, ManualSection, Step
 from thirdvote.core.model.node_names import authoritative_names, format_node, get_node_confirmation
 from thirdvote.dashboard.context import DashboardContext, get_principal
+from thirdvote.dashboard.pages.history_view import ClusterHistory
+from thirdvote.dashboard.pages.timeline import Lane, LaneState
 from thirdvote.dashboard.step_commands import adapt_commands
+from thirdvote.dashboard.store_file import DAY_S
 from thirdvote.errors import UserError
 from thirdvote.explain.cluster_advice import advise_early_release, has_releasable_holder
+from thirdvote.explain.history.incidents import IncidentKind
+from thirdvote.explain.pmxcfs_divergence import is_proxmox
 from thirdvote.explain.readiness import Link
 from thirdvote.explain.steps import StepAction, Steps
+
+# How long the page reminds of a takeover after the node's return. The owner may be away for days.
+TAKEOVER_REMINDER_S = 7 * DAY_S
 
 # These replace the commands for which the dashboard needs no terminal.
 LINKS_BY_ACTION: dict[str, Link] = {
@@ -111,3 +120,30 @@ async def _load_release_forms(
         )
         for holder in preview["lost"]
     )
+
+
+def needs_takeover_reminder(history: ClusterHistory) -> bool:
+    """Return whether a released Proxmox VE node has returned recently.
+
+    The arbitrator's own advice about that expires after ten minutes, whether or not anyone has
+    followed it. A notification may be read much later, and its link must still lead to the steps.
+    """
+    cluster = history.view.cluster
+    if cluster is None or not is_proxmox(cluster):
+        return False
+    # Until that advice expires, "What to do now" has the steps.
+    if cluster.released or history.view.condition.warning:
+        return False
+    entries = (entry for incident in history.timeline.incidents for entry in incident.timeline)
+    releases = (entry for entry in entries if entry.kind is IncidentKind.RELEASED)
+    return any(
+        history.now < _find_return_time(history, node, release.at) + TAKEOVER_REMINDER_S
+        for release in releases
+        for node in release.nodes
+    )
+
+
+def _find_return_time(history: ClusterHistory, node: int, released_at: float) -> float:
+    """Return when a released node was first online again, or `released_at` if that is unknown."""
+    spans = history.timeline.lanes.get(node, Lane()).iter_spans(released_at, inf)
+    return next((span.since for span in spans if span.state is LaneState.ONLINE), released_at)
