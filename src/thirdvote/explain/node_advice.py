@@ -93,7 +93,7 @@ def advise_on_proxmox_split(quorate: str, cut_off: str, survivor: str, *, is_plu
     check_network = Step(
         title="check the network between the nodes",
         caution=f"do not restart {quorate}. With HA guests, {cut_off} will restart {itself}. With "
-        "ZFS replication, repair nothing yet, or newer data there can be overwritten",
+        f"ZFS replication, repair nothing yet, or newer data on {cut_off} can be overwritten",
         text=f"without {quorate}, {cut_off} cannot take over automatically",
         host=survivor,
         command="corosync-cfgtool -s",
