@@ -32,6 +32,7 @@ from thirdvote.dashboard.context import (
 from thirdvote.dashboard.cookies import READ_COOKIE, SESSION_COOKIE
 from thirdvote.dashboard.credentials import SETUP_PATH, set_password
 from thirdvote.dashboard.login_address import record_login_origin
+from thirdvote.dashboard.owner_time import record_login_zone
 from thirdvote.dashboard.pages.rendering import render_public
 from thirdvote.dashboard.setup_code import SetupCode
 from thirdvote.errors import UserError
@@ -124,7 +125,7 @@ class LoginViews:
                 "a login to the dashboard was refused: wrong password", address=principal.address
             )
             return self._login_page(request, next_path, "wrong password", HTTPStatus.FORBIDDEN)
-        return self._start_session(request, next_path, password_id)
+        return await self._start_session(request, next_path, password_id)
 
     async def show_setup_link(self, request: Request) -> Response:
         """Show the form to which the setup link leads.
@@ -154,7 +155,7 @@ class LoginViews:
         if not was_set:
             # The link is not valid, so this redirects to the login page.
             return self._setup_link_page(secret)
-        return self._start_first_session(request, password_id)
+        return await self._start_first_session(request, password_id)
 
     async def change_password(self, request: Request) -> Response:
         """Handle the form on the Settings page, which then displays the result."""
@@ -177,7 +178,7 @@ class LoginViews:
             return RedirectResponse("/settings", HTTPStatus.SEE_OTHER)
         # The new password ID has ended all sessions, including any stolen copy of this one.
         notice = FormResult("the password is changed, and all other logins have ended")
-        return self._start_session(request, "/settings", password_id, notice)
+        return await self._start_session(request, "/settings", password_id, notice)
 
     async def _replace_password(self, request: Request) -> str:
         """Store the form's new password and return its ID, or raise `UserError`."""
@@ -241,7 +242,9 @@ class LoginViews:
             async with self._hash_lock:
                 if await self._setup_code.is_valid(fields["code"]):
                     await asyncio.to_thread(set_password, self._data, fields["password"])
-                    return self._start_first_session(request, self._auth.credentials.password_id)
+                    return await self._start_first_session(
+                        request, self._auth.credentials.password_id
+                    )
         except UserError as error:
             self._auth.warn_once("the dashboard password cannot be set", error)
             return await show_error(_NOT_SAVED_TEXT, HTTPStatus.SERVICE_UNAVAILABLE)
@@ -267,15 +270,15 @@ class LoginViews:
         allowance_key = get_principal(request).may_read
         return self._global_limiter.try_acquire(allowance_key, now)
 
-    def _start_first_session(self, request: Request, password_id: str) -> Response:
+    async def _start_first_session(self, request: Request, password_id: str) -> Response:
         """Log in the user who has just set the first password."""
         self._report.info(
             "the first dashboard password was set", address=get_principal(request).address
         )
         notice = FormResult("the password is saved, and you are logged in")
-        return self._start_session(request, ENROLL_PATH, password_id, notice)
+        return await self._start_session(request, ENROLL_PATH, password_id, notice)
 
-    def _start_session(
+    async def _start_session(
         self, request: Request, next_path: str, password_id: str, *notices: FormResult
     ) -> Response:
         """Replace the sender's session, and return a redirect that sets the cookies."""
@@ -285,6 +288,7 @@ class LoginViews:
         name = principal.name or OPERATOR_PRINCIPAL_NAME
         self._report.info(f"{name} has logged in to the dashboard", address=principal.address)
         record_login_origin(self._data, client.host, secure=client.secure)
+        record_login_zone(self._data, (await read_form(request)).get("zone", ""))
 
         self._auth.sessions.end(cookies.read(request.headers, SESSION_COOKIE, client.host))
         response = RedirectResponse(next_path, HTTPStatus.SEE_OTHER)

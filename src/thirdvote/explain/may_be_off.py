@@ -9,7 +9,6 @@ from collections.abc import Iterable
 
 from thirdvote.api.shapes import ClusterView, ProblemKind
 from thirdvote.core.model.node_names import NodeNames, format_node, names_by_id
-from thirdvote.core.portable.quoting import format_command
 
 
 def describe_failed_reboot(node: str, *, may_have_guests: bool) -> str:
@@ -60,8 +59,4 @@ def suggest_switch(view: ClusterView) -> str:
     if not node_ids or len(node_ids) < len(problems):
         return ""
     node = format_node(node_ids[0], names_by_id(view.names))
-    command = format_command("thirdvote", "may-be-off", view.name, str(node_ids[0]))
-    return (
-        f'if you shut down {node} regularly, turn on "May be off" for it in the dashboard, or run '
-        f"`{command}`. Its clean shutdowns then cause no notification"
-    )
+    return f'if you shut down {node} regularly, turn on "May be off" for it'

@@ -7,7 +7,6 @@ output: each notification when it is sent, and the dashboard, `thirdvote status`
     office: pve1 pve2                 declare a cluster and its nodes, at the top of the file
     three arbitrators                 use a group that shares one vote
     the nodes have the boot guard     the node setup has reported the boot guard
-    messages are shown in full        by default, only the subject and first line are shown
     03:18 pve2 loses its power        an action at this time of day
     03:30 somebody looks
 
@@ -24,7 +23,6 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, nullcontext
 from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime, timedelta
-from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -33,6 +31,7 @@ from unittest.mock import patch
 from tests.golden.transcripts.transcript import Block, Session
 from tests.support.fakes.control_socket import STATUS
 from tests.support.html_text import extract_text_lines
+from tests.support.message_form import DASHBOARD_URL, find_form_errors, render_text
 from tests.support.samples.groups import HEALTHY_GROUP, with_third_arbitrator
 from tests.support.servers.dashboard import create_test_client
 from thirdvote.api.codec import to_json
@@ -186,7 +185,6 @@ class IncidentPlayer:
         self._polled_at = 0.0
         self._rejections = RejectionTracker()
         self._arbitrator_count = 1
-        self.shows_full_messages = False
         self._leader: int | None = None
         self._group_status: dict[str, Any] = {}
         self._notifications: NotificationService | None = None
@@ -380,7 +378,9 @@ class IncidentPlayer:
         outbox = Outbox(self._directory)
         for target in load_targets(self._context.settings):
             for message in outbox.get_due_messages(target, self.wall_time_s()):
-                yield message.time, render(message.items, "")
+                for text in map(render_text, message.items):
+                    assert not find_form_errors(text), text
+                yield message.time, render(message.items, DASHBOARD_URL)
                 outbox.record_sent(target, message.id, self.wall_time_s())
 
     def _start_dashboard(self) -> DashboardContext:
@@ -804,10 +804,6 @@ def _advance_to(player: IncidentPlayer, line: str) -> Iterator[str]:
         # The offset keeps the displayed minute stable.
         sent_at = datetime.fromtimestamp(timestamp - 5, UTC)
         body = [line for line in message.body.splitlines() if line]
-        if not player.shows_full_messages:
-            # Show only the first line, and the first entry of the steps and of the timeline.
-            headings = ("What to do:", "Timeline:")
-            body = body[:1] + [line for above, line in pairwise(body) if above in headings]
         yield from format_output(f"{sent_at:%H:%M}", [f"message: {message.title}", *body])
 
 
@@ -820,7 +816,7 @@ def _play_line(player: IncidentPlayer, line: str) -> Iterable[str]:
         player.install_boot_guard()
         return ()
     if line == "messages are shown in full":
-        player.shows_full_messages = True
+        # They always are, but older stories still ask for it.
         return ()
     if match := re.fullmatch(r"(\S+): (.+)", line):
         player.add_cluster(*match.groups())

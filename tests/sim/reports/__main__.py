@@ -43,7 +43,9 @@ def describe_node(node):
 
 def print_story(recording):
     """Print the truth, the banner, the messages and the final history in order of time."""
-    lines = [(message.at, "message", message.title) for message in recording.messages]
+    lines = [
+        (message.at, "message", message.text.replace("\n", " | ")) for message in recording.messages
+    ]
     for at, (previous, truth) in enumerate(pairwise(recording.truths), 1):
         if truth != previous:
             parts = [f"pve{number} {describe_node(node)}" for number, node in truth.nodes.items()]

@@ -6,11 +6,11 @@ The limits come from the manual, and are not imported: a changed constant must n
 from __future__ import annotations
 
 import re
-from datetime import datetime
 from itertools import pairwise
 
 from tests.sim.reports import alert_checks, claims
 from tests.sim.reports.hedges import HEDGE_CHECKS
+from tests.sim.reports.message_checks import MESSAGE_CHECKS
 from tests.sim.reports.periods import (
     DURATION_TOLERANCE_S,
     LAG_S,
@@ -18,15 +18,14 @@ from tests.sim.reports.periods import (
     RECONNECT_S,
     about,
     classify_outage,
+    find_false_claims,
     find_periods,
     find_row_end,
     is_blind,
     is_outage,
     measure_longest_s,
-    select_near,
 )
 from tests.sim.reports.player import FINAL_RESTART_S
-from tests.sim.reports.simulated_time import EPOCH
 from tests.sim.reports.stories import NODES
 from thirdvote.api.shapes import Health
 from thirdvote.dashboard.pages.banner import State
@@ -81,16 +80,9 @@ def check_present(recording):
 
 
 def check_recollections(recording):
-    """A text about the present is also right about a crash, and about the last connection."""
+    """A text about the present is also right about the last connection."""
     was_running = {claims.WAS_RUNNING_PATTERN: claims.is_running}
     for at, text in recording.list_statements():
-        if match := claims.compile_pattern(claims.CRASH_PATTERN).search(text):
-            since, until = (
-                datetime.fromisoformat(time.rpartition(" ")[0]).timestamp() - EPOCH
-                for time in match.groups()
-            )
-            if not any(since - LAG_S < crash < until + LAG_S for crash in recording.crash_times):
-                yield "false now: time of a crash", f"{at}: {text}"
         for pattern, condition, node in claims.find_claims(was_running, text):
             ended_at = find_periods(recording, is_blind, 0, at + 1)[-1].start
             if not find_periods(recording, about(node, condition), ended_at - LAG_S, ended_at + 1):
@@ -103,23 +95,10 @@ def _list_past_lines(recording):
     return sorted({line for at, lines in readings for line in lines if line[0] < at - LAG_S})
 
 
-def _find_false_claims(recording, table, text, since, until):
-    """Yield the pattern of each claim that was true at no time in or near a period."""
-    # What happened while no node was connected may be dated to either end of that period.
-    near = select_near(find_periods(recording, is_blind), since, until)
-    since = min([since, *(span.start for span in near)]) - LAG_S
-    until = max([until, *(span.stop for span in near)]) + LAG_S
-    if "or later" in text:
-        until = None
-    for pattern, condition, node in claims.find_claims(table, text):
-        if not find_periods(recording, about(node, condition), since, until):
-            yield pattern
-
-
 def check_past(recording):
     """Every line of a history was true at about its time."""
     for at, text in _list_past_lines(recording):
-        for pattern in _find_false_claims(recording, claims.PAST, text, at, at):
+        for pattern in find_false_claims(recording, claims.PAST, text, at, at):
             yield f"false in history: {pattern}", f"{at}: {text}"
 
 
@@ -133,7 +112,7 @@ def check_rows(recording):
     }
     for since, until, title, outcome, read_at in sorted(rows):
         for table, text in ((claims.PAST, title), (claims.OUTCOMES, outcome)):
-            for pattern in _find_false_claims(recording, table, text, since, until):
+            for pattern in find_false_claims(recording, table, text, since, until):
                 yield f"false in row: {pattern}", f"{since:.0f}: {text}"
         if not re.search("no quorum for|failover in", outcome, re.IGNORECASE):
             continue
@@ -284,6 +263,7 @@ CHECKS = (
     check_past,
     check_rows,
     *HEDGE_CHECKS,
+    *MESSAGE_CHECKS,
     check_durations,
     check_lanes,
     check_outages,

@@ -18,8 +18,7 @@ from thirdvote.dashboard.pages.timeline import LaneState
 
 NODES_PATTERN = r"(?P<nodes>pve\d(?: and pve\d)?)"
 DURATION_PATTERN = r"[\d.]+ (?:d|h|min|s)\b(?: \d+ (?:h|min|s)\b)?"
-TIME_PATTERN = r"[\d-]+ [\d:]+ [\w+:-]+"
-CRASH_PATTERN = "The arbitrator was killed, or its host lost power, between (D) and (D)"
+CRASH_TEXT = "The arbitrator was killed, or its host lost power"
 WAS_RUNNING_PATTERN = "N (was|were) running when the last connection ended"
 
 CONNECTIVES = {"and", "but", "so", "because", "although"}
@@ -80,6 +79,10 @@ def is_healthy(truth, node):
     return truth.have_contact and node.is_connected and node.is_quorate
 
 
+def has_problem(truth, node):
+    return not all(is_healthy(truth, other) for other in truth.nodes.values())
+
+
 def is_failing_over(truth, node):
     others = (other for other in truth.nodes.values() if other is not node)
     return node.is_running and (not truth.have_contact or any(other.down_by for other in others))
@@ -102,7 +105,7 @@ def is_anything(truth, node):
 
 
 # Clauses about the present. "N" stands for one or two nodes. Without it, a clause is about all.
-# "T" stands for a duration, and "D" for a date with a time.
+# "T" stands for a duration.
 PRESENT = {
     "both nodes are online": has_contact,
     "and have the arbitrator's vote": is_healthy,
@@ -136,6 +139,13 @@ PRESENT = {
     "the arbitrator has just started": lambda truth, _: not truth.is_arbitrator_running,
     "the arbitrator is back": is_arbitrator_running,
     "is healthy again": lambda truth, _: truth.has_quorum,
+    "the cluster has quorum now": lambda truth, _: truth.has_quorum,
+    "^N (is|are) back$": is_running,
+    "the nodes may be down, or it may be only the network": is_disconnected,
+    "no guest can start without quorum": has_no_quorum,
+    "HA guests usually restart within three minutes": (
+        lambda truth, _: truth.has_quorum and not truth.have_contact
+    ),
     # The rows of the nodes.
     "N: Online": is_quorate,
     "N: Off$": is_shut_down,
@@ -149,6 +159,9 @@ PRESENT = {
     # Steps that depend on no condition.
     "^start N again when you need it": is_offline,
     "^shut down N now": is_waiting,
+    "^do not restart N$": is_quorate,
+    "with HA guests, N will restart itself": lambda _, node: not node.is_quorate,
+    "N has a stale configuration": is_waiting,
 }
 
 # Texts that the truth cannot confirm or refute.
@@ -156,7 +169,8 @@ PRESENT_REMARKS = (
     f"^{CLUSTER_NAME}:? ",
     "the cluster(?= has no quorum)",
     "(?<=no quorum) for a moment",
-    "^(The problem (has existed|lasted)) (since D|from D to D)(, with interruptions)?",
+    # `message_checks.check_recurrence` covers this.
+    "(^the problem )?keeps coming back|^with interruptions",
     r"(the vote waits|waiting) until [\d:]+ for N, which may still report quorum",
     r"(its daemon was stopped at|silent since|its connection ended at) [\d:]+",
     r"its daemon gave up the connection at [\d:]+",
@@ -166,8 +180,7 @@ PRESENT_REMARKS = (
     "Then it gets the vote: the other half is not connected",
     # The simulator has no guests.
     "a guest may be running on two nodes|check that no guest runs on two nodes",
-    # These are about an earlier time, and `check_recollections` compares them with that.
-    CRASH_PATTERN,
+    # This is about an earlier time, and `check_recollections` compares it with that.
     WAS_RUNNING_PATTERN,
     # Forecasts and settings, which have their own tests.
     "if (N|another node)( or the arbitrator)? fails, the cluster loses quorum",
@@ -186,6 +199,19 @@ PRESENT_REMARKS = (
     "shut down N before you start pve[12]",
     "you can (now )?(start|reconnect) N( now)?",
     "check its replication",
+    'if you shut down N regularly, turn on "May be off" for it',
+    # The cautions of first steps.
+    "the earlier warning may still apply: the arbitrator cannot see guests",
+    "such a guest damages its disk",
+    "if N was rebooted and does not come back, its HA guests stay down",
+    "if you use ZFS replication, do not let N rejoin yet, or newer data there can be overwritten",
+    "with ZFS replication, repair nothing yet, or newer data there can be overwritten",
+    "first save its configuration if you still need it, because rejoining replaces it",
+    "do this even if N is only restarting",
+    "if you use HA and N has had quorum since booting, reboot pve[12] first",
+    "(or a guest could start|and could start a guest) twice",
+    "the stale configuration there could replace the current one",
+    "and guests could run on two nodes",
 )
 
 # Lines of a history, which claim something about their time. Every line must match one.
@@ -221,6 +247,17 @@ PAST = {
     "the same thing happened again": is_anything,
 }
 
+# What only messages say about the past.
+PAST_IN_MESSAGES = {
+    f"^{CLUSTER_NAME} had no quorum": has_no_quorum,
+    f"^{CLUSTER_NAME} may have had no quorum": is_disconnected,
+    "^N (was|were) offline": is_offline,
+    "^if N has HA guests, it has probably restarted itself": is_waiting,
+    "^nodes with HA guests may have restarted themselves": has_problem,
+    "^the problem (began|ended)": has_problem,
+    CRASH_TEXT: lambda truth, _: not truth.is_arbitrator_running,
+}
+
 # The outcomes of incidents.
 OUTCOMES = {
     "^no quorum for": has_no_quorum,
@@ -254,8 +291,8 @@ LANES = {
 
 @cache
 def compile_pattern(pattern):
-    parts = {"N": NODES_PATTERN, "T": DURATION_PATTERN, "D": TIME_PATTERN}
-    return re.compile(re.sub(r"\b[NTD]\b", lambda match: parts[match[0]], pattern), re.IGNORECASE)
+    parts = {"N": NODES_PATTERN, "T": DURATION_PATTERN}
+    return re.compile(re.sub(r"\b[NT]\b", lambda match: parts[match[0]], pattern), re.IGNORECASE)
 
 
 @cache

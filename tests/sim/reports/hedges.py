@@ -28,7 +28,9 @@ from tests.sim.reports.periods import (
 from tests.sim.reports.stories import NODES
 from thirdvote.dashboard.pages.timeline import LaneState
 
-HEDGE_RE = re.compile("unknown|may have|possibly|up to|or later|, or .*daemon", re.IGNORECASE)
+HEDGE_RE = re.compile(
+    "unknown|may have(?! restarted)|possibly|up to|or later|, or .*daemon", re.IGNORECASE
+)
 
 # A change is reported and stored within this time.
 STORE_S = 3
@@ -88,6 +90,8 @@ def _list_hedges(recording):
             period = (at - length_s, at) if "quorum after" in text else (at, at + length_s)
             if at < read_at - LAG_S:
                 texts.add((read_at, *period, text))
+    for message in recording.messages:
+        texts.update((message.at, *recollection) for recollection in message.past)
     for look in recording.looks:
         texts.add((look.at, 0, look.at, f"longest without quorum: {look.longest_without_quorum}"))
         for row in look.rows:

@@ -95,3 +95,16 @@ def classify_outage(recording, outage):
     if was_alone and measure_s(lambda truth: not truth.is_arbitrator_running) > LASTING_S:
         return "lone node without arbitrator"
     return None
+
+
+def find_false_claims(recording, table, text, since, until):
+    """Yield the pattern of each claim that was true at no time in or near a period."""
+    # What happened while no node was connected may be dated to either end of that period.
+    near = select_near(find_periods(recording, is_blind), since, until)
+    since = min([since, *(span.start for span in near)]) - LAG_S
+    until = max([until, *(span.stop for span in near)]) + LAG_S
+    if "or later" in text:
+        until = None
+    for pattern, condition, node in claims.find_claims(table, text):
+        if not find_periods(recording, about(node, condition), since, until):
+            yield pattern

@@ -97,7 +97,7 @@ class Recording:
 
     def list_readings(self):
         """Return pairs of a time and the lines of any history that were read at that time."""
-        readings = [(message.at, message.timeline) for message in self.messages]
+        readings = []
         for look in self.looks:
             steps = [step for row in look.rows for step in row.steps]
             lines = [*steps, *look.shutdowns, *look.history_command, *look.mqtt_incident]
@@ -108,7 +108,7 @@ class Recording:
         """Return pairs of a time and a text about the present."""
         statements = set()
         for message in self.messages:
-            statements.update((message.at, text) for text in (message.title, *message.summary))
+            statements.update((message.at, text) for text in message.present)
         for look in self.looks:
             texts = [look.headline, look.second_line, look.sentence, look.status_command]
             texts += [f"pve{node}: {activity}" for node, activity in look.node_rows.items()]

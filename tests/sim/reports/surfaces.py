@@ -8,9 +8,9 @@ import re
 import time
 from dataclasses import dataclass, replace
 from datetime import datetime
-from itertools import takewhile
 
 from tests.sim.reports.processes import CLUSTER_NAME
+from tests.support.message_form import render_text
 from thirdvote.cli import history as history_command
 from thirdvote.cli.status import find_unhealthy_clusters
 from thirdvote.dashboard.pages import banner
@@ -21,8 +21,24 @@ from thirdvote.explain.readiness import assess_readiness
 from thirdvote.extras.mqtt.messages import build_cluster_state
 from thirdvote.extras.mqtt.publisher import IncidentCache
 
-TIMELINE_LINE_RE = re.compile(r"(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d) \S+: (.*)")
-PAST_TITLE_RE = re.compile(r" (had no quorum|(was|were) offline) for ")
+TIME_PATTERN = r"\d\d:\d\d(?: [A-Z+-][A-Z\d]+)?(?: on \d+ \w+)?"
+EVENT_RE = re.compile(rf"(.*?),? at ({TIME_PATTERN})( or later)?(?:, while (.*)|, and (.*))?")
+PERIOD_RE = re.compile(rf"The problem lasted from ({TIME_PATTERN}) to ({TIME_PATTERN})(?:, (.*))?")
+BETWEEN_RE = re.compile(rf"(.*), between ({TIME_PATTERN}) and ({TIME_PATTERN})")
+UNDATED_PAST_RE = re.compile("regained quorum|restarted (itself|themselves)")
+PAST_TITLE_RE = re.compile(
+    rf"(?:{CLUSTER_NAME}: )?(?P<warning>.*; |)"
+    r"(?P<event>(?P<subject>.*?) (had no quorum|(was|were) offline)[^,;]*)"
+    r"(, and (?P<back>\w+ back))?"
+)
+
+# A message's words for a line of History, which makes the same claim.
+SYNONYMS = {
+    "The arbitrator lost contact with (.*)": r"\1 could not reach the arbitrator",
+    "The arbitrator found (.*) offline": r"\1 went offline for an unknown reason",
+    "came back": "is back",
+    "regained contact": "can reach each other again",
+}
 
 # Pairs of a time in the story and a sentence.
 Lines = list[tuple[float, str]]
@@ -41,9 +57,11 @@ class Message:
     # Whether it reports a failure or an outage that had already ended.
     is_about_past: bool
     title: str
-    # The lines ahead of the advice and the timeline.
-    summary: list[str]
-    timeline: Lines
+    # The title and the body, as they are sent.
+    text: str
+    # Every sentence is in one of these. One about the past has its earliest and latest time.
+    present: list[str]
+    past: list[tuple[float, float, str]]
 
 
 @dataclass(frozen=True)
@@ -71,21 +89,66 @@ class Look:
 
 
 def read_message(item):
-    matches = filter(None, map(TIMELINE_LINE_RE.fullmatch, item.lines))
-    summary = takewhile(lambda line: not line.startswith(("What to do", "Timeline")), item.lines)
+    present, past = _sort_sentences(item.lines)
+    if title := PAST_TITLE_RE.fullmatch(item.title):
+        # The first sentence says when it began.
+        past.append((*_find_period(past[0]), title["event"]))
+        present.append(title["warning"])
+        if title["back"]:
+            present.append(f"{title['subject']} {title['back']}")
+    else:
+        present.append(item.title)
     return Message(
         at=int(time.monotonic()),
         is_about_cluster=bool(item.cluster),
         is_urgent=item.is_urgent,
         is_emergency=item.is_emergency,
         is_good_news=item.is_well,
-        is_about_past=bool(PAST_TITLE_RE.search(item.title)),
+        is_about_past=bool(title),
         title=item.title,
-        summary=list(summary),
-        timeline=_to_story_time(
-            (datetime.fromisoformat(match[1]).timestamp(), match[2]) for match in matches
-        ),
+        text=render_text(item),
+        present=present,
+        past=past,
     )
+
+
+def _sort_sentences(lines):
+    """Return the clauses about the present, which include all unknown ones, and about the past."""
+    present = []
+    past = []
+    for sentence in re.split(r"\.(?: |$)", " ".join(lines).replace("What to do: ", "")):
+        if match := EVENT_RE.fullmatch(sentence):
+            event, at, or_later, circumstance, rest = match.groups("")
+            for pattern, replacement in SYNONYMS.items():
+                event = re.sub(pattern, replacement, event)
+            event += ", at this time or later" if or_later else ""
+            past += [(*_parse_minute(at), text) for text in (event, circumstance) if text]
+            present.append(rest)
+        elif match := PERIOD_RE.fullmatch(sentence):
+            past.append((*_parse_minute(match[1]), "the problem began"))
+            past.append((*_parse_minute(match[2]), "the problem ended"))
+            present.append(match[3] or "")
+        elif match := BETWEEN_RE.fullmatch(sentence):
+            past.append((_parse_minute(match[2])[0], _parse_minute(match[3])[1], match[1]))
+        elif past and UNDATED_PAST_RE.search(sentence):
+            past.append((past[-1][0], time.monotonic(), sentence))
+        else:
+            present.append(sentence)
+    return present, past
+
+
+def _find_period(recollection):
+    since, until, text = recollection
+    return since, time.monotonic() if "or later" in text else until
+
+
+def _parse_minute(text):
+    """Return the story times at which a minute such as "03:10 UTC on 14 Mar" begins and ends."""
+    now = datetime.fromtimestamp(time.time())
+    day = text.partition(" on ")[2] or f"{now:%d %b}"
+    at = datetime.strptime(f"{now.year} {day} {text[:5]}", "%Y %d %b %H:%M").timestamp()
+    convert = asyncio.get_running_loop().to_story_time
+    return convert(at), convert(at + 60)
 
 
 async def take_look(arbitrator, dashboard):

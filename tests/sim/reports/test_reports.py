@@ -15,7 +15,7 @@ from tests.sim.reports.known_failures import KNOWN_FAILURES
 from tests.sim.reports.player import play
 from tests.sim.reports.stories import EVENTS, Kind, draw_story, write_story
 from thirdvote.api.shapes import ProblemKind
-from thirdvote.dashboard.notify import missed, rules, service
+from thirdvote.dashboard.notify import missed, recap, rules, service
 from thirdvote.dashboard.pages.banner import State
 from thirdvote.dashboard.pages.timeline import LaneState, Span
 from thirdvote.explain import cluster_health, cluster_state
@@ -160,6 +160,26 @@ def test_checks_notice_a_wrong_row(record, key, changes, name):
 )
 def test_checks_notice_a_wrong_look(record, changes, name):
     assert name in check_with_final_look(record("failover"), **changes)
+
+
+@pytest.mark.parametrize(
+    ("text", "name"),
+    [
+        ("pve2 caught fire at 03:10", "unknown wording"),
+        ("pve2 crashed at 03:10. All guests are safe", "unknown wording"),
+        ("pve2 crashed at 03:05", "false in message: N crashed"),
+        ("pve2 crashed at 03:10. pve1 regained quorum after 3 min", "wrong duration: message"),
+        ("pve2 crashed at 03:10 or later", "needless hedge: node"),
+        ("pve2 is offline", "message omits the latest failure"),
+        ("pve2 is offline. " * 30, "message is too long"),
+    ],
+    ids=lambda text: text[:40],
+)
+def test_checks_notice_a_wrong_message(monkeypatch, tmp_path, text, name):
+    monkeypatch.setattr(recap, "describe_entry", lambda *_: text)
+    monkeypatch.setattr(recap, "select_entries", lambda timeline, _: timeline[:1])
+    recording = play(write_story((Kind.POWER_CUT, 2, 610, 1_100)), tmp_path)
+    assert name in find_violations(recording)
 
 
 def test_checks_notice_a_message_at_night(monkeypatch, tmp_path):

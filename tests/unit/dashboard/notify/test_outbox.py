@@ -29,10 +29,10 @@ from thirdvote.dashboard.notify.outbox import (
     MIN_RETRY_S,
     DeliveryResult,
     Outbox,
-    format_local_time,
 )
 from thirdvote.dashboard.notify.rules import AlertState
 from thirdvote.dashboard.notify.targets import parse_targets
+from thirdvote.dashboard.owner_time import load_time_formatter
 from thirdvote.errors import UserError
 
 UNFILTERED, URGENT, BRANCH = parse_targets(
@@ -282,11 +282,10 @@ def test_late_message_is_marked_as_delayed(outbox):
 
     late, timely = sent
     assert late.title == "[thirdvote] Delayed: office: node 2 is offline"
-    assert late.body == (
-        f"This message is from {format_local_time(1.0)} and may be stale.\n\nsince then"
-    )
+    written_at = load_time_formatter(outbox.path.parent, datetime.now(UTC).timestamp())(1.0)
+    assert late.body == f"This message is from {written_at} and may be stale.\n\n{timely.body}"
     assert timely.title == "[thirdvote] office: node 2 is offline"
-    assert timely.body == "since then"
+    assert timely.body.startswith("since then\n")
 
 
 def test_commands_are_adapted_to_container(outbox, monkeypatch):
@@ -298,7 +297,8 @@ def test_commands_are_adapted_to_container(outbox, monkeypatch):
     deliver_all(outbox, lambda url, message: sent.append(message), targets=[UNFILTERED])
 
     (message,) = sent
-    last_line = message.body.splitlines()[-1]
+    *_, last_line, footer = message.body.splitlines()
+    assert footer == "Details: run `docker exec -it thirdvote thirdvote status` on the arbitrator"
     assert (
         last_line == "type on the arbitrator: `docker exec -it thirdvote thirdvote release office`"
     )

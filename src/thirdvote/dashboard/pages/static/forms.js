@@ -19,3 +19,8 @@ document.addEventListener("submit", (event) => {
 window.addEventListener("pagehide", () => {
   for (const form of document.forms) form.removeAttribute("aria-busy");
 });
+
+// A login reports the browser's time zone, for the times in notifications.
+for (const field of document.getElementsByName("zone")) {
+  field.value = Intl.DateTimeFormat().resolvedOptions().timeZone;
+}

@@ -1,0 +1,103 @@
+"""Pick the few entries of a cluster's history that a message mentions, and word them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import inf
+
+from thirdvote.api.shapes import ClusterView
+from thirdvote.core.model.node_names import names_by_id
+from thirdvote.core.portable.grammar import is_or_are
+from thirdvote.dashboard.owner_time import TimeFormatter
+from thirdvote.explain.cluster_health import list_nodes_by_id
+from thirdvote.explain.history import incidents
+from thirdvote.explain.history.incidents import IncidentKind, TimelineEntry
+from thirdvote.explain.history.texts import IMMEDIATE_THRESHOLD_S, format_length, format_title
+from thirdvote.explain.offline_texts import was_or_were
+from thirdvote.explain.readiness import format_nodes
+
+Timeline = Sequence[TimelineEntry]
+
+# A Proxmox VE node with HA guests fences itself after this long without quorum.
+WATCHDOG_S = 60.0
+
+_CAUSES = incidents.LOSSES | {IncidentKind.OFF, IncidentKind.AWAY, IncidentKind.SPLIT}
+_QUORUM_CHANGES = incidents.QUORUM_LOSSES | {IncidentKind.QUORATE}
+
+# History's words for these would be wrong in front of "at 03:10".
+_TEXTS = {
+    IncidentKind.AWAY: "the arbitrator lost contact with {}",
+    IncidentKind.UNSEEN: "the arbitrator found {} offline",
+    IncidentKind.BACK: "{} came back",
+    IncidentKind.REUNITED: "{} regained contact",
+}
+
+
+def select_entries(timeline: Timeline, since: float) -> list[TimelineEntry]:
+    """Return the entries that explain alerts which began at `since`, the most important first."""
+    causes = [entry for entry in timeline if entry.kind in _CAUSES]
+    # An incident lasts for as long as a node is off, so it can include failures of weeks ago.
+    causes = [entry for entry in causes if (entry.until or inf) >= since] or causes[-1:]
+    if not causes:
+        return []
+    latest = max(causes, key=lambda entry: (entry.is_problem, entry.at))
+    lasting = [entry for entry in causes if entry.until == inf and entry is not latest]
+    later = timeline[timeline.index(latest) :]
+    not_outcomes = _CAUSES | _QUORUM_CHANGES | incidents.ARBITRATOR_ABSENCES
+    outcomes = [entry for entry in later if entry.kind not in not_outcomes]
+    # After a second loss, it would be unclear which one the duration is about.
+    changes = [entry for entry in later if entry.kind in _QUORUM_CHANGES]
+    regained = [entry for entry in changes if entry.kind is IncidentKind.QUORATE]
+    is_clear = regained and regained == changes[-1:]
+    took_time = is_clear and regained[0].seconds >= IMMEDIATE_THRESHOLD_S
+    return [latest, *lasting[-1:], *outcomes[-1:], *(regained if took_time else [])]
+
+
+def describe_entry(view: ClusterView, entry: TimelineEntry, format_time: TimeFormatter) -> str:
+    """Return a clause such as "pve2 crashed at 03:10", or "pve1 regained quorum after 8 s"."""
+    text = format_title(entry, names_by_id(view.names))
+    if entry.kind is IncidentKind.QUORATE:
+        return text
+    if entry.kind in _TEXTS:
+        text = _TEXTS[entry.kind].format(format_nodes(view, entry.nodes))
+    comma = "," if "," in text else ""
+    return f"{text}{comma} at {format_time(entry.at)}{'' if entry.is_dated else ' or later'}"
+
+
+def format_past_title(name: str, view: ClusterView, entry: TimelineEntry) -> str:
+    """Return the title for a failure or a loss of quorum that has ended."""
+    if entry.kind in incidents.QUORUM_LOSSES:
+        verb = "may have had" if entry.kind is IncidentKind.QUORUM_UNKNOWN else "had"
+        return f"{name} {verb} no quorum for {format_length(entry)}"
+    title = f"{name}: {format_nodes(view, entry.nodes)} {was_or_were(entry.nodes)} offline"
+    # A shared entry has the length of its first node, and an unseen failure has no known start.
+    if len(entry.nodes) == 1 and entry.kind is not IncidentKind.UNSEEN:
+        title += f" for {format_length(entry)}"
+    is_back = all(list_nodes_by_id(view).get(node) for node in entry.nodes)
+    return f"{title}, and {is_or_are(entry.nodes)} back" if is_back else title
+
+
+def explain_past_entry(
+    view: ClusterView, timeline: Timeline, entry: TimelineEntry, format_time: TimeFormatter
+) -> list[str]:
+    """Return a clause about the cause of a failure or an outage, and any about its effect."""
+    if entry.kind not in (IncidentKind.NO_QUORUM, IncidentKind.QUORUM_UNKNOWN):
+        return [describe_entry(view, entry, format_time)]
+    kinds = _CAUSES | incidents.ARBITRATOR_ABSENCES
+    ongoing = [other for other in timeline if other.at <= entry.at <= (other.until or 0.0)]
+    *earlier, cause = [other for other in ongoing if other.kind in kinds] or [entry]
+    text = describe_entry(view, cause, format_time)
+
+    absences = incidents.FAILURES | {IncidentKind.SHUT_DOWN}
+    certain = [other for other in earlier if cause.is_dated or other.is_exact]
+    absent = {node for other in certain if other.kind in absences for node in other.nodes}
+    if absent := absent.difference(cause.nodes):
+        text += f", while {format_nodes(view, absent)} {was_or_were(absent)} offline"
+
+    if view.cluster is None or view.cluster.ha_guests == "none" or entry.seconds < WATCHDOG_S:
+        return [text]
+    running = list_nodes_by_id(view).keys() - absent
+    if entry.is_exact and len(running) == 1 and cause.kind in incidents.ARBITRATOR_ABSENCES:
+        node = format_nodes(view, running)
+        return [text, f"if {node} has HA guests, it has probably restarted itself"]
+    return [text, "nodes with HA guests may have restarted themselves"]

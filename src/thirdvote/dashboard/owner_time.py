@@ -1,0 +1,75 @@
+"""Format the times in notifications in the owner's time zone.
+
+That is the zone in TZ, or else the browser's at the last login. Without either, times are in this
+host's zone and name it, because a container usually runs in UTC wherever its owner lives.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import UTC, datetime, tzinfo
+from pathlib import Path
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+from thirdvote.certificates import files
+from thirdvote.common.system.time_zone import check_time_zone
+from thirdvote.errors import UserError
+
+TimeFormatter = Callable[[float], str]
+
+ZONE_FILE = "dashboard.zone"
+
+_FILE_LABEL = "time zone of the last login"
+
+# A name comes from a browser, and `ZoneInfo` uses it as a path.
+_ZONE_NAME_RE = re.compile(r"[\w+-]{1,30}(/[\w+-]{1,30}){0,2}", re.ASCII)
+
+
+def record_login_zone(data: Path, name: str) -> None:
+    """Store a browser's time zone. Neither an unknown zone nor a full disk fails the login."""
+    if _find_zone(name) not in (None, _read_zone(data)):
+        with suppress(UserError):
+            files.write(data / ZONE_FILE, f"{name}\n".encode(), files.KEY_MODE, _FILE_LABEL)
+
+
+def load_time_formatter(data: Path, now: float) -> TimeFormatter:
+    """Return a function that formats a Unix time as "03:10", with a date unless it is today's."""
+    zone, is_fallback = _choose_zone(data)
+    today = datetime.fromtimestamp(now, zone).date()
+
+    def format_time(at: float) -> str:
+        moment = datetime.fromtimestamp(at, UTC).astimezone(zone)
+        text = f"{moment:%H:%M %Z}" if is_fallback else f"{moment:%H:%M}"
+        return text if moment.date() == today else f"{text} on {moment.day} {moment:%b}"
+
+    return format_time
+
+
+def _choose_zone(data: Path) -> tuple[tzinfo | None, bool]:
+    """Return the zone, or None for this process's own, and whether it is only a fallback."""
+    configured = os.environ.get("TZ")
+    if configured and check_time_zone(configured) is None:
+        return None, False
+    if zone := _read_zone(data):
+        # Browsers that resist fingerprinting claim to be in one of these.
+        return zone, zone.key in ("UTC", "Atlantic/Reykjavik")
+    # With an invalid TZ, the C library would show UTC under that name.
+    return (UTC if configured else None), True
+
+
+def _read_zone(data: Path) -> ZoneInfo | None:
+    try:
+        content = files.read(data / ZONE_FILE, _FILE_LABEL)
+    except UserError:
+        return None
+    return _find_zone(content.decode("ascii", "replace").strip())
+
+
+def _find_zone(name: str) -> ZoneInfo | None:
+    try:
+        return ZoneInfo(name) if _ZONE_NAME_RE.fullmatch(name) else None
+    except (ZoneInfoNotFoundError, ValueError, OSError):
+        return None
