@@ -205,7 +205,7 @@ PRESENT_REMARKS = (
     "such a guest damages its disk",
     "if N was rebooted and does not come back, its HA guests stay down",
     "if you use ZFS replication, do not let N rejoin yet, or newer data there can be overwritten",
-    "with ZFS replication, repair nothing yet, or newer data there can be overwritten",
+    "with ZFS replication, repair nothing yet, or newer data on N can be overwritten",
     "first save its configuration if you still need it, because rejoining replaces it",
     "do this even if N is only restarting",
     "if you use HA and N has had quorum since booting, reboot pve[12] first",
