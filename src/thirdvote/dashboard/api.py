@@ -186,7 +186,7 @@ class ReadHandlers:
         return from_json(Enrolment, response["status"])
 
     async def notifications(self, arguments: Arguments) -> tuple[Notified, ...]:
-        loading = asyncio.to_thread(load_delivery_states, self._context.settings, skip_invalid=True)
+        loading = asyncio.to_thread(load_delivery_states, self._context.settings)
         states = await _redact_error(loading, "the state of notifications cannot be read")
         return states if arguments["principal"].may_act else tuple(map(_hide_causes, states))
 

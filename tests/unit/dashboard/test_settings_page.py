@@ -373,7 +373,7 @@ def test_api_gives_the_reply_only_to_an_administrator(tmp_path):
     admin = AdminBrowser(tmp_path, notify="json://h")
     (target,) = load_targets(admin.dashboard.context.settings)
     Outbox(tmp_path).record_sent(target, 0, time.time(), drop_reason="550 mx7 refuses")
-    Outbox(tmp_path).record_failed_test(target, "550 mx7 refuses")
+    Outbox(tmp_path).record_test(target, "550 mx7 refuses", now=1.0)
 
     (for_admin,) = admin.browser.get("/api/v1/notifications").json()
     (for_reader,) = TestClient(admin.app).get("/api/v1/notifications").json()

@@ -14,6 +14,4 @@ from thirdvote.dashboard.notify.outbox import load_delivery_states
 
 async def load_notification_targets(context: DashboardContext) -> tuple[Notified, ...]:
     """Return the state of each notification target, or () if the settings are unreadable."""
-    return await await_or_default(
-        asyncio.to_thread(load_delivery_states, context.settings, skip_invalid=True), ()
-    )
+    return await await_or_default(asyncio.to_thread(load_delivery_states, context.settings), ())
