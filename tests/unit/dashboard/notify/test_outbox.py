@@ -8,21 +8,27 @@ from __future__ import annotations
 
 import threading
 from dataclasses import replace
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
 from time import monotonic
 from types import SimpleNamespace
 
 import pytest
 
 from tests.support.fakes.notification_servers import FakeSmtpServer
+from tests.support.samples.problems import alerts_for_status
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
-from thirdvote.api.shapes import ProblemKind
+from tests.support.servers.dashboard import STATUS
+from thirdvote.api.shapes import ProblemKind, WrongSetting
 from thirdvote.dashboard.notify import apprise_client, delivery
 from thirdvote.dashboard.notify import outbox as outbox_module
 from thirdvote.dashboard.notify.alerts import Alert, NotificationKind
 from thirdvote.dashboard.notify.delivery import deliver
 from thirdvote.dashboard.notify.failures import Cause, Failure
-from thirdvote.dashboard.notify.messages import MessageItem, build_test_message
+from thirdvote.dashboard.notify.messages import (
+    MessageItem,
+    build_arbitrator_item,
+    build_test_message,
+)
 from thirdvote.dashboard.notify.outbox import (
     MAX_MESSAGES_BEFORE_EMERGENCY,
     MAX_RETRY_S,
@@ -157,6 +163,25 @@ def test_full_queue_keeps_emergencies(outbox, monkeypatch):
     for number, item in enumerate([EMERGENCY, RECOVERY, make_item(), make_item(), make_item()]):
         enqueue(outbox, item, at=float(number))
     assert [message.time for message in outbox.get_due_messages(UNFILTERED, 9.0)] == [0.0, 3.0, 4.0]
+
+
+def test_failing_target_is_not_told_that_it_fails(outbox):
+    enqueue(outbox, make_item(), at=1.0)
+    outbox.record_failure(UNFILTERED, "refused", now=1.0)
+    (working,) = parse_targets("json://h/working", "x")
+    setting = WrongSetting(effect=outbox_module.DELIVERY_FAILED_TEXT, text="this affects json")
+    ((alert, text),) = alerts_for_status(
+        replace(STATUS, wrong_settings=(setting,)), date.min
+    ).items()
+    report = build_arbitrator_item(alert, AlertState(1.0, (1.0,)), text, str)
+
+    enqueue(outbox, report, EMERGENCY, at=2.0, targets=[UNFILTERED, working])
+
+    def queued_items(target):
+        return [item for message in outbox.get_due_messages(target, 2.0) for item in message.items]
+
+    assert queued_items(UNFILTERED) == [make_item(), EMERGENCY]
+    assert queued_items(working) == [EMERGENCY, report]
 
 
 def test_withdrawn_item_is_sent_to_nobody(outbox):
