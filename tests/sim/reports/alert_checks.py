@@ -195,7 +195,7 @@ def _has_cause(recording, at):
         return not truth.have_contact and not any(node.down_by for node in truth.nodes.values())
 
     def is_missed(truth, node):
-        return truth.is_arbitrator_running and not node.is_connected
+        return not node.is_connected and (truth.is_arbitrator_running or not node.has_daemon)
 
     may_be_off = recording.story.nodes_that_may_be_off
     for node in NODES:
@@ -203,8 +203,10 @@ def _has_cause(recording, at):
             return True
         # A shutdown that the arbitrator could not see looks like a failure.
         shutdowns = find_periods(recording, about(node, claims.is_shut_down), 0, at)
-        if any(not recording.truths[span.start - 1].nodes[node].is_connected for span in shutdowns):
-            return True
+        for span in shutdowns:
+            was_connected = recording.truths[span.start - 1].nodes[node].is_connected
+            if not was_connected or not recording.truths[span.start].is_arbitrator_running:
+                return True
         is_unplanned = about(node, lambda truth, node: is_missed(truth, node) and not node.down_by)
         is_absent = is_unplanned if node in may_be_off else about(node, is_missed)
         if measure_s(is_absent) >= NOTIFY_DELAY_S:

@@ -147,7 +147,8 @@ def check_durations(recording):
         elif match := re.match(r"pve(\d) .* It was back after", text):
             subject = "node away"
             periods = find_periods(recording, about(int(match[1]), claims.is_unseen))
-            actual = [range(int(at), span.stop) for span in periods if at < span.stop][:1]
+            middle = at + claims.parse_duration(text) / 2
+            actual = [range(int(at), span.stop) for span in select_near(periods, middle, middle, 2)]
         else:
             continue
         actual_s = max(map(len, actual), default=0)

@@ -106,7 +106,7 @@ def _find_node_doubts(recording, read_at, node, text):
     doubts = _find_doubts(recording, read_at, _has_same_full_ring)
     if "unknown reason" in text:
         # Only the other node sees a node go that has no connection of its own.
-        for span in find_periods(recording, about(node, claims.is_offline)):
+        for span in find_periods(recording, about(node, claims.is_split)):
             recent = recording.truths[max(0, span.start - STORE_S) : span.start]
             if not all(truth.nodes[node].is_connected for truth in recent):
                 doubts.append(span)

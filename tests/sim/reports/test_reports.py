@@ -26,7 +26,7 @@ pytestmark = pytest.mark.slow
 SEED_COUNT = 24
 
 # Stories with overlapping events, each of which needs a rule that the first seeds do not.
-HARD_SEEDS = (50057, 50183, 50275, 50303, 50452, 50506, 50522, 50720, 50866, 51104, 51277)
+HARD_SEEDS = (50057, 50183, 50275, 50303, 50452, 50506, 50522, 50720, 50866, 51104, 51277, 61397)
 
 # By seed or by name. The single events alternate between the two ways to connect a cluster.
 STORIES = {

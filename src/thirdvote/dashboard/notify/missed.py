@@ -89,7 +89,9 @@ class MissedIncidents:
         for entry in self._select_reportable(incident, now):
             keys = _list_covering_marks(cluster, entry)
             marks = [self._marks.get(key, _NO_MARK) for key in keys]
-            if open_keys.intersection(keys) or any(mark.since > entry.at for mark in marks):
+            # Alerts end a moment after their entries, when the next one may already have begun.
+            middle = entry.at + entry.seconds / 2
+            if open_keys.intersection(keys) or any(mark.since > middle for mark in marks):
                 continue
             reports = marks[0].occurrences
             if len(reports) == MAX_REPORTS and now < reports[0] + FLAP_WINDOW_S:
