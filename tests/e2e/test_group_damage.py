@@ -61,7 +61,7 @@ def test_corrupt_file_list_blocks_takeover_until_deleted(tmp_path, etcd):
             (notification,) = webhook.wait(1)
             assert notification["title"].endswith(": the arbitrators have no leader")
             assert (
-                "It was the last running arbitrator, and has stopped.\n"
+                "It was the last running arbitrator, and has stopped. "
                 "The list of shared files in etcd" in notification["message"]
             )
 

@@ -62,7 +62,7 @@ def test_each_arbitrator_notifies_once_about_missing_leader(tmp_path):
             (alert,) = posts_containing(receiver, LEADER_LOST_TEXT)
             assert alert["type"] == "failure"
             assert f"etcd at {etcd.hosts} cannot be reached" in alert["message"]
-            assert "What to do: run `thirdvote group check" in alert["message"]
+            assert "What to do: Check the arbitrator's status" in alert["message"]
 
         # A restart does not repeat the alert.
         first.stop()

@@ -57,7 +57,7 @@ async def test_simultaneous_splits_share_one_notification(tmp_path):
     assert post["type"] == "warning"
     assert split_title("office") in post["message"]
     assert mail["subject"] == f"[thirdvote] {split_title('branch')}"
-    assert "repair the network between the nodes" in mail["text"].lower()
+    assert "check the network between the nodes" in mail["text"].lower()
     assert recovery["type"] == "success"
     assert "branch is healthy again" in recovery["title"]
 
@@ -157,7 +157,7 @@ async def test_mark_withdraws_the_warning(tmp_path):
             all_clear = await wait_for_post(webhook, "office: you can start node 1 now")
             new_history = await send_request(arbitrator, command="history", after=last_event_id)
 
-    assert warning["message"].startswith("What to do:\n1. Do not start node 1 yet")
+    assert "What to do: Do not start node 1 yet" in warning["message"]
     assert "do not start" not in all_clear["message"]
     # Without an event, the dashboard would keep the old hint until its next periodic snapshot.
     new_events = [(event.get("cluster"), event["event"]) for event in new_history["events"]]
