@@ -38,7 +38,7 @@ from thirdvote.explain.steps import capitalize
 from thirdvote.types import NodeId
 
 GUESTS_TEXT = "its HA guests need 2 to 3 minutes to restart. Others stay down"
-NO_HTTPS_HINT = "turn on `enroll-https` first, or the nodes cannot report their setup"
+NO_HTTPS_HINT = "to let the nodes report their setup, first turn on `enroll-https` in the settings"
 
 
 class Mark(Enum):
