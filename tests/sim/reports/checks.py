@@ -24,6 +24,7 @@ from tests.sim.reports.periods import (
     is_blind,
     is_outage,
     measure_longest_s,
+    select_near,
 )
 from tests.sim.reports.player import FINAL_RESTART_S
 from tests.sim.reports.stories import NODES
