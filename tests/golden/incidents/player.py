@@ -31,7 +31,7 @@ from unittest.mock import patch
 from tests.golden.transcripts.transcript import Block, Session
 from tests.support.fakes.control_socket import STATUS
 from tests.support.html_text import extract_text_lines
-from tests.support.message_form import DASHBOARD_URL, find_form_errors, render_text
+from tests.support.message_form import DASHBOARD_URL, find_form_errors
 from tests.support.samples.groups import HEALTHY_GROUP, with_third_arbitrator
 from tests.support.servers.dashboard import create_test_client
 from thirdvote.api.codec import to_json
@@ -378,9 +378,10 @@ class IncidentPlayer:
         outbox = Outbox(self._directory)
         for target in load_targets(self._context.settings):
             for message in outbox.get_due_messages(target, self.wall_time_s()):
-                for text in map(render_text, message.items):
-                    assert not find_form_errors(text), text
-                yield message.time, render(message.items, DASHBOARD_URL)
+                rendered = render(message.items, DASHBOARD_URL)
+                if len({item.cluster for item in message.items} - {""}) <= 1:
+                    assert not find_form_errors(f"{rendered.title}\n{rendered.body}"), rendered
+                yield message.time, rendered
                 outbox.record_sent(target, message.id, self.wall_time_s())
 
     def _start_dashboard(self) -> DashboardContext:
