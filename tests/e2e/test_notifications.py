@@ -57,7 +57,7 @@ async def test_simultaneous_splits_share_one_notification(tmp_path):
     assert post["type"] == "warning"
     assert split_title("office") in post["message"]
     assert mail["subject"] == f"[thirdvote] {split_title('branch')}"
-    assert "check the network between the nodes" in mail["text"].lower()
+    assert "repair the network between the nodes" in mail["text"].lower()
     assert recovery["type"] == "success"
     assert "branch is healthy again" in recovery["title"]
 
