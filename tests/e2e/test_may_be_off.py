@@ -173,8 +173,7 @@ def test_clean_shutdowns_and_boots_are_quiet(site):
 
     time.sleep(NIGHT_S)
     subjects = [mail["subject"] for mail in site.home.mails()[len(mails_before) :]]
-    # With such a short `notify-delay`, the arbitrator reports even a quick restart of its own.
-    assert [subject for subject in subjects if "arbitrator is back" not in subject] == []
+    assert subjects == []
     states = site.sensor_states()[first_state:]
     assert [state for state in states if (state["problem"], state["quorum"]) != ("OFF", "ON")] == []
 

@@ -82,7 +82,7 @@ async def test_status_names_failing_target_but_not_the_reply(tmp_path):
 
 
 def is_split_alert_stored(arbitrator):
-    alerts, _ = Outbox(arbitrator.data).load()
+    alerts = Outbox(arbitrator.data).load()
     return Alert(ProblemKind.SPLIT, "office") in alerts
 
 

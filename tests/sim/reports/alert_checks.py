@@ -226,13 +226,9 @@ def _has_cause(recording, at):
 
 def check_silence(recording):
     """Routine work and blips cause no message, and only a possible outage causes an urgent one."""
-    downtimes = find_periods(recording, lambda truth: not truth.is_arbitrator_running)
     for message in recording.messages:
         example = f"{message.at}: {message.title}"
-        if not message.is_about_cluster:
-            if not recording.crash_times and measure_longest_s(downtimes) < NOTIFY_DELAY_S - 1:
-                yield "needless message", example
-        elif not _has_cause(recording, message.at):
+        if not message.is_about_cluster or not _has_cause(recording, message.at):
             yield "needless message", example
         elif message.is_emergency:
             since = message.at - LASTING_S

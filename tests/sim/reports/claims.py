@@ -18,7 +18,6 @@ from thirdvote.dashboard.pages.timeline import LaneState
 
 NODES_PATTERN = r"(?P<nodes>pve\d(?: and pve\d)?)"
 DURATION_PATTERN = r"[\d.]+ (?:d|h|min|s)\b(?: \d+ (?:h|min|s)\b)?"
-CRASH_TEXT = "The arbitrator was killed, or its host lost power"
 WAS_RUNNING_PATTERN = "N (was|were) running when the last connection ended"
 
 CONNECTIVES = {"and", "but", "so", "because", "although"}
@@ -137,7 +136,6 @@ PRESENT = {
         lambda truth, _: not all(node.has_daemon for node in truth.nodes.values())
     ),
     "the arbitrator has just started": lambda truth, _: not truth.is_arbitrator_running,
-    "the arbitrator is back": is_arbitrator_running,
     "is healthy again": lambda truth, _: truth.has_quorum,
     "the cluster has quorum now": lambda truth, _: truth.has_quorum,
     "^N (is|are) back$": is_running,
@@ -255,7 +253,6 @@ PAST_IN_MESSAGES = {
     "^if N has HA guests, it has probably restarted itself": is_waiting,
     "^nodes with HA guests may have restarted themselves": has_problem,
     "^the problem (began|ended)": has_problem,
-    CRASH_TEXT: lambda truth, _: not truth.is_arbitrator_running,
 }
 
 # The outcomes of incidents.

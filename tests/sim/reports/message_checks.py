@@ -39,9 +39,6 @@ def check_events(recording):
             yield "false in message: time in the future", example
         for pattern in find_false_claims(recording, table, text, since, until):
             yield f"false in message: {pattern}", example
-        has_crashed = any(since - LAG_S < at < until + LAG_S for at in recording.crash_times)
-        if text == claims.CRASH_TEXT and not has_crashed:
-            yield "false in message: time of a crash", example
 
 
 def check_lengths(recording):

@@ -26,8 +26,7 @@ async def run_notification_service(dashboard):
 
 def stored_alerts(directory):
     """Return the alerts that the outbox in `directory` has saved."""
-    alerts, _stopped_at = Outbox(directory).load()
-    return alerts
+    return Outbox(directory).load()
 
 
 def enqueue(outbox, urls, *items):

@@ -85,12 +85,8 @@ def test_alert_states_are_persisted(outbox, tmp_path):
         {LOST: state, ledger_alert: AlertState(since=1.0, occurrences=(1.0,))}, 10.0, (), ()
     )
     outbox.save({ledger_alert: None}, 10.0, (), ())  # None deletes the alert.
-    outbox.record_shutdown(12.5)
 
-    alerts, stopped_at = Outbox(tmp_path).load()
-
-    assert alerts == {LOST: state}
-    assert stopped_at == 12.5
+    assert Outbox(tmp_path).load() == {LOST: state}
 
 
 def test_message_is_queued_only_for_matching_targets(outbox):
@@ -274,7 +270,7 @@ def test_corrupt_file_is_replaced(outbox, tmp_path):
     with pytest.raises(UserError, match="was damaged"):
         outbox.load()
 
-    assert outbox.load() == ({}, None)
+    assert outbox.load() == {}
     assert (tmp_path / "notify.db.broken").exists()
 
 

@@ -1,7 +1,6 @@
 """Tests that a standby sends its own notifications when the leader is lost and returns."""
 
 import asyncio
-import time
 from contextlib import asynccontextmanager
 
 import pytest
@@ -124,8 +123,7 @@ async def test_leader_found_just_in_time_cancels_alert(tmp_path):
 
 
 def stored_alerts(directory):
-    alerts, _stopped_at = Outbox(directory).load()
-    return alerts
+    return Outbox(directory).load()
 
 
 async def test_other_problems_are_left_to_the_leader(tmp_path, monkeypatch):
@@ -135,7 +133,6 @@ async def test_other_problems_are_left_to_the_leader(tmp_path, monkeypatch):
     lost_node = Alert(ProblemKind.LOST, "office", 2)
     state = AlertState(since=5.0, occurrences=(5.0,))
     Outbox(tmp_path).save({lost_node: state}, 6.0, (), ())
-    Outbox(tmp_path).record_shutdown(time.time() - 100_000)
 
     with FakeWebhookServer() as webhook:
         async with running_standby(tmp_path, webhook, LEADERLESS):
