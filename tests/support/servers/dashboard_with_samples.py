@@ -15,7 +15,7 @@ from tests.support.samples.histories import EventScript, build_week
 from tests.support.servers.dashboard import FakeHistoryStore, create_dashboard, serve_dashboard
 from thirdvote.api.shapes import Bounds, Event, Holder, Level, RoundTrip
 from thirdvote.arbitrator.node_names import NodeNameRegistry
-from thirdvote.core.model.event_details import DisconnectKind, from_legacy_text
+from thirdvote.core.model.event_details import DisconnectKind, EventDetails, from_legacy_text
 from thirdvote.core.model.node_names import SOURCE_CLUSTER
 from thirdvote.core.settings import Settings
 from thirdvote.dashboard.context import HeartbeatResult
@@ -287,7 +287,15 @@ class FakeSampleHistory(FakeHistoryStore):
 
     def _list_events(self, cluster):
         now = datetime.now(UTC)
-        if cluster in ("branch-lyon", "datacenter"):
+        if cluster == "branch-lyon":
+            # The history needs the nodes' own reports to know which side has lost the split.
+            split_at = now.timestamp() - 62 * 60
+            reports = [
+                build_log_event(split_at + 1, "quorum", node, EventDetails(quorate=node == 1))
+                for node in (1, 2)
+            ]
+            return sorted([*make_sample_log_events(now), *reports], key=lambda event: event.at)
+        if cluster == "datacenter":
             return make_sample_log_events(now)
         if cluster == "office":
             return build_week(now.timestamp())
