@@ -12,6 +12,7 @@ from thirdvote.dashboard.owner_time import TimeFormatter
 from thirdvote.explain.cluster_health import list_nodes_by_id
 from thirdvote.explain.history import incidents
 from thirdvote.explain.history.incidents import IncidentKind, TimelineEntry
+from thirdvote.explain.history.states import SETTLE_TIME_S
 from thirdvote.explain.history.texts import IMMEDIATE_THRESHOLD_S, format_length, format_title
 from thirdvote.explain.offline_texts import was_or_were
 from thirdvote.explain.readiness import format_nodes
@@ -22,6 +23,7 @@ Timeline = Sequence[TimelineEntry]
 WATCHDOG_S = 60.0
 
 _CAUSES = incidents.LOSSES | {IncidentKind.OFF, IncidentKind.AWAY, IncidentKind.SPLIT}
+_OUTAGE_CAUSES = _CAUSES | incidents.ARBITRATOR_ABSENCES
 _QUORUM_CHANGES = incidents.QUORUM_LOSSES | {IncidentKind.QUORATE}
 
 # History's words for these would be wrong in front of "at 03:10".
@@ -43,8 +45,7 @@ def select_entries(timeline: Timeline, since: float) -> list[TimelineEntry]:
     latest = max(causes, key=lambda entry: (entry.is_problem, entry.at))
     lasting = [entry for entry in causes if entry.until == inf and entry is not latest]
     later = timeline[timeline.index(latest) :]
-    not_outcomes = _CAUSES | _QUORUM_CHANGES | incidents.ARBITRATOR_ABSENCES
-    outcomes = [entry for entry in later if entry.kind not in not_outcomes]
+    outcomes = [entry for entry in later if entry.kind not in _OUTAGE_CAUSES | _QUORUM_CHANGES]
     # After a second loss, it would be unclear which one the duration is about.
     changes = [entry for entry in later if entry.kind in _QUORUM_CHANGES]
     regained = [entry for entry in changes if entry.kind is IncidentKind.QUORATE]
@@ -83,12 +84,12 @@ def explain_past_entry(
     """Return a clause about the cause of a failure or an outage, and any about its effect."""
     if entry.kind not in (IncidentKind.NO_QUORUM, IncidentKind.QUORUM_UNKNOWN):
         return [describe_entry(view, entry, format_time)]
-    kinds = _CAUSES | incidents.ARBITRATOR_ABSENCES
-    ongoing = [other for other in timeline if other.at <= entry.at <= (other.until or 0.0)]
-    *earlier, cause = [other for other in ongoing if other.kind in kinds] or [entry]
+    near = [other for other in timeline if abs(other.at - entry.at) < SETTLE_TIME_S]
+    cause = next((other for other in reversed(near) if other.kind in _OUTAGE_CAUSES), entry)
     text = describe_entry(view, cause, format_time)
 
     absences = incidents.FAILURES | {IncidentKind.SHUT_DOWN}
+    earlier = [other for other in timeline if other.at <= cause.at < (other.until or 0.0)]
     certain = [other for other in earlier if cause.is_dated or other.is_exact]
     absent = {node for other in certain if other.kind in absences for node in other.nodes}
     if absent := absent.difference(cause.nodes):
