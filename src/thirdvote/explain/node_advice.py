@@ -60,8 +60,8 @@ def advise_on_stopped_proxmox_node(node: str) -> Steps:
 def advise_on_failover(cause: OutageCause, failed: str, survivor: str, *, is_plural: bool) -> Steps:
     """Return the steps for failed Proxmox VE nodes, while `survivor` has quorum."""
     caution = (
-        f"if you use ZFS replication, do not let {failed} rejoin yet, or newer data there can be "
-        "overwritten"
+        f"if you use ZFS replication, disable it before you bring {failed} back, or newer data "
+        "there can be overwritten"
     )
     # A node that has only lost its network may still be running guests.
     if is_plural:
@@ -93,7 +93,7 @@ def advise_on_proxmox_split(quorate: str, cut_off: str, survivor: str, *, is_plu
     check_network = Step(
         title="check the network between the nodes",
         caution=f"do not restart {quorate}. With HA guests, {cut_off} will restart {itself}. With "
-        f"ZFS replication, repair nothing yet, or newer data on {cut_off} can be overwritten",
+        f"ZFS replication, disable it before any repair, or newer data on {cut_off} can be lost",
         text=f"without {quorate}, {cut_off} cannot take over automatically",
         host=survivor,
         command="corosync-cfgtool -s",

@@ -25,10 +25,7 @@ from thirdvote.explain.plan import plans
 from thirdvote.explain.steps import Steps
 from thirdvote.types import NodeId
 
-NO_NODES_TEXT = (
-    "no node is connected. The arbitrator cannot tell whether the nodes are down or only "
-    "disconnected"
-)
+NO_NODES_TEXT = "no node is connected. The nodes may be down, or it may be only the network"
 STOPPED_TEXT = "no node is connected, because the last one was shut down, or its daemon was stopped"
 RECONNECTING_TEXT = "no node has connected again yet, because the arbitrator has just started"
 

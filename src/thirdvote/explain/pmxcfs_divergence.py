@@ -60,8 +60,8 @@ MISSING_COMMAND_TEXT = "if the command is missing, the manual shows how to get i
 
 GUEST_RUNS_TWICE_STEP = Step(
     title="look for a guest that runs on two nodes",
-    caution="such a guest damages its disk",
-    text="if you find one, or if a node has just been fenced, follow the manual at once",
+    caution="act at once, because such a guest damages its disk",
+    text="if you find one, or if a node has just been fenced, follow the manual",
     host="each node",
     command=LIST_GUESTS_COMMAND,
     manual=manual.GUEST_RUNS_TWICE,

@@ -131,7 +131,6 @@ PRESENT = {
     "probably no quorum|the cluster may be running without the arbitrator's vote": is_disconnected,
     "no node (is|has) connected( again yet)?": is_disconnected,
     "the cluster is not connected|waiting for the nodes to reconnect": is_disconnected,
-    "the arbitrator cannot tell whether the nodes are down or only disconnected": is_disconnected,
     "the last one was shut down, or its daemon was stopped": (
         lambda truth, _: not all(node.has_daemon for node in truth.nodes.values())
     ),
@@ -199,11 +198,12 @@ PRESENT_REMARKS = (
     "check its replication",
     'if you shut down N regularly, turn on "May be off" for it',
     # The cautions of first steps.
-    "the earlier warning may still apply: the arbitrator cannot see guests",
-    "such a guest damages its disk",
+    "a guest may have started twice earlier, and would damage its disk",
+    "act at once, because such a guest damages its disk",
     "if N was rebooted and does not come back, its HA guests stay down",
-    "if you use ZFS replication, do not let N rejoin yet, or newer data there can be overwritten",
-    "with ZFS replication, repair nothing yet, or newer data on N can be overwritten",
+    "if you use ZFS replication, disable it before you bring N back",
+    "or newer data there can be overwritten",
+    "with ZFS replication, disable it before any repair, or newer data on N can be lost",
     "first save its configuration if you still need it, because rejoining replaces it",
     "do this even if N is only restarting",
     "if you use HA and N has had quorum since booting, reboot pve[12] first",

@@ -24,7 +24,6 @@ from thirdvote.extras.mqtt.publisher import IncidentCache
 TIME_PATTERN = r"\d\d:\d\d(?: [A-Z+-][A-Z\d]+)?(?: on \d+ \w+)?"
 EVENT_RE = re.compile(rf"(.*?),? at ({TIME_PATTERN})( or later)?(?:, while (.*)|, and (.*))?")
 PERIOD_RE = re.compile(rf"The problem lasted from ({TIME_PATTERN}) to ({TIME_PATTERN})(?:, (.*))?")
-BETWEEN_RE = re.compile(rf"(.*), between ({TIME_PATTERN}) and ({TIME_PATTERN})")
 UNDATED_PAST_RE = re.compile("regained quorum|restarted (itself|themselves)")
 PAST_TITLE_RE = re.compile(
     rf"(?:{CLUSTER_NAME}: )?(?P<warning>.*; |)"
@@ -128,8 +127,6 @@ def _sort_sentences(lines):
             past.append((*_parse_minute(match[1]), "the problem began"))
             past.append((*_parse_minute(match[2]), "the problem ended"))
             present.append(match[3] or "")
-        elif match := BETWEEN_RE.fullmatch(sentence):
-            past.append((_parse_minute(match[2])[0], _parse_minute(match[3])[1], match[1]))
         elif past and UNDATED_PAST_RE.search(sentence):
             past.append((past[-1][0], time.monotonic(), sentence))
         else:

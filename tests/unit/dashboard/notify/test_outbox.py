@@ -15,13 +15,17 @@ from types import SimpleNamespace
 import pytest
 
 from tests.support.fakes.notification_servers import FakeSmtpServer
-from tests.support.samples.problems import alerts_for_status
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.support.servers.dashboard import STATUS
-from thirdvote.api.shapes import ProblemKind, WrongSetting
+from thirdvote.api.shapes import ProblemKind
 from thirdvote.dashboard.notify import apprise_client, delivery
 from thirdvote.dashboard.notify import outbox as outbox_module
-from thirdvote.dashboard.notify.alerts import Alert, NotificationKind
+from thirdvote.dashboard.notify.alerts import (
+    DELIVERY_KEY,
+    Alert,
+    NotificationKind,
+    find_arbitrator_alerts,
+)
 from thirdvote.dashboard.notify.delivery import deliver
 from thirdvote.dashboard.notify.failures import Cause, Failure
 from thirdvote.dashboard.notify.messages import (
@@ -40,6 +44,8 @@ from thirdvote.dashboard.notify.rules import AlertState
 from thirdvote.dashboard.notify.targets import parse_targets
 from thirdvote.dashboard.owner_time import load_time_formatter
 from thirdvote.errors import UserError
+from thirdvote.explain.arbitrator_health import ArbitratorProblem
+from thirdvote.explain.findings import FindingKind
 
 UNFILTERED, URGENT, BRANCH = parse_targets(
     "json://h/secret-one\nonly=urgent json://h/secret-two\nclusters=branch json://h/three", "x"
@@ -165,10 +171,8 @@ def test_failing_target_is_not_told_that_it_fails(outbox):
     enqueue(outbox, make_item(), at=1.0)
     outbox.record_failure(UNFILTERED, "refused", now=1.0)
     (working,) = parse_targets("json://h/working", "x")
-    setting = WrongSetting(effect=outbox_module.DELIVERY_FAILED_TEXT, text="this affects json")
-    ((alert, text),) = alerts_for_status(
-        replace(STATUS, wrong_settings=(setting,)), date.min
-    ).items()
+    problem = ArbitratorProblem(FindingKind.SETTING_WRONG, "it fails", key=DELIVERY_KEY)
+    ((alert, text),) = find_arbitrator_alerts(STATUS, [problem], date.min).items()
     report = build_arbitrator_item(alert, AlertState(1.0, (1.0,)), text, str)
 
     enqueue(outbox, report, EMERGENCY, at=2.0, targets=[UNFILTERED, working])
@@ -235,10 +239,10 @@ def test_emergency_skips_a_long_queue_and_stale_news(outbox):
 
 
 def test_emergency_is_not_reduced_to_a_line_of_a_list(outbox):
-    enqueue(outbox, *map(make_item, "abc"), EMERGENCY, at=1.0)
+    enqueue(outbox, *map(make_item, "abcd"), EMERGENCY, at=1.0)
     first, second = outbox.get_due_messages(UNFILTERED, now=1.0)
     assert first.items == (EMERGENCY,)
-    assert len(second.items) == 3
+    assert len(second.items) == 4
 
 
 def test_failed_test_is_stored_and_postpones_nothing(outbox):
@@ -285,7 +289,8 @@ def test_each_target_gets_its_items_oldest_first(outbox):
     assert {result.error for result in deliver(outbox, TARGETS, "", send)} == {None}
     assert [title for name, title in sent if name == "secret-one"] == [
         "[thirdvote] Delayed: office: node 2 is offline",
-        "[thirdvote] Delayed: office: node 2 is offline; branch: node 2 is offline",
+        "[thirdvote] Delayed: office: node 2 is offline",
+        "[thirdvote] Delayed: branch: node 2 is offline",
     ]
     assert [title for name, title in sent if name == "three"] == [
         "[thirdvote] Delayed: branch: node 2 is offline"
