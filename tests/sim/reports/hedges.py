@@ -91,7 +91,9 @@ def _list_hedges(recording):
             if at < read_at - LAG_S:
                 texts.add((read_at, *period, text))
     for message in recording.messages:
-        texts.update((message.at, *recollection) for recollection in message.past)
+        for since, until, text in message.past:
+            ends_at = min(message.at, until + claims.parse_duration(text))
+            texts.add((message.at, since, ends_at, text))
     for look in recording.looks:
         texts.add((look.at, 0, look.at, f"longest without quorum: {look.longest_without_quorum}"))
         for row in look.rows:
