@@ -1,6 +1,6 @@
 """A summary of each reason why a node may not be connected to the arbitrator.
 
-`cluster_state.py` determines the possible causes. `node_advice.py` has the steps for them.
+`cluster_state.py` determines the likely cause. `node_advice.py` has the steps for it.
 """
 
 from __future__ import annotations

@@ -19,8 +19,8 @@ from thirdvote.explain import node_advice, pmxcfs_divergence
 from thirdvote.explain.cluster_state import (
     JOIN_GRACE_S,
     OutageCause,
+    find_cause_in_cluster,
     find_stopping_nodes,
-    rank_causes_in_cluster,
 )
 from thirdvote.explain.plan import plans
 from thirdvote.explain.plan.quorum import QuorumSetup
@@ -192,7 +192,7 @@ def _advise_on_proxmox_split(cluster: Cluster, problems: Sequence[ClusterProblem
 def _advise_on_proxmox_failover(cluster: Cluster, problems: Sequence[ClusterProblem]) -> Steps:
     """Return the steps for all failed nodes together, because each may have unreplicated data."""
     lost = _find_lost_nodes(problems)
-    causes = {node: rank_causes_in_cluster(cluster, node, is_reachable=False)[0] for node in lost}
+    causes = {node: find_cause_in_cluster(cluster, node, is_reachable=False) for node in lost}
     failed = [node for node in lost if causes[node] is not OutageCause.SHUT_DOWN]
     if not failed or cluster.ha_guests == "none":
         return ()
@@ -233,7 +233,7 @@ def _advise_on_problem(problem: ClusterProblem, cluster: Cluster) -> Steps:
             )
             return (start_daemon,)
 
-    cause = rank_causes_in_cluster(cluster, node_id, is_reachable=is_reachable)[0]
+    cause = find_cause_in_cluster(cluster, node_id, is_reachable=is_reachable)
     if is_reachable:
         return node_advice.advise_on_running_node(cause, node_name)
     if cause is OutageCause.SHUT_DOWN and cluster.ha_guests != "none":

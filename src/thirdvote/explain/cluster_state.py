@@ -5,7 +5,7 @@
 connected node has it in its ring, which is the membership that Corosync reports. Such a node is
 normally running, even though the arbitrator cannot see it.
 
-`rank_causes` turns this evidence into the likely causes for one node. For example, a node whose
+`find_cause` turns this evidence into the likely cause for one node. For example, a node whose
 connection went silent is probably cut off from the arbitrator if it is reachable, and has lost
 power or its network if it is not. `classify_offline_cluster` does the same for a cluster with no
 connected node. Other modules use these results instead of drawing their own conclusions.
@@ -37,7 +37,7 @@ MAX_DAEMON_START_S = 60.0
 
 
 class OutageCause(StrEnum):
-    """Why a node is not connected. The first eight also exist in `incidents.IncidentKind`."""
+    """Why a node is not connected. Each also exists in `incidents.IncidentKind`."""
 
     SHUT_DOWN = "shut-down"
     # The node has no power or no network.
@@ -53,87 +53,45 @@ class OutageCause(StrEnum):
     HANGS = "hangs"
     # The node cannot reach the arbitrator, for example because a firewall blocks the port.
     CUT_OFF = "cut-off"
-    # The node is connected to another arbitrator with the same address and certificates.
-    OTHER_ARBITRATOR = "other-arbitrator"
-    # The node is new, or was reinstalled.
-    NO_CERTIFICATE = "no-certificate"
 
 
-# The possible causes for each ending, the most likely one first. The key None is an unknown ending.
-_CAUSES_IF_REACHABLE: Mapping[DisconnectKind | None, tuple[OutageCause, ...]] = {
-    None: (
-        OutageCause.NO_DAEMON,
-        OutageCause.CUT_OFF,
-        OutageCause.OTHER_ARBITRATOR,
-        OutageCause.NO_CERTIFICATE,
-    ),
-    DisconnectKind.STOPPED: (
-        OutageCause.NO_DAEMON,
-        OutageCause.CUT_OFF,
-        OutageCause.OTHER_ARBITRATOR,
-    ),
-    DisconnectKind.KILLED: (
-        OutageCause.NO_DAEMON,
-        OutageCause.CUT_OFF,
-        OutageCause.OTHER_ARBITRATOR,
-    ),
-    DisconnectKind.HANGS: (OutageCause.HANGS, OutageCause.CUT_OFF, OutageCause.OTHER_ARBITRATOR),
-    DisconnectKind.GAVE_UP: (
-        OutageCause.CUT_OFF,
-        OutageCause.OTHER_ARBITRATOR,
-        OutageCause.NO_DAEMON,
-    ),
-    DisconnectKind.SILENT: (
-        OutageCause.CUT_OFF,
-        OutageCause.OTHER_ARBITRATOR,
-        OutageCause.NO_DAEMON,
-    ),
+# The most likely cause for each ending. The key None is an unknown ending.
+_CAUSES_IF_REACHABLE: Mapping[DisconnectKind | None, OutageCause] = {
+    DisconnectKind.STOPPED: OutageCause.NO_DAEMON,
+    DisconnectKind.KILLED: OutageCause.NO_DAEMON,
+    DisconnectKind.HANGS: OutageCause.HANGS,
+    DisconnectKind.GAVE_UP: OutageCause.CUT_OFF,
+    DisconnectKind.SILENT: OutageCause.CUT_OFF,
+    None: OutageCause.NO_DAEMON,
 }
 
-_CAUSES_IF_UNREACHABLE: Mapping[DisconnectKind | None, tuple[OutageCause, ...]] = {
-    DisconnectKind.STOPPED: (OutageCause.SHUT_DOWN, OutageCause.NO_COROSYNC),
-    DisconnectKind.KILLED: (OutageCause.CRASHED, OutageCause.NO_COROSYNC),
-    DisconnectKind.HANGS: (OutageCause.CRASHED,),
-    DisconnectKind.GAVE_UP: (OutageCause.NO_COROSYNC, OutageCause.LOST),
-    DisconnectKind.SILENT: (OutageCause.LOST,),
-    None: (OutageCause.UNSEEN,),
+_CAUSES_IF_UNREACHABLE: Mapping[DisconnectKind | None, OutageCause] = {
+    DisconnectKind.STOPPED: OutageCause.SHUT_DOWN,
+    DisconnectKind.KILLED: OutageCause.CRASHED,
+    DisconnectKind.HANGS: OutageCause.CRASHED,
+    DisconnectKind.GAVE_UP: OutageCause.NO_COROSYNC,
+    DisconnectKind.SILENT: OutageCause.LOST,
+    None: OutageCause.UNSEEN,
 }
 
 
-def rank_causes(
-    ending: DisconnectKind | None, *, is_reachable: bool, has_returned: bool = False
-) -> tuple[OutageCause, ...]:
-    """Return the possible reasons why a node is not connected, the most likely one first.
-
-    Args:
-        ending: How its last connection ended, or None if that is unknown.
-        is_reachable: Whether other nodes can reach it.
-        has_returned: Whether they lost it and then reached it again. Its host or its Corosync has
-            then been restarted, so `ending` no longer explains anything.
-    """
-    causes_by_ending = _CAUSES_IF_REACHABLE if is_reachable else _CAUSES_IF_UNREACHABLE
-    return causes_by_ending[None if has_returned else ending]
-
-
-def rank_node_causes(node: KnownNode, *, is_reachable: bool) -> tuple[OutageCause, ...]:
-    """Return `rank_causes` for a node from the arbitrator's status."""
+def find_cause(node: KnownNode, *, is_reachable: bool) -> OutageCause:
+    """Return the most likely reason why a node is not connected."""
     # A newer arbitrator may report a kind of disconnect that this version does not know.
     ending = next((kind for kind in DisconnectKind if kind == node.ending), None)
-    if ending is DisconnectKind.STOPPED and not node.stopped_cleanly and not is_reachable:
-        # The node has run since its daemon was stopped, so that stop explains nothing.
+    has_run_since_stop = ending is DisconnectKind.STOPPED and not node.stopped_cleanly
+    if node.returned or has_run_since_stop:
+        # The end of its connection no longer explains anything.
         ending = None
-    return rank_causes(ending, is_reachable=is_reachable, has_returned=node.returned)
+    return (_CAUSES_IF_REACHABLE if is_reachable else _CAUSES_IF_UNREACHABLE)[ending]
 
 
-def rank_causes_in_cluster(
-    cluster: Cluster, node_id: int, *, is_reachable: bool
-) -> tuple[OutageCause, ...]:
-    """Return the possible reasons why a node is not connected, the most likely one first."""
+def find_cause_in_cluster(cluster: Cluster, node_id: int, *, is_reachable: bool) -> OutageCause:
     node = next((node for node in cluster.unconnected if node.node == node_id), None)
     if node is None:
         # If the others have lost a node whose connection has not timed out yet, it has gone silent.
         node = KnownNode(node=node_id, ending=None if is_reachable else DisconnectKind.SILENT)
-    return rank_node_causes(node, is_reachable=is_reachable)
+    return find_cause(node, is_reachable=is_reachable)
 
 
 def was_running(node: KnownNode) -> bool:

@@ -72,7 +72,7 @@ def advise_on_failover(cause: OutageCause, failed: str, survivor: str, *, is_plu
         replace(
             _first_check_step(cause, failed),
             caution=caution,
-            text=f"to prevent that, {unplug}",
+            text=f"until then, {unplug}",
             manual=manual.FAILED_NODE,
         ),
         *_advise_on_guests(failed, survivor),

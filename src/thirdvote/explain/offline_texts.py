@@ -17,8 +17,8 @@ from thirdvote.core.portable.grammar import is_or_are
 from thirdvote.explain import manual, node_advice, pmxcfs_divergence
 from thirdvote.explain.cluster_state import (
     OfflineState,
+    find_cause,
     may_be_running,
-    rank_node_causes,
     was_running,
 )
 from thirdvote.explain.plan import plans
@@ -177,7 +177,7 @@ def _advise_on_running_node(cluster: Absent) -> Steps:
     """Return what to check on the first node that may still be running, if there is one."""
     for node in cluster.unconnected:
         if may_be_running(node):
-            cause = rank_node_causes(node, is_reachable=True)[0]
+            cause = find_cause(node, is_reachable=True)
             return node_advice.advise_on_running_node(cause, _format_nodes(cluster, [node.node]))
     return ()
 
@@ -186,7 +186,7 @@ def _advise_on_last_node(cluster: Absent) -> Steps:
     """Return what to check on a node that had the vote last and was not stopped cleanly, if any."""
     for node in cluster.unconnected:
         if node.node in cluster.last and node.ending != DisconnectKind.STOPPED:
-            cause = rank_node_causes(node, is_reachable=False)[0]
+            cause = find_cause(node, is_reachable=False)
             node_name = _format_nodes(cluster, [node.node])
             return node_advice.advise_on_unreachable_node(cause, node_name)
     return ()

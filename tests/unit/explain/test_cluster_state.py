@@ -13,9 +13,8 @@ from thirdvote.explain.cluster_state import (
     OfflineState,
     OutageCause,
     classify_offline_cluster,
+    find_cause,
     may_be_running,
-    rank_causes,
-    rank_node_causes,
     was_running,
 )
 
@@ -151,8 +150,7 @@ def test_record_describes_reachable_disconnected_node():
     assert node == KnownNode(
         node=2, address="192.0.2.2", ending="silent", reached=True, reached_s=50.0
     )
-    likeliest_causes = rank_node_causes(node, is_reachable=True)[:2]
-    assert likeliest_causes == (OutageCause.CUT_OFF, OutageCause.OTHER_ARBITRATOR)
+    assert find_cause(node, is_reachable=True) is OutageCause.CUT_OFF
 
 
 def test_member_that_never_connected_is_listed():
@@ -168,10 +166,9 @@ def test_reconnected_node_is_not_listed():
 @pytest.mark.parametrize("ending", [None, *DisconnectKind])
 @pytest.mark.parametrize("is_reachable", [True, False])
 def test_every_disconnect_has_a_possible_cause(ending, is_reachable):
-    possible_causes = rank_causes(ending, is_reachable=is_reachable)
-    assert possible_causes
+    cause = find_cause(KnownNode(node=2, ending=ending), is_reachable=is_reachable)
     if is_reachable:
-        assert OutageCause.LOST not in possible_causes, "a node that others reach has power"
+        assert cause is not OutageCause.LOST, "a node that others reach has power"
 
 
 def test_record_survives_arbitrator_restart():

@@ -10,7 +10,7 @@ from thirdvote.core.model.node_names import format_node, names_by_id
 from thirdvote.dashboard.pages.banner import State, is_taking_over, rate_cluster
 from thirdvote.explain.causes import CAUSE_SUMMARIES
 from thirdvote.explain.cluster_health import is_off_as_planned, list_nodes_by_id
-from thirdvote.explain.cluster_state import find_confirmed_shutdowns, rank_causes_in_cluster
+from thirdvote.explain.cluster_state import find_cause_in_cluster, find_confirmed_shutdowns
 from thirdvote.explain.history.states import LastSeen
 from thirdvote.explain.may_be_off import describe_consequences, describe_failed_reboot
 from thirdvote.explain.pmxcfs_divergence import is_proxmox
@@ -100,6 +100,6 @@ def _explain_vote(view: ClusterView, node_id: int, node: Node | None) -> str:
     if view.cluster is None:
         return ""
     is_reachable = node_id not in view.condition.lost
-    cause = rank_causes_in_cluster(view.cluster, node_id, is_reachable=is_reachable)[0]
+    cause = find_cause_in_cluster(view.cluster, node_id, is_reachable=is_reachable)
     reasons = [holder.because for holder in view.cluster.holders if holder.node == node_id]
     return "; ".join([CAUSE_SUMMARIES[cause], *reasons])

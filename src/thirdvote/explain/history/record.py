@@ -21,7 +21,7 @@ from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.explain.cluster_state import (
     LastKnownCluster,
     OutageCause,
-    rank_node_causes,
+    find_cause,
     was_running,
 )
 from thirdvote.explain.history import hindsight
@@ -371,7 +371,7 @@ class _Replay:
         if self._reports:
             if is_stopping and (node.reached or node.unwitnessed):
                 return Presence.STOPPING if node.reached else Presence.OFF
-            return rank_node_causes(node, is_reachable=node.reached)[0]
+            return find_cause(node, is_reachable=node.reached)
 
         last_state = self._states[-1]
         if node_id not in last_state.reachable:
@@ -381,8 +381,8 @@ class _Replay:
         if is_stopping:
             return Presence.OFF
         # No witness has lost this node, so only its connection is known to have failed.
-        cause = rank_node_causes(node, is_reachable=True)[0]
+        cause = find_cause(node, is_reachable=True)
         if cause is not OutageCause.CUT_OFF:
             return cause
         was_alone = len(last_state.reachable) == 1 and last_state.needs_vote
-        return rank_node_causes(node, is_reachable=False)[0] if was_alone else Presence.AWAY
+        return find_cause(node, is_reachable=False) if was_alone else Presence.AWAY
