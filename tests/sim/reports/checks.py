@@ -148,7 +148,7 @@ def check_durations(recording):
         elif match := re.match(r"pve(\d) .* It was back after", text):
             subject = "node away"
             periods = find_periods(recording, about(int(match[1]), claims.is_unseen))
-            middle = at + claims.parse_duration(text) / 2
+            middle = at + min(LAG_S, claims.parse_duration(text) / 2)
             actual = [range(int(at), span.stop) for span in select_near(periods, middle, middle, 2)]
         else:
             continue

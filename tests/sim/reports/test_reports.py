@@ -206,7 +206,7 @@ def test_checks_notice_a_missing_alert(monkeypatch, tmp_path):
     ],
 )
 def test_checks_notice_a_missed_incident(monkeypatch, tmp_path, key, name):
-    monkeypatch.setattr(missed.MissedIncidents, "pop_missed", lambda *_: [])
+    monkeypatch.setattr(missed.MissedIncidents, "pop_missed", lambda *_: {})
     assert f"alert: {name}" in find_violations(play(STORIES[key], tmp_path))
 
 

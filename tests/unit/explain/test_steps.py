@@ -103,7 +103,7 @@ def test_pacemaker_advice_has_nothing_of_proxmox(name):
 def test_replication_warning_names_every_failed_node():
     nodes = [build_node(node, [4, 5, 6], configured=range(1, 7)) for node in (4, 5, 6)]
     first, *_ = assess(build_cluster(*nodes, stopped=(1,), ha_guests="possible")).steps
-    assert "do not let node 2 and node 3 rejoin" in first.caution
+    assert "before you bring node 2 and node 3 back" in first.caution
 
 
 def test_every_node_that_is_released_is_unplugged_first():

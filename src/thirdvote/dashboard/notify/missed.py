@@ -10,9 +10,9 @@ This module does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import replace
-from math import inf
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from math import ceil, inf
 
 from thirdvote.api.shapes import ProblemKind
 from thirdvote.dashboard.notify.alerts import Alert
@@ -30,7 +30,9 @@ MARK = "reported"
 
 # When the history is read after a cluster's last change: once its events are stored, and again when
 # it has become clear whether a node has started or only lacks its daemon.
-REVIEW_DELAYS_S = (5.0, 65.0)
+REVIEW_DELAYS_S = (3.0, 65.0)
+# Reviews are due at multiples of this time, so that many clusters can share a message.
+REVIEW_STEP_S = 5.0
 
 # A fault that keeps coming back is reported only this often within `FLAP_WINDOW_S`.
 MAX_REPORTS = FLAP_THRESHOLD - 1
@@ -38,37 +40,34 @@ MAX_REPORTS = FLAP_THRESHOLD - 1
 _NO_MARK = AlertState(-inf, ())
 
 
+@dataclass
 class MissedIncidents:
-    """Remembers what has been reported, and when each cluster's history is due for a review.
+    """Remembers what has been reported, and when each cluster's history is due for a review."""
 
-    Args:
-        not_before: Whatever ended before this Unix time was up to an earlier process.
-        min_failure_s: A node that is back sooner is not reported.
-    """
-
-    def __init__(
-        self, marks: Mapping[Alert, AlertState], not_before: float, min_failure_s: float
-    ) -> None:
-        # `since` is the mark, and `occurrences` are the times of the latest reports.
-        self._marks = dict(marks)
-        self._not_before = not_before
-        self._min_failure_s = min_failure_s
-        self._reviews: dict[str, list[float]] = {}
-        self._changes: dict[Alert, AlertState | None] = {}
+    # `since` is the mark, and `occurrences` are the times of the latest reports.
+    marks: dict[Alert, AlertState]
+    # Called with each mark that has changed.
+    store: Callable[[Mapping[Alert, AlertState]], None]
+    # Whatever ended before this Unix time was up to an earlier process.
+    not_before: float = inf
+    # A node that is back sooner is not reported.
+    min_failure_s: float = 0.0
+    _clock_set_at: float = inf
+    _reviews: dict[str, list[float]] = field(default_factory=dict)
 
     def request_review(self, cluster: str, now: float) -> None:
-        first, last = (now + delay_s for delay_s in REVIEW_DELAYS_S)
+        times = [ceil((now + delay) / REVIEW_STEP_S) * REVIEW_STEP_S for delay in REVIEW_DELAYS_S]
         # A cluster that keeps changing must not postpone its review for ever.
-        self._reviews[cluster] = [min([first, *self._reviews.get(cluster, ())]), first, last]
+        self._reviews[cluster] = sorted(self._reviews.get(cluster, ()))[:1] + times
 
     def next_deadline(self) -> float:
         return min((min(times) for times in self._reviews.values() if times), default=inf)
 
-    def pop_due_reviews(self, now: float) -> list[str]:
-        due = [name for name, times in self._reviews.items() if times and min(times) <= now]
-        for name in due:
-            self._reviews[name] = [time for time in self._reviews[name] if time > now]
-        return due
+    def pop_due_reviews(self, now: float) -> Iterator[str]:
+        for cluster, times in list(self._reviews.items()):
+            if times and min(times) <= now:
+                self._reviews[cluster] = [time for time in times if time > now]
+                yield cluster
 
     def on_resolved(self, resolved: Mapping[Alert, AlertState], now: float) -> None:
         """Record alerts whose end has been notified."""
@@ -78,64 +77,59 @@ class MissedIncidents:
                 self.request_review(alert.cluster, now)
 
     def pop_missed(
-        self, cluster: str, incident: Incident, open_alerts: Iterable[Alert], now: float
-    ) -> list[TimelineEntry]:
-        """Return the entries to report now. `open_alerts` are those whose end is still to come.
-
-        Pass a cluster's newest incident first. Its report then stands for older ones of its kind.
-        """
+        self, cluster: str, incidents: Iterable[Incident], open_alerts: Iterable[Alert], now: float
+    ) -> dict[Incident, list[TimelineEntry]]:
+        """Return the entries to report now. `open_alerts` are those whose end is still to come."""
         open_keys = {replace(alert, about=MARK) for alert in open_alerts}
-        missed = {}
-        for entry in self._select_reportable(incident, now):
-            keys = _list_covering_marks(cluster, entry)
-            marks = [self._marks.get(key, _NO_MARK) for key in keys]
-            # Alerts end a moment after their entries, when the next one may already have begun.
-            middle = entry.at + entry.seconds / 2
-            if open_keys.intersection(keys) or any(mark.since > middle for mark in marks):
-                continue
-            reports = marks[0].occurrences
-            if len(reports) == MAX_REPORTS and now < reports[0] + FLAP_WINDOW_S:
-                self._reviews.setdefault(cluster, []).append(reports[0] + FLAP_WINDOW_S)
-            else:
-                missed[entry] = keys[0]
-        for entry, key in missed.items():
-            self._mark(key, entry.until or now, now)
-        return list(missed)
+        old_marks = dict(self.marks)
+        missed: dict[Incident, list[TimelineEntry]] = {}
+        for incident in incidents:
+            for entry in self._select_reportable(incident, now):
+                ended_at = entry.at + entry.seconds
+                keys = _list_covering_marks(cluster, entry, incident)
+                marks = [old_marks.get(key, _NO_MARK) for key in keys]
+                # Alerts end a moment after their entries, when the next one may already have begun.
+                middle = entry.at + entry.seconds / 2
+                if open_keys.intersection(keys) or any(mark.since > middle for mark in marks):
+                    continue
+                reports = marks[0].occurrences
+                may_be_postponed = len(reports) == MAX_REPORTS
+                if may_be_postponed and now < reports[0] + FLAP_WINDOW_S:
+                    self._reviews[cluster].append(reports[0] + FLAP_WINDOW_S)
+                elif may_be_postponed or ended_at > min(self.not_before, self._clock_set_at):
+                    missed.setdefault(incident, []).append(entry)
+                    self._mark(keys[0], ended_at, now)
+        return missed
 
-    def on_clock_step(self, step_s: float, now: float) -> None:
+    def on_clock_set(self, now: float) -> None:
         """Keep a clock that was set back from hiding the next incidents."""
-        self._not_before = min(self._not_before + step_s, now)
+        self._clock_set_at = now
         for cluster in self._reviews:
             self.request_review(cluster, now)
-        for key, mark in self._marks.items():
-            if mark.occurrences[-1] > now:
-                self._marks[key] = AlertState(now, (now,), ended_at=now)
-
-    def pop_changes(self) -> dict[Alert, AlertState | None]:
-        """Return the marks to store that changed since the last call."""
-        changes = self._changes
-        self._changes = {}
-        return changes
+        for key, mark in self.marks.items():
+            self.marks[key] = mark.move_times(lambda time: min(time, now))
 
     def _select_reportable(self, incident: Incident, now: float) -> Iterator[TimelineEntry]:
         outages = set(incident.outages)
         have_all_vanished = any(entry.kind is IncidentKind.AWAY for entry in incident.timeline)
         for entry in incident.timeline:
-            is_failure = entry.kind in FAILURES and entry.seconds >= self._min_failure_s
+            is_failure = entry.kind in FAILURES and entry.seconds >= self.min_failure_s
             is_outage = entry in outages or (entry.kind in QUORUM_LOSSES and have_all_vanished)
-            if (is_failure or is_outage) and self._not_before < (entry.until or inf) <= now:
+            if (is_failure or is_outage) and (entry.until or inf) <= now:
                 yield entry
 
     def _mark(self, key: Alert, until: float, now: float) -> None:
-        reports = sorted({*self._marks.get(key, _NO_MARK).occurrences, now})[-MAX_REPORTS:]
-        self._marks[key] = self._changes[key] = AlertState(until, tuple(reports), ended_at=until)
+        reports = sorted({*self.marks.get(key, _NO_MARK).occurrences, now})[-MAX_REPORTS:]
+        self.marks[key] = AlertState(until, tuple(reports), ended_at=until)
+        self.store({key: self.marks[key]})
 
 
-def _list_covering_marks(cluster: str, entry: TimelineEntry) -> list[Alert]:
+def _list_covering_marks(cluster: str, entry: TimelineEntry, incident: Incident) -> list[Alert]:
     """Return the marks of the alerts that would have reported an entry, its own one first."""
     keys = [Alert(ProblemKind.LOST, cluster, node, MARK) for node in entry.nodes]
     kinds = [ProblemKind.QUORUM, ProblemKind.CLUSTER]
-    if entry.kind in FAILURES:
+    splits = (other for other in incident.timeline if other.kind is IncidentKind.SPLIT)
+    if any(set(entry.nodes) & set(split.nodes) for split in splits):
         # The side of a split that has no quorum restarts itself.
         kinds.append(ProblemKind.SPLIT)
     return keys + [Alert(kind, cluster, about=MARK) for kind in kinds]

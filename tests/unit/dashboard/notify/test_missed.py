@@ -5,11 +5,14 @@ import pytest
 from tests.support.samples.clusters import build_cluster, build_log_event
 from tests.support.servers.dashboard import NOW, FakeHistoryStore, create_dashboard
 from tests.support.servers.notification_service import UNREACHABLE_URL
-from thirdvote.api.shapes import Absent
+from thirdvote.api.shapes import Absent, ProblemKind
 from thirdvote.core.model.event_details import DisconnectKind, EventDetails
 from thirdvote.core.model.events import EventKind
 from thirdvote.core.model.reasons import Reason, ReasonCode
+from thirdvote.dashboard.live_state import Change
+from thirdvote.dashboard.notify.alerts import Alert, no_leader_alert
 from thirdvote.dashboard.notify.outbox import Outbox
+from thirdvote.dashboard.notify.rules import AlertState
 from thirdvote.dashboard.notify.service import NotificationService
 from thirdvote.dashboard.notify.targets import load_targets
 
@@ -72,6 +75,40 @@ async def test_brief_crash_is_reported_once_even_after_a_restart(tmp_path):
 
     assert await office.wait(200) == (message,)
     assert not message.is_emergency
+
+
+async def test_postponed_report_survives_a_restart(tmp_path):
+    office = Office(tmp_path)
+    await office.start()
+    for count in (1, 2, 3, 3):
+        office.crash_briefly()
+        assert len(await office.wait(300)) == count
+
+    await office.start()
+
+    assert len(await office.wait(2_500)) == 4
+
+
+async def test_one_review_reports_every_crash(tmp_path):
+    office = Office(tmp_path)
+    await office.start()
+    for _ in range(2):
+        office.crash_briefly()
+        office.now += 600
+    assert len(await office.wait(100)) == 2
+
+
+async def test_new_leader_closes_only_its_own_alert_about_a_missing_leader(tmp_path):
+    office = Office(tmp_path, took_over_at=1_000_100.0)
+    alerts = (no_leader_alert("nas"), Alert(ProblemKind.LOST, "office", 2))
+    office.outbox.save(dict.fromkeys(alerts, AlertState(1.0, (1.0,), notified_at=2.0)), 2.0, (), ())
+    await office.start()
+    office.service.on_change(Change(("office",), status=True))
+
+    [message] = await office.wait(300)
+
+    assert [item.title for item in message.items] == ["nas: there is a leader again"]
+    assert office.outbox.load() == {}
 
 
 async def test_own_delay_also_applies_to_a_crash(tmp_path):
