@@ -17,7 +17,7 @@ def test_status_reports_old_and_new_address(real_nodes, tmp_path):
         arbitrator = lab.arbitrator
         warning = (
             f"office: the nodes were connected to {arbitrator.address}, "
-            f"which this host no longer has. Its address is {NEW_ADDRESS}"
+            f"which this host no longer has. The host now has {NEW_ADDRESS}"
         )
 
         def status_has_warning():

@@ -103,7 +103,7 @@ def _describe_rejection(cluster: Absent) -> Description:
 
 def _describe_lost_address(cluster: Absent) -> Description:
     if cluster.own_addresses:
-        current_address = f"Its address is {join_words(cluster.own_addresses, 'or')}"
+        current_address = f"The host now has {join_words(cluster.own_addresses, 'or')}"
         restore_address = Step(
             title=f"give the arbitrator's host the address {cluster.lost_address} again",
             text="you can usually do this in the router. If the address belongs to a VPN, "

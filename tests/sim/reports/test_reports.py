@@ -191,7 +191,7 @@ def test_checks_notice_a_message_at_night(monkeypatch, tmp_path):
 def test_checks_notice_a_missing_alert(monkeypatch, tmp_path):
     monkeypatch.setitem(rules.DELAYS_S, ProblemKind.QUORUM, 3_600.0)
     monkeypatch.setattr(service, "FAILURE_DELAY_S", 3_600.0)
-    story = write_story((Kind.SHUTDOWN, 2, 90, 250), (Kind.UNPLUG, 1, 200, 450))
+    story = write_story((Kind.SHUTDOWN, 2, 90, 250), (Kind.UNPLUG, 1, 200, 700))
     violations = find_violations(play(story, tmp_path))
     assert "alert: outage is not reported: node waits" in violations
     assert "alert: failed node is not reported" in violations

@@ -342,7 +342,7 @@ def test_stop_of_unknown_nodes_is_not_planned():
     [
         (
             ("192.0.2.21",),
-            "Its address is 192.0.2.21",
+            "The host now has 192.0.2.21",
             "give the arbitrator's host the address 192.0.2.20 again",
         ),
         (
