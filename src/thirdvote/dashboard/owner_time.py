@@ -55,7 +55,7 @@ def _choose_zone(data: Path) -> tuple[tzinfo | None, bool]:
         return None, False
     if zone := _read_zone(data):
         # Browsers that resist fingerprinting claim to be in one of these.
-        return zone, zone.key in ("UTC", "Atlantic/Reykjavik")
+        return zone, zone.key in ("UTC", "Etc/UTC", "Atlantic/Reykjavik")
     # With an invalid TZ, the C library would show UTC under that name.
     return (UTC if configured else None), True
 
@@ -71,5 +71,5 @@ def _read_zone(data: Path) -> ZoneInfo | None:
 def _find_zone(name: str) -> ZoneInfo | None:
     try:
         return ZoneInfo(name) if _ZONE_NAME_RE.fullmatch(name) else None
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except (ZoneInfoNotFoundError, ValueError, TypeError, OSError):
         return None

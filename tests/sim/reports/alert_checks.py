@@ -140,6 +140,8 @@ def check_outages(recording):
             for node, is_clean in zip(NODES, are_clean, strict=True)
         )
         must_be_urgent = kind == "node waits" or has_lone_node_failed
+        if must_be_urgent:
+            period = (outage.start, outage.stop - RECONNECT_S)
         is_told = not must_be_urgent and _list_messages(recording, *period)
         if not is_told and not _is_urgently_reported(recording, *period):
             yield f"outage is not reported: {kind}", f"from {outage.start} to {outage.stop}"

@@ -52,7 +52,8 @@ def check_lengths(recording):
         if match := re.match(r"pve(\d) was offline", text):
             conditions = [about(int(match[1]), claims.is_unseen)]
         periods = [span for condition in conditions for span in find_periods(recording, condition)]
-        lengths_s = [len(span) for span in select_near(periods, since, until)] or [0]
+        nearby = select_near(periods, since, until)
+        lengths_s = [len(span) for span in nearby if span.start < message.at] or [0]
         least_s = 0 if "up to" in text else stated_s - DURATION_TOLERANCE_S
         if not any(least_s <= real_s <= stated_s + DURATION_TOLERANCE_S for real_s in lengths_s):
             yield "wrong duration: message", f"{message.at}: {text} (really {lengths_s} s)"

@@ -14,8 +14,7 @@ from tests.sim.reports.fixed_stories import FIXED_STORIES
 from tests.sim.reports.known_failures import KNOWN_FAILURES
 from tests.sim.reports.player import play
 from tests.sim.reports.stories import EVENTS, Kind, draw_story, write_story
-from thirdvote.api.shapes import ProblemKind
-from thirdvote.dashboard.notify import missed, recap, rules, service
+from thirdvote.dashboard.notify import missed, recap, rules
 from thirdvote.dashboard.pages.banner import State
 from thirdvote.dashboard.pages.timeline import LaneState, Span
 from thirdvote.explain import cluster_health, cluster_state
@@ -26,7 +25,22 @@ pytestmark = pytest.mark.slow
 SEED_COUNT = 24
 
 # Stories with overlapping events, each of which needs a rule that the first seeds do not.
-HARD_SEEDS = (50057, 50183, 50275, 50303, 50452, 50506, 50522, 50720, 50866, 51104, 51277, 61397)
+HARD_SEEDS = (
+    50057,
+    50183,
+    50275,
+    50303,
+    50452,
+    50506,
+    50522,
+    50720,
+    50866,
+    51104,
+    51277,
+    61397,
+    70433,
+    70790,
+)
 
 # By seed or by name. The single events alternate between the two ways to connect a cluster.
 STORIES = {
@@ -189,8 +203,7 @@ def test_checks_notice_a_message_at_night(monkeypatch, tmp_path):
 
 
 def test_checks_notice_a_missing_alert(monkeypatch, tmp_path):
-    monkeypatch.setitem(rules.DELAYS_S, ProblemKind.QUORUM, 3_600.0)
-    monkeypatch.setattr(service, "FAILURE_DELAY_S", 3_600.0)
+    monkeypatch.setattr(rules.AlertRules, "_get_delay", lambda *_: 3_600.0)
     story = write_story((Kind.SHUTDOWN, 2, 90, 250), (Kind.UNPLUG, 1, 200, 700))
     violations = find_violations(play(story, tmp_path))
     assert "alert: outage is not reported: node waits" in violations
@@ -206,7 +219,7 @@ def test_checks_notice_a_missing_alert(monkeypatch, tmp_path):
     ],
 )
 def test_checks_notice_a_missed_incident(monkeypatch, tmp_path, key, name):
-    monkeypatch.setattr(missed.MissedIncidents, "pop_missed", lambda *_: {})
+    monkeypatch.setattr(missed.MissedIncidents, "pop_missed", lambda *_: [])
     assert f"alert: {name}" in find_violations(play(STORIES[key], tmp_path))
 
 

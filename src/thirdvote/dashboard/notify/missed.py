@@ -78,8 +78,8 @@ class MissedIncidents:
 
     def pop_missed(
         self, cluster: str, incidents: Iterable[Incident], open_alerts: Iterable[Alert], now: float
-    ) -> dict[Incident, list[TimelineEntry]]:
-        """Return the entries to report now. `open_alerts` are those whose end is still to come."""
+    ) -> list[tuple[Incident, list[TimelineEntry]]]:
+        """Return the longest few incidents to report now, each with its unreported entries."""
         open_keys = {replace(alert, about=MARK) for alert in open_alerts}
         old_marks = dict(self.marks)
         missed: dict[Incident, list[TimelineEntry]] = {}
@@ -93,13 +93,13 @@ class MissedIncidents:
                 if open_keys.intersection(keys) or any(mark.since > middle for mark in marks):
                     continue
                 reports = marks[0].occurrences
-                may_be_postponed = len(reports) == MAX_REPORTS
-                if may_be_postponed and now < reports[0] + FLAP_WINDOW_S:
-                    self._reviews[cluster].append(reports[0] + FLAP_WINDOW_S)
-                elif may_be_postponed or ended_at > min(self.not_before, self._clock_set_at):
+                quiet_until = reports[0] + FLAP_WINDOW_S if len(reports) == MAX_REPORTS else -inf
+                if now < quiet_until:
+                    self._reviews[cluster].append(quiet_until)
+                elif ended_at < quiet_until or ended_at > min(self.not_before, self._clock_set_at):
                     missed.setdefault(incident, []).append(entry)
                     self._mark(keys[0], ended_at, now)
-        return missed
+        return sorted(missed.items(), key=lambda item: -item[1][0].seconds)[:MAX_REPORTS]
 
     def on_clock_set(self, now: float) -> None:
         """Keep a clock that was set back from hiding the next incidents."""

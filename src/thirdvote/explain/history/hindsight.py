@@ -252,5 +252,5 @@ def _get_tolerance_s(
     if run.value is Presence.AWAY and next_value is not None:
         return MAX_RECONNECT_S
     is_unnoticed_loss = run.value in IN_RING - PLANNED and next_value and not connects_next
-    is_late = run.value is OutageCause.UNSEEN and connects_next
+    is_late = run.value is OutageCause.UNSEEN and (connects_next or next_value in IN_RING)
     return SETTLE_TIME_S if is_unnoticed_loss or is_late else 0.0
