@@ -27,7 +27,7 @@ LEADER_BACK_TEXT = f"{HOST}: there is a leader again"
 def posts_containing(receiver, text):
     """Return the notifications that contain `text`.
 
-    A leader also sends other notifications, and combines alerts that end at the same time.
+    A leader also sends other notifications.
     """
     return [post for post in receiver.messages if text in f"{post['title']}\n{post['message']}"]
 

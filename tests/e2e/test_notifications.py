@@ -34,7 +34,7 @@ def split_title(cluster):
     return f"{cluster}: the nodes cannot reach each other; node 1 keeps running"
 
 
-async def test_simultaneous_splits_share_one_notification(tmp_path):
+async def test_simultaneous_splits_get_one_message_each(tmp_path):
     with (
         FakeWebhookServer() as webhook,
         FakeSmtpServer() as smtp,
@@ -44,22 +44,21 @@ async def test_simultaneous_splits_share_one_notification(tmp_path):
     ):
         async with connect_fake_pairs(arbitrator, "office", "branch") as clusters:
             await asyncio.gather(*(pair.split() for pair in clusters))
-            (post,) = await asyncio.to_thread(webhook.wait, 1)
+            alerts = list(await asyncio.to_thread(webhook.wait, 2))
             (mail,) = await asyncio.to_thread(smtp.wait, 1)
 
             await asyncio.gather(*(pair.heal() for pair in clusters))
-            _, recovery = await asyncio.to_thread(webhook.wait, 2)
+            recoveries = (await asyncio.to_thread(webhook.wait, 4))[2:]
 
-    # The title names both clusters, in either order.
-    title = post["title"].removeprefix("[thirdvote] ")
-    expected_title = f"{split_title('branch')}; {split_title('office')}"
-    assert sorted(title.split("; ")) == sorted(expected_title.split("; "))
-    assert post["type"] == "warning"
-    assert split_title("office") in post["message"]
+    names = ("branch", "office")
+    assert sorted((post["title"], post["type"]) for post in alerts) == [
+        (f"[thirdvote] {split_title(name)}", "warning") for name in names
+    ]
     assert mail["subject"] == f"[thirdvote] {split_title('branch')}"
     assert "repair the network between the nodes" in mail["text"].lower()
-    assert recovery["type"] == "success"
-    assert "branch is healthy again" in recovery["title"]
+    assert sorted((post["title"], post["type"]) for post in recoveries) == [
+        (f"[thirdvote] {name} is healthy again", "success") for name in names
+    ]
 
 
 async def test_status_names_failing_target_but_not_the_reply(tmp_path):
