@@ -81,13 +81,13 @@ class MissedIncidents:
     ) -> list[tuple[Incident, list[TimelineEntry]]]:
         """Return the longest few incidents to report now, each with its unreported entries."""
         open_keys = {replace(alert, about=MARK) for alert in open_alerts}
-        old_marks = dict(self.marks)
+        old_marks: dict[Alert, AlertState] = {}  # As they were before this review.
         missed: dict[Incident, list[TimelineEntry]] = {}
         for incident in incidents:
             for entry in self._select_reportable(incident, now):
                 ended_at = entry.at + entry.seconds
                 keys = _list_covering_marks(cluster, entry, incident)
-                marks = [old_marks.get(key, _NO_MARK) for key in keys]
+                marks = [old_marks.setdefault(key, self.marks.get(key, _NO_MARK)) for key in keys]
                 # Alerts end a moment after their entries, when the next one may already have begun.
                 middle = entry.at + entry.seconds / 2
                 if open_keys.intersection(keys) or any(mark.since > middle for mark in marks):
