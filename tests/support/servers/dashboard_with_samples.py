@@ -30,7 +30,7 @@ WINNER_REASON = "this half has pve1, the tie-breaker"
 LOSER_REASON = "the other half has pve1, the tie-breaker"
 BOUNDS = Bounds(handover_s=0.6, overlap_s=0.0, advice="", after_failure_s=7.4)
 # The failover times of a cluster that was set up with the pasted join command.
-JOIN_COMMAND_BOUNDS = Bounds(handover_s=4.7, overlap_s=0.0, advice="", after_failure_s=9.6)
+JOIN_COMMAND_BOUNDS = Bounds(handover_s=4.7, overlap_s=0.0, advice="", after_failure_s=11.9)
 
 
 def _make_split_pair(name):

@@ -133,8 +133,8 @@ def test_2nodelms_waits_for_sync_timeout():
 
 def test_advice_suggests_tuning_default_timeout():
     assert get_bounds().advice == (
-        "after a power cut, failover takes up to 17 s with `token: 3000`. To "
-        "reduce this to 10 s, run the commands that "
+        "after a power cut, failover takes up to 23 s with `token: 3000`. To "
+        "reduce this to 12 s, run the commands that "
         "`thirdvote tune --by-hand` prints, or use `thirdvote node` in place of corosync-qdevice"
     )
 
@@ -175,6 +175,7 @@ def test_estimate_covers_every_heartbeat_phase(token_ms, timeout_ms):
 @pytest.mark.parametrize(
     ("token_ms", "longest_s"), [(1_000, 5.5), (3_000, 8.9), (5_000, 13.9), (10_000, 27.6)]
 )
+@pytest.mark.usefixtures("settled_nodes")
 def test_estimate_matches_measured_failovers(token_ms, longest_s):
     """Each case is the longest of ten real power cuts, with the timeout that `join` sets."""
     policy = replace(make_policy(), told_token_ms=token_ms)

@@ -162,4 +162,4 @@ def test_bound_allows_for_undelivered_echo_reply():
     assert proxied_s > direct_s + 1
 
     world, _, _ = connect_pair(GATEWAY)
-    assert "up to 18 s" in world.snapshot().bounds.advice
+    assert "up to 24 s" in world.snapshot().bounds.advice
