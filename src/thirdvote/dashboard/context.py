@@ -81,6 +81,8 @@ class Principal:
     csrf: str = ""
     # False while no password is set. The login page then explains how to set one.
     can_log_in: bool = False
+    # Whether the sender's session has ended, while the read cookie from their login is still valid.
+    has_read_only_login: bool = False
 
 
 def get_principal(request: Request) -> Principal:

@@ -19,6 +19,9 @@ READ_COOKIE = "look"
 # Grants write access. It contains the secret of a session.
 SESSION_COOKIE = "session"
 
+# Long enough that the link in a notification rarely leads to the login form.
+READ_COOKIE_TTL_S = 90 * 86_400
+
 
 class Cookies:
     """The cookies of the dashboard at the public URL `url`, which may be empty.
@@ -37,23 +40,14 @@ class Cookies:
         """Return a read cookie from before the path prefix was configured, or ""."""
         return _read_cookie(headers, _cookie_name(READ_COOKIE, host)) if self._path else ""
 
-    def set(
-        self,
-        response: Response,
-        kind: str,
-        host: str,
-        value: str,
-        max_age_s: int | None,
-        *,
-        secure: bool,
-    ) -> None:
-        """Set a cookie. If `max_age_s` is None, it lasts until the browser is closed."""
+    def set(self, response: Response, kind: str, host: str, value: str, *, secure: bool) -> None:
+        """Set a cookie. The session cookie lasts only until the browser is closed."""
         # With SameSite=Lax, browsers send the cookie when a link in a notification is followed,
         # but not when another site posts a form.
         response.set_cookie(
             _cookie_name(kind, host, self._path),
             value,
-            max_age=max_age_s,
+            max_age=READ_COOKIE_TTL_S if kind == READ_COOKIE else None,
             path=self._path or "/",
             secure=secure,
             httponly=True,

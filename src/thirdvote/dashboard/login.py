@@ -203,10 +203,10 @@ class LoginViews:
 
     async def show_logout(self, request: Request) -> Response:
         """Show the logout form, so that the other pages need only a link."""
-        csrf = get_principal(request).csrf
-        if not csrf:
+        principal = get_principal(request)
+        if not (principal.csrf or principal.has_read_only_login):
             return RedirectResponse("/", HTTPStatus.SEE_OTHER)
-        return render_public("logout.html", csrf=csrf)
+        return render_public("logout.html", csrf=principal.csrf)
 
     async def log_out(self, request: Request) -> Response:
         host = get_client(request).host
@@ -293,14 +293,19 @@ class LoginViews:
         self._auth.sessions.end(cookies.read(request.headers, SESSION_COOKIE, client.host))
         response = RedirectResponse(next_path, HTTPStatus.SEE_OTHER)
         secret = self._auth.sessions.start(name, password_id, self._auth.now(), *notices)
-        cookies.set(response, SESSION_COOKIE, client.host, secret, None, secure=client.secure)
+        cookies.set(response, SESSION_COOKIE, client.host, secret, secure=client.secure)
         # Let the user keep reading after the session expires, until they log out.
         # The login succeeds without this cookie, because the disk may be full.
         with suppress(UserError):
             # `principal` may owe its access to the previous session or password.
-            if not self._auth.authenticate(request.scope, client).may_read:
+            reader = self._auth.authenticate(request.scope, client)
+            if reader.has_read_only_login:
+                # Setting the same cookie again extends its lifetime.
+                cookie = cookies.read(request.headers, READ_COOKIE, client.host)
+                cookies.set(response, READ_COOKIE, client.host, cookie, secure=client.secure)
+            elif not reader.may_read:
                 cookie = self._auth.credentials.issue_read_cookie(password_id)
-                cookies.set(response, READ_COOKIE, client.host, cookie, None, secure=client.secure)
+                cookies.set(response, READ_COOKIE, client.host, cookie, secure=client.secure)
         return response
 
     def _login_page(
