@@ -66,6 +66,11 @@ LOGIN_REASONS = {
     ),
     "used": "the link for the first password was used, or is older than an hour",
     "ended": "nothing was changed, because you are no longer logged in. Log in, and try again",
+    "cookie": (
+        "you are not logged in, because the login cookie did not come back from your browser. "
+        "Allow cookies for this site, and try again. "
+        "If you use a reverse proxy, open it over HTTPS, and check that it forwards cookies"
+    ),
 }
 
 _RATE_LIMITED_TEXT = "too many attempts. Wait a minute, then try again"
@@ -88,7 +93,9 @@ class LoginViews:
 
     async def show_login(self, request: Request) -> Response:
         next_path = safe_redirect_path(request.query_params.get("next", "/"))
-        if get_principal(request).may_act:
+        principal = get_principal(request)
+        needs_only_reading = request.query_params.get("cookie") == READ_COOKIE
+        if principal.may_act or (needs_only_reading and principal.may_read):
             return RedirectResponse(next_path, HTTPStatus.SEE_OTHER)
         messages = (text for key, text in LOGIN_REASONS.items() if key in request.query_params)
         message = next(messages, "")
@@ -291,7 +298,7 @@ class LoginViews:
         record_login_zone(self._data, (await read_form(request)).get("zone", ""))
 
         self._auth.sessions.end(cookies.read(request.headers, SESSION_COOKIE, client.host))
-        response = RedirectResponse(next_path, HTTPStatus.SEE_OTHER)
+        response = redirect_via_cookie_check(SESSION_COOKIE, next_path)
         secret = self._auth.sessions.start(name, password_id, self._auth.now(), *notices)
         cookies.set(response, SESSION_COOKIE, client.host, secret, secure=client.secure)
         # Let the user keep reading after the session expires, until they log out.
@@ -372,6 +379,15 @@ class LoginViews:
         return render_public(
             "password.html", status, key=secret, message=message, min_length=MIN_SECRET_LENGTH
         )
+
+
+def redirect_via_cookie_check(kind: str, next_path: str) -> Response:
+    """Return the redirect for a response that sets a cookie of this kind.
+
+    It leads to the login page, which continues to `next_path`, or says that the cookie is missing.
+    """
+    query = urlencode({"next": next_path, "cookie": kind})
+    return RedirectResponse(f"{LOGIN_PATH}?{query}", HTTPStatus.SEE_OTHER)
 
 
 def _find_password_error(fields: dict[str, str]) -> str:

@@ -220,3 +220,9 @@ def log_in(client, dashboard):
     match = re.search('name="csrf" value="([^"]+)"', client.get("/logout").text)
     assert match is not None
     return match[1]
+
+
+def follow_cookie_check(client, response):
+    """Follow the redirect of a response that sets a cookie, and return where the check leads."""
+    url = response.url.join(response.headers["location"])
+    return client.get(url, follow_redirects=False).headers["location"]

@@ -5,7 +5,7 @@ import re
 import pytest
 from starlette.testclient import TestClient
 
-from tests.support.servers.dashboard import create_dashboard, log_in
+from tests.support.servers.dashboard import create_dashboard, follow_cookie_check, log_in
 from thirdvote.dashboard import credentials
 from thirdvote.dashboard.app import make_app
 
@@ -89,8 +89,8 @@ def test_host_wide_cookie_is_replaced(tmp_path):
     response = browser.get(f"https://example.com{PREFIX}/events?since=1")
 
     assert response.status_code == 303
-    assert response.headers["location"] == f"{PREFIX}/events?since=1"
-    assert browser.get(f"https://example.com{response.headers['location']}").status_code == 200
+    assert follow_cookie_check(browser, response) == f"{PREFIX}/events?since=1"
+    assert browser.get(f"https://example.com{PREFIX}/events").status_code == 200
     assert [cookie.path for cookie in browser.cookies.jar] == [PREFIX]
 
 

@@ -16,7 +16,12 @@ from starlette.routing import Router
 
 from tests.support.samples.certificate_requests import make_csr
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
-from tests.support.servers.dashboard import DASHBOARD_PASSWORD, create_dashboard, create_test_client
+from tests.support.servers.dashboard import (
+    DASHBOARD_PASSWORD,
+    create_dashboard,
+    create_test_client,
+    follow_cookie_check,
+)
 from thirdvote.certificates import cluster_certificates, server_certificates
 from thirdvote.dashboard import credentials, setup_code
 from thirdvote.dashboard.arbitrator_client import ArbitratorClient
@@ -83,7 +88,7 @@ def test_code_sets_password_and_logs_in(harness):
     assert harness.read_codes() == []
     response = harness.submit(harness.fetch_code())
 
-    assert response.headers["location"] == "/enrol"
+    assert follow_cookie_check(harness.browser, response) == "/enrol"
     assert 'name="csrf"' in harness.browser.get("/logout").text
     assert credentials.Credentials(harness.data).check_password(DASHBOARD_PASSWORD)
 
