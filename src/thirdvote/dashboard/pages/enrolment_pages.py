@@ -67,7 +67,7 @@ class EnrolmentPages:
         try:
             # Otherwise an open tab would keep restarting the idle enrolment process.
             if may_skip and await self._context.arbitrator.enrolment_is_idle():
-                return Response(status_code=204)
+                return rendering.unchanged_response(request)
             response = await self._context.enrolment.request({"command": "status"})
             enrolment = from_json(Enrolment, response["status"])
         except UserError:

@@ -7,6 +7,7 @@
 
 // Relative to this script, because the dashboard may have a path prefix.
 const STREAM_URL = new URL("../api/v1/stream?begin=now", document.currentScript.src);
+const PAGE_VERSION = document.currentScript.dataset.pageVersion;
 const MIN_REFRESH_INTERVAL_MS = 1000;
 // Ages and round-trip times change without an event.
 const PERIODIC_REFRESH_MS = 30000;
@@ -235,15 +236,16 @@ async function fetchAndPatch(isAutomatic) {
   const requestId = ++latestRequestId;
   const signal = AbortSignal.timeout?.(RESPONSE_TIMEOUT_MS);
   const headers = isAutomatic ? { "X-Refresh": "1" } : {};
-  const response = await fetch(location.href, { cache: "no-store", headers, signal });
-  // Nothing has changed.
-  if (response.status === 204) return;
-  // Reloading leads to the login page.
-  if (response.status === 401) return location.reload();
-  const page = new DOMParser().parseFromString(await response.text(), "text/html");
+  const { response, page } = await fetchPage({ headers, signal });
   // A newer request has superseded this one.
   if (requestId !== latestRequestId) return;
-  if (!page.getElementById("main")) throw new Error(`answered with ${response.status}`);
+  if (!isWorthLoading(response, page)) throw new Error(`answered with ${response.status}`);
+  // A login page and a standby's page have no version.
+  const version = response.headers.get("X-Page-Version");
+  if (version !== PAGE_VERSION) return reloadOrAsk(`${response.status} ${version}`);
+  markPageCurrent();
+  // Nothing has changed.
+  if (response.status === 204) return;
   localize(page);
   const focused = document.activeElement;
   for (const id of ["main", "foot"]) {

@@ -5,12 +5,12 @@
 
 const POLL_INTERVAL_MS = 30000;
 
-const getText = (page) => page.querySelector("main")?.textContent;
+const getText = (page) => page.querySelector("main.outside")?.textContent;
 
 setInterval(async () => {
   // While the dashboard restarts, the request fails, and the next poll tries again.
-  const response = await fetch(location.href).catch(() => null);
-  if (!response) return;
-  const latest = new DOMParser().parseFromString(await response.text(), "text/html");
-  if (getText(latest) !== getText(document)) location.reload();
+  const { response, page } = await fetchPage().catch(() => ({}));
+  if (!response || !isWorthLoading(response, page)) return;
+  if (getText(page) === getText(document)) markPageCurrent();
+  else reloadOrAsk(`${response.status} ${getText(page)}`);
 }, POLL_INTERVAL_MS);
