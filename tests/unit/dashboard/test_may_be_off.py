@@ -61,6 +61,15 @@ def test_form_turns_the_switch_on_and_off(admin):
     assert 'class="moon"' not in page
 
 
+def test_switches_lead_to_the_login_without_a_session(admin):
+    submit(admin, allowed="on")
+    admin.browser.cookies.clear()
+    page = admin.browser.get(PAGE).text
+
+    assert page.count(f'class="switch no" href="/login?next={PAGE}"') == 1
+    assert page.count(f'class="switch yes" href="/login?next={PAGE}"') == 1
+
+
 def test_form_needs_the_csrf_token(admin):
     submit(admin, allowed="on", csrf="")
     assert not admin.dashboard.context.live_state.clusters["office"].may_be_off
