@@ -32,9 +32,7 @@ FAILURE_TABLE_NODE_COUNTS = range(2, 9)
 BOUNDS_TOKEN_TIMEOUTS_MS = (1_000, 3_000, 5_000, 10_000)
 
 # The page explains these options once, instead of under each command.
-COMMON_OPTIONS = frozenset(
-    {"--help", "--config", "--json", *(f"--{option.name}" for option in OPTIONS)}
-)
+COMMON_OPTIONS = frozenset({"--help", "--config", "--json"})
 
 
 def _format_table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
@@ -82,13 +80,21 @@ def _format_command(parent: click.Group, parent_context: click.Context, name: st
         record = parameter.get_help_record(context)
         if record is None or not isinstance(parameter, click.Option):
             continue
-        if COMMON_OPTIONS.isdisjoint(parameter.opts):
+        if COMMON_OPTIONS.isdisjoint(parameter.opts) and not _is_setting(parameter):
             syntax, help_text = record
             yield f"  - `{syntax}`: {_collapse_whitespace(help_text)}"
 
     if isinstance(command, click.Group):
         for subcommand_name in command.list_commands(context):
             yield from _format_command(command, context, subcommand_name)
+
+
+def _is_setting(parameter: click.Option) -> bool:
+    # The name is not enough: `demo --dashboard` has nothing to do with the setting `dashboard`.
+    return any(
+        f"--{option.name}" in parameter.opts and (parameter.help or "").startswith(option.help)
+        for option in OPTIONS
+    )
 
 
 def format_settings() -> str:

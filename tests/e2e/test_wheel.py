@@ -13,6 +13,7 @@ from tests.e2e.lab.joining import joining_lab
 from tests.e2e.lab.source import copy_checkout
 from tests.support.ports import free_port
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S, ArbitratorProcess
+from tests.support.servers.demo import FIRST_SUGGESTION, PRINT_DEMO_PAGE_SCRIPT
 from thirdvote import __version__
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
@@ -95,6 +96,13 @@ def test_dashboard_runs_outside_the_checkout(program, tmp_path, monkeypatch):
     finally:
         status = arbitrator.stop()
     assert status == 0, arbitrator.log()
+
+
+@pytest.mark.parametrize("program", ["pipx"], indirect=True)
+def test_demo_runs_outside_the_checkout(program, tmp_path, monkeypatch):
+    monkeypatch.delenv("PYTHONPATH", raising=False)
+    command = ["python3", "-c", PRINT_DEMO_PAGE_SCRIPT, program]
+    assert FIRST_SUGGESTION in subprocess.check_output(command, cwd=tmp_path, text=True)
 
 
 @pytest.mark.parametrize("program", ["pipx"], indirect=True)

@@ -11,7 +11,8 @@ import click
 from thirdvote.arbitrator.control import ClockReading
 from thirdvote.cli import output
 from thirdvote.cli.options import Command, control_options
-from thirdvote.sim.daemon import CLUSTER
+from thirdvote.common.system.deployment import demo_command
+from thirdvote.sim.daemon import CLUSTER, NAMES
 from thirdvote.sim.faults import happen
 from thirdvote.sim.schedule import Fault, PowerCut, PowerOn, Schedule, Setup, Split
 from thirdvote.sim.world import World
@@ -21,8 +22,6 @@ SCENE_PAUSE_S = 2.5
 
 # The simulated time per scene. It is long enough for all hosts to react.
 SCENE_DURATION_S = 30.0
-
-NAMES = {1: "pve1", 2: "pve2"}
 
 # Each scene has a title, the faults to inject, and an explanation of the result.
 SCENES: tuple[tuple[str, tuple[Fault, ...], str], ...] = (
@@ -49,12 +48,26 @@ SCENES: tuple[tuple[str, tuple[Fault, ...], str], ...] = (
 @click.command(cls=Command)
 @control_options
 @click.option("--fast", is_flag=True, help="do not pause after each scene")
-def demo(fast: bool, **_: Any) -> None:
+@click.option(
+    "--dashboard", is_flag=True, help="show the nodes in a dashboard, and cause failures yourself"
+)
+@click.option(
+    "--listen",
+    metavar="[ADDR:]PORT",
+    help="serve the demo's dashboard here, for a browser on another machine",
+)
+def demo(fast: bool, dashboard: bool, listen: str | None, **_: Any) -> None:
     """see the arbitrator at work with two simulated nodes
 
     One of the nodes loses power, and comes back. Then the nodes lose contact with each other.
     Everything is simulated: neither your clusters nor your arbitrator are affected.
     """
+    if dashboard or listen is not None:
+        # Imported here, because the scenes do not need the web server.
+        from thirdvote.sim.live_demo.service import serve
+
+        serve(listen)
+        return
     setup = Setup(tells_times=True, ha_guests=True)
     world = World(Schedule(seed=1, setup=setup, faults=(), until=0.0))
     for number, (title, faults, explanation) in enumerate(SCENES, 1):
@@ -67,6 +80,9 @@ def demo(fast: bool, **_: Any) -> None:
         output.flush()
         time.sleep(0 if fast else SCENE_PAUSE_S)
     output.paragraph("the demo is over. To connect a real cluster, run: thirdvote enroll open")
+    if command := demo_command():
+        output.line("to cause failures yourself, and watch them in the dashboard, run:")
+        output.command(command)
 
 
 def _format_node_row(world: World, node: int) -> list[output.StyledText]:

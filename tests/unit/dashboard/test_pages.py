@@ -133,7 +133,8 @@ def test_empty_overview_links_to_enrolment(tmp_path):
 
     assert "No cluster has connected yet" in page
     assert 'href="/enrol">Connect the first cluster' in page
-    assert "you need no backup" in page
+    assert " demo --dashboard" in page
+    assert "Replacing a lost arbitrator?</a>" in page
 
 
 def test_overview_warns_until_a_target_exists(tmp_path):

@@ -1,0 +1,1 @@
+"""`thirdvote demo --dashboard`: a real arbitrator and its dashboard, with simulated nodes."""

@@ -1,0 +1,169 @@
+"""Connect two simulated nodes to a real `Server`, and run them in real time.
+
+They use the simulated network. Over loopback, the kernel would acknowledge data for a node without
+power, and the arbitrator would take the connection for that of a proxy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from errno import ECONNRESET
+
+from thirdvote.arbitrator.connection import Connection
+from thirdvote.arbitrator.reported_timeouts import FILES_CHECKSUM
+from thirdvote.arbitrator.scheduler import CpuBudget
+from thirdvote.arbitrator.server import Server
+from thirdvote.core.model.reasons import Reason, ReasonCode
+from thirdvote.core.portable import quorum_device
+from thirdvote.core.settings import ReportedTimeouts
+from thirdvote.core.voting.interface import ConnectionEnd, HandshakeCompleted, Received
+from thirdvote.sim import faults, network, schedule
+from thirdvote.sim.daemon import CLUSTER, NAMES
+from thirdvote.sim.network import Payload
+from thirdvote.sim.world import World
+
+# What the pasted command configures on Proxmox VE, and then reports.
+SETUP = schedule.Setup(
+    token_ms=quorum_device.DEFAULT_TOKEN_MS, timeout_ms=quorum_device.RECOMMENDED_TIMEOUT_MS
+)
+REPORT = ReportedTimeouts(
+    SETUP.token_ms,
+    SETUP.timeout_ms,
+    SETUP.sync_timeout_ms,
+    SETUP.wait_for_all,
+    direct=True,
+    dependencies=(),
+    config_version=1,
+    proxmox=True,
+    boot_guard_version=quorum_device.BOOT_GUARD_VERSION,
+    files_checksum=FILES_CHECKSUM,
+)
+
+# How often simulated time catches up. This is far below every timeout of the protocol.
+TICK_S = 0.02
+
+# If the process stalls for longer, the nodes stall too, instead of timing out on their arbitrator.
+MAX_STEP_S = 0.1
+
+# The server's own IDs start at 1, and are used if a program connects to the idle vote port.
+FIRST_CONNECTION_ID = 1_000_000
+
+
+class SimulatedConnection(Connection):
+    """The arbitrator's end of a simulated TCP connection."""
+
+    def __init__(self, server: Server, link: network.Connection) -> None:
+        host = f"192.0.2.{link.host}"
+        address = f"{host}:{40_000 + link.number}"
+        super().__init__(server, FIRST_CONNECTION_ID + link.number, address, host, CpuBudget())
+        self._link = link
+
+    def on_message(self, connection: network.Connection, kind: Payload, data: bytes) -> None:
+        if kind is Payload.DATA:
+            self._server.feed(Received(self.id, data))
+        elif kind is Payload.CLIENT_FINISHED:
+            self._server.feed(HandshakeCompleted(self.id, (CLUSTER,), connection.certificate))
+        elif kind is Payload.GOODBYE:
+            self._all_data_delivered = self.is_all_data_acked()
+            self.abort(Reason(ReasonCode.CLOSED_BY_NODE), ConnectionEnd.GOODBYE)
+        else:
+            self.eof_received()
+
+    def on_reset(self, connection: network.Connection) -> None:
+        self.connection_lost(ConnectionResetError(ECONNRESET, os.strerror(ECONNRESET)))
+
+    def start_tls(self, *_: object, **__: object) -> None:
+        self._link.down.send(Payload.SERVER_HELLO)
+
+    def send(self, data: bytes, message_count: int) -> None:
+        if not self._is_closing:
+            self._link.down.send(Payload.DATA, data)
+
+    def is_all_data_acked(self) -> bool:
+        return self._link.all_acknowledged()
+
+    def close(self, reason: Reason, rejected: bool = False) -> None:
+        self.abort(reason, rejected=rejected)
+
+    def abort(
+        self, reason: Reason, ending: ConnectionEnd = ConnectionEnd.LOST, rejected: bool = False
+    ) -> None:
+        super().abort(reason, ending, rejected)
+        self._link.close_server()
+        asyncio.get_running_loop().call_soon(self.connection_lost, None)
+
+
+class LiveCluster:
+    """A `World` in which `server` takes the place of the simulated arbitrator."""
+
+    def __init__(self, server: Server) -> None:
+        self._server = server
+        self._world = World(schedule.Schedule(seed=1, setup=SETUP, faults=(), until=0.0))
+        self._world.arbitrator.kill()
+        self._world.network.listeners[schedule.ARBITRATOR] = self
+        self._is_split = False
+        server.metadata.on_config_reported(CLUSTER, NAMES, REPORT.config_version)
+        server.metadata.set_reported_timeouts(CLUSTER, REPORT)
+
+    def is_listening(self) -> bool:
+        return True
+
+    def accept(self, connection: network.Connection) -> SimulatedConnection:
+        endpoint = SimulatedConnection(self._server, connection)
+        self._server.add_connection(endpoint, is_local=False)
+        return endpoint
+
+    async def run(self) -> None:
+        """Advance simulated time with the arbitrator's clock, until cancelled."""
+        engine = self._world.engine
+        previous = self._server.now()
+        while True:
+            await asyncio.sleep(TICK_S)
+            now = self._server.now()
+            engine.run(engine.now + min(now - previous, MAX_STEP_S))
+            previous = now
+
+    def list_actions(self) -> dict[str, dict[str, schedule.Fault | None]]:
+        """Return the faults by subject and label, with None for those that are not possible now."""
+        now = self._world.engine.now
+        actions: dict[str, dict[str, schedule.Fault | None]] = {}
+        for node, name in NAMES.items():
+            is_on = node in self._world.network.powered
+            actions[name] = {
+                "Cut power": schedule.PowerCut(now, node) if is_on else None,
+                "Shut down": schedule.Shutdown(now, node) if is_on else None,
+                "Start": None if is_on else schedule.PowerOn(now, node),
+            }
+        actions["Link between them"] = {
+            "Cut": None if self._is_split else schedule.Split(now, ((1,), (2,))),
+            "Repair": schedule.Heal(now) if self._is_split else None,
+        }
+        return actions
+
+    def suggest_next_step(self) -> str:
+        """Return what the visitor can try now. It always leads back to a healthy cluster."""
+        off = [name for node, name in NAMES.items() if node not in self._world.network.powered]
+        tried = {type(fault) for fault in self._world.applied}
+        if len(off) == len(NAMES):
+            return "Both nodes are off. Start one, and see whether it may run alone."
+        if off:
+            return f"{off[0]} is off. Watch this page for half a minute, then start {off[0]}."
+        if self._is_split:
+            return "The link is cut. Watch this page for half a minute, then repair the link."
+        if schedule.PowerCut not in tried:
+            return f"Try this first: cut the power of {NAMES[1]}, and watch {NAMES[2]} take over."
+        if schedule.Split not in tried:
+            return "Next, cut the link between the nodes. Only one of them may keep running."
+        return "See what History has recorded. Or switch on May be off, and shut that node down."
+
+    async def act(self, subject: str, label: str) -> None:
+        """Inject a fault. An impossible one is ignored, because it may come from a stale page."""
+        fault = self.list_actions().get(subject, {}).get(label)
+        if fault is not None:
+            faults.happen(self._world, fault)
+        if isinstance(fault, schedule.Split | schedule.Heal):
+            self._is_split = not self._is_split
+        if isinstance(fault, schedule.Shutdown):
+            # No event follows the last node's power-off, so the next page must already show it.
+            await asyncio.sleep(faults.SHUTDOWN_S + MAX_STEP_S)

@@ -1,0 +1,71 @@
+"""Tests for who may do what in `thirdvote demo --dashboard`. The browser tests play failures."""
+
+import socket
+from urllib.error import HTTPError
+from urllib.parse import urljoin
+from urllib.request import HTTPCookieProcessor, ProxyHandler, Request, build_opener
+
+import pytest
+
+from tests.support.ports import free_port
+from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
+from tests.support.servers.demo import real_demo
+from thirdvote.errors import UserError
+from thirdvote.sim.live_demo.endpoint import Endpoint
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def link():
+    with real_demo("--listen", f"127.0.0.1:{free_port()}") as printed_link:
+        yield printed_link
+
+
+@pytest.fixture
+def fetch(link):
+    """A function that returns a response's status and text. It keeps cookies."""
+    opener = build_opener(HTTPCookieProcessor, ProxyHandler({}))
+
+    def send(path, form=None, **headers):
+        request = Request(urljoin(link, path), form, {"Accept": "text/html", **headers})
+        try:
+            response = opener.open(request, timeout=WAIT_TIMEOUT_S)
+        except HTTPError as error:
+            response = error
+        with response:
+            return f"{response.status} {response.read().decode()}"
+
+    return send
+
+
+@pytest.mark.parametrize("form", [None, b""])
+@pytest.mark.parametrize(
+    "path", ["/", "/?key=%C3%A4", "/login", "/api/v1/status", "/demo/act", "/demo/inbox/"]
+)
+def test_visitor_without_the_link_is_refused(fetch, path, form):
+    assert fetch(path, form).startswith("401 Open the link")
+
+
+def test_link_works_under_any_host_name(fetch, link):
+    assert "Both nodes are online" in fetch(link, Host="nas.example")
+
+
+def test_form_of_another_site_is_refused(fetch, link):
+    fetch(link)
+    assert fetch("/demo/act", b"", Origin="http://other.example").startswith("403")
+
+
+@pytest.mark.parametrize("path", ["/settings", "/act/open-window", "/act/revoke", "/login"])
+def test_visitor_cannot_change_settings(fetch, link, path):
+    fetch(link)
+    assert "not possible in the demo" in fetch(path, b"form=heartbeat")
+
+
+def test_unusable_address_names_the_option():
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        for listen in ("no port", f"127.0.0.1:{taken.getsockname()[1]}"):
+            with pytest.raises(UserError) as caught:
+                Endpoint(listen)
+            assert "--listen" in caught.value.with_hint
+            assert "arbitrator" not in caught.value.with_hint
