@@ -121,7 +121,7 @@ def test_closed_terminal_leaves_nodes_unchanged(lab):
             terminal.wait_for(QUESTION)
             terminal.type(answer)
             terminal.wait_for(last_output)
-        lab.wait(lambda: "python3 -c" not in node.run("ps", "-eo", "args"), "the script exits")
+        lab.wait(lambda: "python3 -I -c" not in node.run("ps", "-eo", "args"), "the script exits")
 
         assert read_confs(lab) == confs_before
         assert list_files(lab) == files_before

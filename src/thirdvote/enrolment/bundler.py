@@ -74,7 +74,8 @@ class Texts(importlib.abc.MetaPathFinder, importlib.abc.ExecutionLoader):
         return MODULES[name]
 
     def get_filename(self, name):
-        return name.replace(".", "/") + ".py"
+        # With PYTHONPYCACHEPREFIX, a name without a directory crashes a Python that runs in /.
+        return name.replace(".", "/") + ("/__init__.py" if self.is_package(name) else ".py")
 
     def get_data(self, path):
         return FILES[path.rpartition("/")[2]].encode("utf-8")

@@ -56,8 +56,11 @@ CONNECT_TIMEOUT_S = 20
 # Limits the whole download, which would never finish on a path that drops large packets.
 DOWNLOAD_TIMEOUT_S = 60
 
+# With -I, Python ignores the PYTHON* variables, and imports nothing from the current directory.
+_PYTHON_COMMAND = "python3 -I -c"
+
 # A pipeline has the exit status of its last command, so Python must fail if curl fetched nothing.
-_EXEC_STDIN_COMMAND = 'python3 -c "import sys;exec(sys.stdin.buffer.read()or sys.exit(1))"'
+_EXEC_STDIN_COMMAND = f'{_PYTHON_COMMAND} "import sys;exec(sys.stdin.buffer.read()or sys.exit(1))"'
 
 # Prints the device timeout that suits the node's token timeout, like `recommend_timeout_ms`. `$NF`
 # is the token timeout in milliseconds. awk counts in steps of TIMEOUT_STEP_MS: `t` is the exact
@@ -318,7 +321,7 @@ def join_command_without_curl(
         "del sys.tracebacklimit",
         "exec(c.getresponse().read())",
     )
-    return f"{TOKEN_ENV_VAR}={token} python3 -c '{';'.join(statements)}'"
+    return f"{TOKEN_ENV_VAR}={token} {_PYTHON_COMMAND} '{';'.join(statements)}'"
 
 
 def stock_setup_commands(

@@ -130,6 +130,16 @@ def test_program_includes_node_files(version, tmp_path):
     assert ast.literal_eval(result.stdout) == [file.content for file in node_files.ALL_FILES]
 
 
+@pytest.mark.slow
+def test_program_starts_in_root_with_a_cache_prefix(tmp_path):
+    variables = {"PYTHONPYCACHEPREFIX": str(tmp_path)}
+
+    result = run_script(bundler.build_script(URL), "--help", env=variables, cwd="/")
+
+    assert result.stderr == ""
+    assert result.returncode == 0
+
+
 def test_unwritable_output_is_not_an_error():
     """This happens with `| head` or on a full disk."""
     command = [sys.executable, "-", "--help"]
