@@ -25,6 +25,7 @@ from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Cluster, Holder, NodeName
 from thirdvote.cli import output
 from thirdvote.cli.clusters import format_holders_heading
+from thirdvote.cli.default_cluster import resolve_cluster_and_node
 from thirdvote.cli.names import resolve_node_id
 from thirdvote.cli.options import (
     Command,
@@ -98,7 +99,7 @@ def _list_node_completions(client: ControlClient, parameters: dict[str, Any]) ->
 
 
 @click.command(cls=Command)
-@click.argument("cluster", shell_complete=complete_cluster)
+@click.argument("cluster", required=False, shell_complete=complete_cluster)
 @click.argument("node", required=False, shell_complete=make_completer(_list_node_completions))
 @control_options
 @click.option(
@@ -107,7 +108,7 @@ def _list_node_completions(client: ControlClient, parameters: dict[str, Any]) ->
     is_flag=True,
     help="do not ask for confirmation. Use it only if you are certain that the node is powered off",
 )
-def release(cluster: str, node: str | None, is_sure: bool, **parameters: Any) -> None:
+def release(cluster: str | None, node: str | None, is_sure: bool, **parameters: Any) -> None:
     """confirm that a lost node is powered off, so that the vote can move sooner
 
     While a lost node may still have quorum, or may be the only node that knows where HA guests run,
@@ -119,9 +120,20 @@ def release(cluster: str, node: str | None, is_sure: bool, **parameters: Any) ->
     protects the cluster's configuration.
 
     NODE is the node's number, or its name from corosync.conf or `thirdvote name`. Without NODE, you
-    confirm that all lost nodes of CLUSTER are powered off.
+    confirm that all lost nodes of CLUSTER are powered off. If there is only one cluster, you can
+    omit CLUSTER, except with --yes.
     """
     with control_client(parameters) as client:
+        first_argument = cluster
+        probe = {"command": "release", "check": True}
+        cluster, node = resolve_cluster_and_node(client, cluster, node, probe)
+        # Otherwise, an empty variable in a script would release nodes without any question.
+        if is_sure and cluster != first_argument:
+            raise UsageError(
+                "--yes needs the cluster's name as the first argument",
+                f"the only cluster here is {format_name(cluster)}",
+            )
+
         request: dict[str, Any] = {"command": "release", "cluster": cluster}
         try:
             if node is not None:

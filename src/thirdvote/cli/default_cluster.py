@@ -1,0 +1,53 @@
+"""Let commands omit the cluster's name if the arbitrator has only one cluster.
+
+Offline clusters count too, so that an outage cannot redirect a command to another cluster.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from thirdvote.control_client import ControlClient
+from thirdvote.errors import UsageError, UserError
+
+
+def fetch_only_cluster(client: ControlClient) -> str:
+    """Return the name of the only cluster, or raise `UserError` if there are none or several."""
+    names = _fetch_known_clusters(client)
+    if not names:
+        raise UserError("no cluster is connected", "`thirdvote status` shows what to do")
+    if len(names) > 1:
+        raise UsageError(
+            f"this arbitrator has {len(names)} clusters, so the command needs a cluster's name",
+            "`thirdvote clusters` lists them",
+        )
+    return names[0]
+
+
+def resolve_cluster_and_node(
+    client: ControlClient, first: str | None, second: str | None, probe: Mapping[str, Any]
+) -> tuple[str, str | None]:
+    """Interpret the arguments `[CLUSTER] [NODE]`. If a name could be either, it is the cluster.
+
+    Args:
+        probe: A request that changes nothing, and fails for an unknown cluster.
+    """
+    if first is None:
+        return fetch_only_cluster(client), None
+    if second is None:
+        # The list of clusters comes second: it omits removed ones, and can wait for a slow disk.
+        try:
+            client.request({**probe, "cluster": first})
+        except UserError:
+            names = _fetch_known_clusters(client)
+            if len(names) == 1 and first not in names:
+                return names[0], first
+    return first, second
+
+
+def _fetch_known_clusters(client: ControlClient) -> list[str]:
+    snapshot = client.request({"command": "snapshot"})["snapshot"]
+    clusters = [*snapshot["clusters"], *snapshot.get("absent", ())]
+    # A cluster that connects during the request can be in both lists.
+    return sorted({cluster["name"] for cluster in clusters})

@@ -1,0 +1,77 @@
+"""Tests for commands that are run without the cluster's name."""
+
+import pytest
+
+from tests.support.command_line import run_thirdvote
+from tests.support.fakes.control_socket import CONNECTED_STORY, fake_control_socket
+from thirdvote.cli.doctor import collect_node
+from thirdvote.cli.doctor.observations import NodeFacts
+from thirdvote.control_client import ControlClient
+from thirdvote.errors import UsageError, UserError
+
+STORY = ("names pve1 pve2", *CONNECTED_STORY)
+LOST_NODES = [
+    {"node": node, "connected": False, "because": "silent", "until": None, "until_s": None}
+    for node in (1, 2)
+]
+
+
+@pytest.fixture
+def run(tmp_path, capsys, monkeypatch):
+    """Return a function that runs a command on a host that is not a node, and returns stdout."""
+    send_to_fake = ControlClient.request
+
+    def request(client, fields):
+        if fields["command"] in ("may-be-off", "release") and fields["cluster"] != "story":
+            raise UserError(f"{fields['cluster']} is not known", "check the name")
+        if fields["command"] == "may-be-off":
+            return {"may_be_off": [fields["node"]] if fields.get("allowed") else []}
+        return send_to_fake(client, fields)
+
+    monkeypatch.setattr(ControlClient, "request", request)
+    monkeypatch.setattr(collect_node, "collect_quick", lambda host: NodeFacts(host.name, ""))
+
+    def run(command, story=STORY, offline=()):
+        status = {"absent": [{"name": name} for name in offline]}
+        with fake_control_socket(tmp_path / "c", story, status=status, lost=LOST_NODES):
+            assert run_thirdvote(*command.split(), "--control", tmp_path / "c") == 0
+        return capsys.readouterr().out
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("short", "full"),
+    [
+        ("may-be-off", "may-be-off story"),
+        ("may-be-off pve2", "may-be-off story pve2"),
+        ("may-be-off 2 --no", "may-be-off story 2 --no"),
+        ("name", "name story"),
+        ("name 1=a pve2=b", "name story 1=a pve2=b"),
+        ("release", "release story"),
+        ("release pve2", "release story pve2"),
+        ("plan", "plan --cluster story"),
+    ],
+)
+def test_name_is_optional_only_with_one_cluster(run, monkeypatch, short, full):
+    monkeypatch.setattr("thirdvote.cli.output.confirm", print)
+
+    assert run(short) == run(full)
+    with pytest.raises(UserError):
+        run(short, offline=["attic"])
+    with pytest.raises(UserError):
+        run(short, story=())
+
+
+def test_cluster_wins_over_a_node_with_its_name(run):
+    out = run("may-be-off story", story=("names story pve2", *CONNECTED_STORY))
+
+    assert out == "no node may be off\n"
+
+
+@pytest.mark.parametrize("command", ["release", "release pve2"])
+def test_short_release_cannot_skip_the_confirmation(run, command):
+    with pytest.raises(UsageError, match="needs confirmation"):
+        run(command)
+    with pytest.raises(UsageError, match="--yes needs the cluster's name"):
+        run(f"{command} --yes")
