@@ -45,7 +45,7 @@ def test_clusters_shows_both_nodes_and_the_reason(cluster):
         assert node["certificate_verified"] is True
 
     listing = cluster.arbitrator.thirdvote("clusters")
-    assert "its partition has 2 of 2 configured nodes" in listing
+    assert "it reaches the other node" in listing
     assert "2 nodes in 1 cluster" in cluster.arbitrator.thirdvote("status")
 
 

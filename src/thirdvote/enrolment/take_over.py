@@ -213,10 +213,11 @@ class _Takeover:
     def _describe_lost_nodes(self, awaited: list[Holder]) -> list[str]:
         # "check" makes the release a dry run. It refuses whatever `confirm` would refuse, before
         # the node stops pve-cluster.
-        response = self._send(self._build_release(awaited) | {"check": True})
+        self._send(self._build_release(awaited) | {"check": True})
         lines = [
-            f"{format_node(lost['node'], self._names)} is lost: {lost['because']}"
-            for lost in response["lost"]
+            f"The arbitrator is waiting for {format_node(holder.node, self._names)}, "
+            f"which {holder.because}."
+            for holder in awaited
         ]
         return [*lines, _UNPLUG_TEXT]
 

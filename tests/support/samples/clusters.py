@@ -26,7 +26,7 @@ ADVICE = (
     "after a power cut, failover takes up to 16 s. To reduce this to 9 s, run the commands that "
     "`thirdvote tune --by-hand` prints, or use `thirdvote node` in place of corosync-qdevice"
 )
-GRANT_REASON = "its partition has 2 of 2 configured nodes"
+GRANT_REASON = "it reaches the other node"
 DENY_REASON = "the other half has node 1, the tie-breaker"
 
 
