@@ -6,6 +6,7 @@ Usage: python -m scripts.welcome PID DATA PORT
 from __future__ import annotations
 
 import shlex
+import socket
 import sys
 import time
 from contextlib import suppress
@@ -14,20 +15,23 @@ from typing import Any
 from urllib.parse import urlencode, urlsplit
 
 from thirdvote.cli import options, output
+from thirdvote.cli.doctor.health_check import local_address
 from thirdvote.core.portable.parsing import is_loopback
 from thirdvote.core.portable.quorum_device import VOTE_PORT
+from thirdvote.core.settings.options import parse_listen
 from thirdvote.dashboard.credentials import SETUP_PATH, Credentials, ensure_token
 from thirdvote.errors import UserError
 
 POLL_INTERVAL_S = 0.1
 
-# The arbitrator's child processes log their addresses a moment after it has started.
-LOG_DELAY_S = 2.0
+# The dashboard takes several seconds to start on a single-board computer.
+DASHBOARD_TIMEOUT_S = 30.0
 
 
 def main(pid: str, data: str, port: str) -> None:
-    wait_for_status(int(pid), data)
-    time.sleep(LOG_DELAY_S)
+    status = wait_for_status(int(pid), data)
+    wait_for_dashboard(status.get("dashboard") or {})
+    # The arbitrator may have stopped meanwhile, or its dashboard may have found a problem.
     status = wait_for_status(int(pid), data)
     lines = [
         "thirdvote is running, and Ctrl+C stops it.",
@@ -52,6 +56,17 @@ def wait_for_status(pid: int, data: str) -> dict[str, Any]:
     sys.exit()
 
 
+def wait_for_dashboard(dashboard: dict[str, Any]) -> None:
+    """Wait until the dashboard has handled a connection, so that its log line precedes ours."""
+    if dashboard.get("problem") or not dashboard.get("url"):
+        return
+    host, port = parse_listen(dashboard["listen"])
+    address = (local_address(host), port)
+    with suppress(OSError), socket.create_connection(address, DASHBOARD_TIMEOUT_S) as connection:
+        connection.shutdown(socket.SHUT_WR)
+        connection.recv(1)
+
+
 def describe_dashboard(status: dict[str, Any]) -> list[str]:
     dashboard = status.get("dashboard") or {}
     if problem := dashboard.get("problem"):
@@ -71,11 +86,13 @@ def describe_dashboard(status: dict[str, Any]) -> list[str]:
 def create_link(url: str, status: dict[str, Any]) -> str:
     """Return the link that sets the first password, or else one that offers a login."""
     data = Path(status["data"])
+    # Both links depend on the token.
+    token = ensure_token(data)
     credentials = Credentials(data, status["settings"].get("dashboard-password-file", ""))
     # The first link must not end up in a log file.
     if sys.stdout.isatty() and not credentials.had_password:
         return f"{url}{SETUP_PATH}?{urlencode({'key': credentials.create_setup_link(time.time())})}"
-    return f"{url}/?{urlencode({'token': ensure_token(data)})}"
+    return f"{url}/?{urlencode({'token': token})}"
 
 
 def format_export(data: str, port: str) -> str:

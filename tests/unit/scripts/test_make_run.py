@@ -7,6 +7,8 @@ import shutil
 import subprocess
 import sys
 from contextlib import contextmanager
+from urllib.parse import urlsplit
+from urllib.request import HTTPCookieProcessor, ProxyHandler, build_opener
 
 import pytest
 
@@ -46,13 +48,15 @@ def run_make(checkout, arguments, last_text, open_channel=pty.openpty):
             make.terminate()
 
 
-@pytest.mark.parametrize(("open_channel", "secret"), [(pty.openpty, "key"), (os.pipe, "token")])
-def test_run_prints_one_link_and_a_working_export(checkout, open_channel, secret):
+@pytest.mark.parametrize(("open_channel", "path"), [(pty.openpty, "/password"), (os.pipe, "/")])
+def test_run_prints_one_link_and_a_working_export(checkout, open_channel, path):
     listen = f"127.0.0.1:{free_port()}"
     options = f"--dashboard 127.0.0.1:{free_port()} --enroll-ssh off --enroll-https off"
     arguments = ["run", f"PORT={listen}", "DATA=it's mine", f"ARGS={options}"]
     with run_make(checkout, arguments, "  export ", open_channel) as output:
-        assert re.findall(r"http://\S+\?(\w+)=", output) == [secret]
+        (link,) = re.findall(r"http://\S+", output)
+        with build_opener(HTTPCookieProcessor, ProxyHandler({})).open(link) as page:
+            assert urlsplit(page.url).path == path
         assert "make demo" in output
 
     export_line = output.splitlines()[-1]
