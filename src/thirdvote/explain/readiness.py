@@ -105,25 +105,15 @@ def assess_readiness(
 
 
 def rate_readiness(
-    view: ClusterView,
-    status: Status | None,
-    other_checks: Sequence[Check],
-    *,
-    is_complete: bool,
+    view: ClusterView, status: Status | None, other_checks: Sequence[Check]
 ) -> Verdict | None:
-    """Return the verdict of the cluster's own page, as far as it is known, for the list.
-
-    `is_complete` is False if `other_checks` lacks some, so that unmet checks cannot be counted.
-    """
+    """Return only the verdict of `assess_readiness`, for the list of clusters."""
     if status is None or view.cluster is None or not has_quorum(view):
         return None
     # The checks are much slower for a cluster in trouble.
     if shortfall := _find_shortfall(view, status):
         return shortfall
-    checks = [*_check_cluster(view, view.cluster, status), *other_checks]
-    if is_complete:
-        return _summarize(checks)
-    return Verdict("odd", "Things to do") if _summarize(checks).state == "odd" else None
+    return _summarize([*_check_cluster(view, view.cluster, status), *other_checks])
 
 
 def is_safe_to_disturb(condition: Condition, status: Status | None) -> bool:
@@ -264,8 +254,8 @@ def _describe_file_risk(cluster: Cluster) -> str:
             "services are disabled or upgraded"
         )
     return (
-        "the nodes may lack the boot guard and the shutdown order. "
-        f"Without them, {NO_HELPER_FILES_TEXT}"
+        "the nodes may lack the boot guard and the shutdown order, two helper files for starting "
+        f"and stopping safely. Without them, {NO_HELPER_FILES_TEXT}"
     )
 
 

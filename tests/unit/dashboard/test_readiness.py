@@ -17,6 +17,7 @@ from tests.support.samples.clusters import (
 )
 from tests.support.samples.groups import HEALTHY_GROUP, with_third_arbitrator
 from tests.support.servers.dashboard import NOW, STATUS, create_dashboard, create_test_client
+from tests.support.servers.dashboard_with_samples import ALERT_SETTINGS, record_deliveries
 from thirdvote.api.shapes import Notified
 from thirdvote.dashboard.app import make_app
 from thirdvote.dashboard.context import HeartbeatResult
@@ -24,7 +25,7 @@ from thirdvote.dashboard.pages.readiness import (
     check_heartbeat,
     check_notifications,
 )
-from thirdvote.explain.readiness import assess_readiness, check_group, rate_readiness
+from thirdvote.explain.readiness import assess_readiness, check_group
 
 GUARDED = build_cluster(ha_guests="possible", times=BOOT_GUARD_TIMEOUTS)
 DELIVERED = Notified(name="email", sent_at=NOW)
@@ -81,7 +82,7 @@ def test_list_has_the_verdict_of_the_clusters_page(tmp_path):
     browser = create_test_client(make_app(dashboard.context))
     for path in ("/clusters/office", "/clusters/shop", "/"):
         verdicts = re.findall(r'class="state pill \w+">([^<]+)', browser.get(path).text)
-        assert set(verdicts) == {"3 things to do"}
+        assert set(verdicts) == {"2 things to do"}
 
 
 def test_failover_time_stays_on_the_line_of_its_unit(tmp_path):
@@ -89,11 +90,12 @@ def test_failover_time_stays_on_the_line_of_its_unit(tmp_path):
     assert re.search(r"Quorum within [\d.]+\N{NO-BREAK SPACE}s", browser.get("/").text)
 
 
-def test_list_without_history_never_says_ready():
-    view = build_view(GUARDED)
-    assert rate_readiness(view, STATUS, [], is_complete=False) is None
-    verdict = rate_readiness(view, STATUS, [check_notifications([])], is_complete=False)
-    assert verdict == ("odd", "Things to do")
+def test_untested_failover_is_only_a_suggestion(tmp_path):
+    dashboard = create_dashboard(tmp_path, GUARDED, **ALERT_SETTINGS)
+    record_deliveries(dashboard)
+    page = create_test_client(make_app(dashboard.context)).get("/").text
+    assert "How to test" in page
+    assert 'pill good">Yes<' in page
 
 
 def test_no_readiness_without_quorum_or_arbitrator():

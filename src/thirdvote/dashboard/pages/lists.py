@@ -20,7 +20,6 @@ from thirdvote.dashboard.pages import banner
 from thirdvote.dashboard.pages.banner import State, describe_situation, rate_cluster
 from thirdvote.dashboard.pages.cluster import build_diagram
 from thirdvote.dashboard.pages.history_view import ClusterHistory
-from thirdvote.dashboard.pages.readiness import check_last_failover
 from thirdvote.dashboard.pages.svg import draw_small
 from thirdvote.dashboard.pages.text import (
     MAX_HEADLINE_NAME_LENGTH,
@@ -112,16 +111,13 @@ def build_row(
     history: ClusterHistory | None,
 ) -> Row:
     """Describe a cluster for the list."""
-    checks = list(shared_checks)
-    if history is not None:
-        checks += check_last_failover(view, status, history)
     return Row(
         view.name,
         cluster_key(view.name),
         rate_cluster(view),
         draw_small(build_diagram(view)),
         capitalize(banner.headline(view), names_by_id(view.names)),
-        rate_readiness(view, status, checks, is_complete=history is not None),
+        rate_readiness(view, status, shared_checks),
         () if history is None else history.days,
     )
 

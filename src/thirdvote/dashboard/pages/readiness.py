@@ -13,6 +13,7 @@ from thirdvote.dashboard.pages.text import duration
 from thirdvote.explain.readiness import Check, Link, Mark, is_safe_to_disturb
 
 TEST_LINK = Link("How to test", "/help/high-availability#test-failover")
+HEARTBEAT_TEXT = "lets another service alert you if the arbitrator is down"
 
 
 def check_notifications(targets: Sequence[Notified]) -> Check:
@@ -30,13 +31,14 @@ def check_notifications(targets: Sequence[Notified]) -> Check:
 
 def check_heartbeat(results: Sequence[HeartbeatResult | None]) -> Check:
     """Check the last result of each heartbeat URL, which is None before the first request."""
-    check = partial(Check, "Heartbeat")
+    check = partial(Check, "Heartbeat", note=HEARTBEAT_TEXT)
     link = partial(Link, url="/settings#heartbeat", needs_login=True)
     if not results:
-        return check(Mark.TO_DO, note="not set up yet", link=link("Set up"))
+        return check(Mark.TO_DO, link=link("Set up"))
     known = [result for result in results if result is not None]
     if any(result.error for result in known):
-        return check(Mark.WARNING, note="the last heartbeat failed", link=link("Check"))
+        note = "the last request to your monitoring service failed"
+        return check(Mark.WARNING, note=note, link=link("Check"))
     if len(known) < len(results):
         return check(Mark.UNKNOWN, "Not sent yet")
     sent_at = min(result.requested_at for result in known)
@@ -46,11 +48,11 @@ def check_heartbeat(results: Sequence[HeartbeatResult | None]) -> Check:
 def check_last_failover(
     view: ClusterView, status: Status | None, history: ClusterHistory
 ) -> Iterator[Check]:
-    """Check that the history has a failover, if the loss of a node would cause one."""
+    """Report the last failover, or suggest a test. Neither affects the verdict."""
     check = partial(Check, "Last failover")
     if not history.is_readable:
-        yield check(Mark.UNKNOWN, "Unknown")
+        yield check(Mark.NOTE, "Unknown")
     elif failover := history.last_failover:
         yield check(Mark.MET, f"Took {duration(failover.seconds)},", at=format_iso(failover.at))
     elif is_safe_to_disturb(view.condition, status) and view.condition.may_fail == 1:
-        yield check(Mark.TO_DO, note="none on record", link=TEST_LINK)
+        yield check(Mark.NOTE, note="none on record. Consider a test", link=TEST_LINK)
