@@ -105,7 +105,7 @@ async def test_pending_alert_survives_dashboard_kill(tmp_path):
 
         assert post["title"] == f"[thirdvote] {split_title('office')}"
         assert "secret-token" not in arbitrator.log(), "the webhook's URL was logged"
-        arbitrator.wait_for_log("json", "was notified")
+        arbitrator.wait_for_log("Webhook", "was notified")
 
 
 async def send_request(arbitrator, **fields):

@@ -39,7 +39,7 @@ from thirdvote.dashboard.credentials import Credentials, Session
 from thirdvote.dashboard.notify import saved_targets
 from thirdvote.dashboard.notify.email_form import ENCRYPTIONS, build_email_url
 from thirdvote.dashboard.notify.outbox import Outbox, send_test_to_new_url
-from thirdvote.dashboard.notify.target_labels import find_service, shorten_address
+from thirdvote.dashboard.notify.target_labels import shorten_address
 from thirdvote.dashboard.notify.targets import Target, collect_targets
 from thirdvote.dashboard.pages.cluster_choice import choose_cluster
 from thirdvote.dashboard.pages.rendering import REFRESH_HEADER, render_page, render_public
@@ -63,7 +63,7 @@ class TargetRow:
     label: str
     # False if it comes from the settings, so that this page cannot remove it.
     is_saved: bool
-    # The recipients or a shortened address. If those are hidden, the target's name in the log.
+    # The recipients or a shortened address, which only an administrator may see.
     detail: str = ""
     errors: tuple[str, ...] = ()
     sent_at: str | None = None
@@ -239,9 +239,9 @@ class SettingsPage:
             state = Notified(name=target.name, problem="its last result cannot be read")
         address = shorten_address(target.url) if is_logged_in else ""
         return TargetRow(
-            find_service(target.url),
+            target.name,
             target.is_saved,
-            address or target.name,
+            address,
             errors=tuple(filter(None, (state.problem, state.dropped))),
             sent_at=state.sent_at,
             retry_at=state.next_try,

@@ -291,7 +291,7 @@ def test_notify_test_shows_result_per_target(tmp_path, capsys):
     assert exit_code == 1
     out = capsys.readouterr().out
 
-    assert "json (notify, line 1)          sent" in out
+    assert "Webhook (notify, line 1)       sent" in out
     assert "secret" not in out
 
 
@@ -358,7 +358,9 @@ def test_notify_status_shows_targets_of_arbitrator(tmp_path, capsys, monkeypatch
     outbox.record_sent(targets[0], message_id=1, now=time.time() - 70)
     run_thirdvote("notify", "status", "--data", tmp_path)
 
-    assert capsys.readouterr().out.startswith("json (notify, line 1)  last message 1 min 10 s ago")
+    assert capsys.readouterr().out.startswith(
+        "Webhook (notify, line 1)  last message 1 min 10 s ago"
+    )
 
 
 def test_notify_status_shows_pending_and_failed(tmp_path, capsys, monkeypatch):

@@ -319,7 +319,7 @@ def test_password_after_semicolon_is_not_a_recipient(tmp_path):
     admin = AdminBrowser(tmp_path, notify="mailto://h?to=a@example.org;user=bob;pass=secret-token")
     page = admin.browser.get("/settings").text
 
-    assert "Email a@example.org" in extract_text_lines(page)
+    assert "Email (notify, line 1) a@example.org" in extract_text_lines(page)
     assert_no_secrets(page)
 
 
@@ -329,7 +329,7 @@ def test_reader_sees_neither_forms_nor_recipients(admin):
 
     page = TestClient(admin.app).get("/settings").text
 
-    assert "mailto (Settings page, line 1)" in page
+    assert "Email" in extract_text_lines(page)
     assert "<form" not in page
     assert "example.org" not in page
 
@@ -339,7 +339,7 @@ def test_only_an_administrator_sees_a_shortened_topic(tmp_path):
     page = admin.browser.get("/settings").text
     readers_page = TestClient(admin.app).get("/settings").text
 
-    assert "ntfy nas.example.org/k7q…" in extract_text_lines(page)
+    assert "ntfy (notify, line 1) nas.example.org/k7q…" in extract_text_lines(page)
     assert_no_secrets(page)
     assert "example.org" not in readers_page
     assert "k7q" not in readers_page
@@ -447,3 +447,14 @@ def test_corrupt_heartbeat_file_can_be_removed(admin):
     assert_no_secrets(page)
 
     assert "cannot be read" not in admin.submit("remove-heartbeat").text
+
+
+def test_page_and_api_use_the_same_names(admin):
+    for url in ("mailto://h/a", "ntfy://h/b", "mailtos://h/c"):
+        add_target(admin.dashboard.context.settings, url)
+    reader = TestClient(admin.app)
+
+    names = [target["name"] for target in reader.get("/api/v1/notifications").json()]
+
+    assert names == ["Email", "ntfy", "Email 2"]
+    assert set(names) <= set(extract_text_lines(reader.get("/settings").text))

@@ -349,8 +349,8 @@ def test_slow_target_does_not_delay_others(outbox, monkeypatch):
     unblock.set()
 
     first_result, *later_results = results
-    assert first_result == DeliveryResult("json (x, line 3)")
-    assert DeliveryResult("json (x, line 1)", "no answer within 60 s") in later_results
+    assert first_result == DeliveryResult("Webhook (x, line 3)")
+    assert DeliveryResult("Webhook (x, line 1)", "no answer within 60 s") in later_results
     assert outbox.get_state(UNFILTERED).waiting == 1
 
 
@@ -376,12 +376,12 @@ def test_no_send_starts_that_could_exceed_batch_timeout(outbox, monkeypatch):
     enqueue(outbox, make_item(), at=2.0)
 
     first_batch = deliver_all(outbox, send=lambda url, message: None)
-    assert first_batch == [DeliveryResult("json (x, line 1)")]
+    assert first_batch == [DeliveryResult("Webhook (x, line 1)")]
     assert outbox.get_state(UNFILTERED).waiting == 1
     assert outbox.next_attempt_at() == 0.0
 
     second_batch = deliver_all(outbox, send=lambda url, message: None)
-    assert second_batch == [DeliveryResult("json (x, line 1)")]
+    assert second_batch == [DeliveryResult("Webhook (x, line 1)")]
 
 
 def test_other_messages_wait_after_a_failure(outbox):
@@ -390,7 +390,7 @@ def test_other_messages_wait_after_a_failure(outbox):
 
     results = deliver_all(outbox, send=lambda url, message: REFUSED)
 
-    assert results == [DeliveryResult("json (x, line 1)", "refused")]
+    assert results == [DeliveryResult("Webhook (x, line 1)", "refused")]
     assert outbox.get_state(UNFILTERED).waiting == 2
 
 

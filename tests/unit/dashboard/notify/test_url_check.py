@@ -109,7 +109,7 @@ async def test_invalid_url_is_reported_until_corrected(tmp_path, in_process_send
     await wait_until(lambda: len(dashboard.events) == 3)
     assert dashboard.events[-1]["text"] == ""
     names = [state.name for state in Outbox(tmp_path).get_all_states()]
-    assert names == ["json (notify, line 1)", "ntfys (notify-file, line 1)"]
+    assert names == ["Webhook (notify, line 1)", "ntfy (notify-file, line 1)"]
 
     # A line that is not a URL at all is reported too.
     urls.write_text("admin@example.com\n", encoding="ascii")
