@@ -3,8 +3,8 @@
 A URL is saved only after a successful test. It is never displayed again and cannot be edited, so
 nobody can redirect a stored password to another server.
 
-A form that has failed is displayed again without its secrets. The session keeps the password of the
-email form for the next attempt, but only for the same server.
+A form that has failed is displayed again with its values, except for the password of the email
+form. The session keeps that for the next attempt, but only for the same server.
 
 The page also has the forms for the password and for a cluster. `login` and `actions` handle those.
 """
@@ -13,9 +13,10 @@ from __future__ import annotations
 
 import asyncio
 import hmac
+import re
 import secrets
 import unicodedata
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from http import HTTPStatus
@@ -38,7 +39,7 @@ from thirdvote.dashboard.context import DashboardContext, get_principal, get_ses
 from thirdvote.dashboard.credentials import Credentials, Session
 from thirdvote.dashboard.notify import saved_targets
 from thirdvote.dashboard.notify.email_form import ENCRYPTIONS, build_email_url
-from thirdvote.dashboard.notify.outbox import Outbox, send_test_to_new_url
+from thirdvote.dashboard.notify.outbox import Outbox, run_sender
 from thirdvote.dashboard.notify.target_labels import shorten_address
 from thirdvote.dashboard.notify.targets import Target, collect_targets
 from thirdvote.dashboard.pages.cluster_choice import choose_cluster
@@ -48,12 +49,16 @@ from thirdvote.errors import UsageError, UserError
 
 SETTINGS_PATH = "/settings"
 
-# These fields are not sent back to the browser when a form fails.
-SECRET_FIELDS = frozenset({"password", "url"})
+# The address of a topic as ntfy displays it. The apps omit the scheme, and a dot must then show
+# that the first part is a host, and not another service's token.
+_NTFY_ADDRESS_RE = re.compile(
+    r"(?:(?P<scheme>https?)://|(?=.*\.))(?P<host>[\w.-]+(?::\d+)?)/(?P<topic>[\w-]{1,64})/?",
+    re.ASCII | re.IGNORECASE,
+)
 
 HEARTBEAT_LABEL_TEXT = "Heartbeat URL"
 
-Fields = Mapping[str, str]
+Fields = dict[str, str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,7 +140,7 @@ class SettingsPage:
             async with audit(self._context.report, get_principal(request), form.description):
                 notice = await form.handler(fields)
         except UserError as error:
-            values = {name: value for name, value in fields.items() if name not in SECRET_FIELDS}
+            values = await asyncio.to_thread(self._omit_secrets, fields)
             failed = FailedForm(form_name, error, values, bool(fields.get("password")))
             return await self._render(request, failed, HTTPStatus.BAD_REQUEST)
         if form_name == "email":
@@ -143,21 +148,50 @@ class SettingsPage:
         session.notices.append(FormResult(notice))
         return RedirectResponse(SETTINGS_PATH, HTTPStatus.SEE_OTHER)
 
+    def _omit_secrets(self, fields: Fields) -> Fields:
+        """Return a failed form's values, without the password or a URL that is already in use."""
+        urls = {target.url for target in collect_targets(self._settings, errors=[])}
+        urls.add(self._settings.heartbeat_url)
+        with suppress(UserError):
+            urls.add(heartbeat.load_saved_url(self._settings))
+        return {
+            name: value
+            for name, value in fields.items()
+            if name != "password" and value.strip() not in urls
+        }
+
     async def _add_email(self, fields: Fields) -> str:
         await self._test_and_save(build_email_url(fields))
         return "the test email was sent, and the target is saved. Check that the email has arrived"
 
     async def _add_service(self, fields: Fields) -> str:
-        await self._test_and_save(fields.get("url", "").strip())
+        # If the test fails, its hints refer to the converted URL, so the form must show that.
+        fields["url"] = await self._convert_ntfy_address(fields.get("url", "").strip())
+        await self._test_and_save(fields["url"])
         return "the test message was sent, and the target is saved. Check that it has arrived"
+
+    async def _convert_ntfy_address(self, text: str) -> str:
+        """Return the Apprise URL for the address of an ntfy topic, and any other text as it is."""
+        match = _NTFY_ADDRESS_RE.fullmatch(text)
+        if match is None:
+            return text
+        # Apprise knows some addresses of this form: those of ntfy.sh, but also of other services.
+        web_url = text if match["scheme"] else f"https://{text}"
+        (result,) = await run_sender(self._settings, "check_web_address", web_url)
+        if result.error is None:
+            return web_url
+        scheme = "ntfy" if text.lower().startswith("http://") else "ntfys"
+        # Without the mode, Apprise would send to ntfy.sh if it finds the host name invalid.
+        return f"{scheme}://{match['host']}/{match['topic']}?mode=private"
 
     async def _test_and_save(self, url: str) -> None:
         """Send a test message to `url` and save it, or raise `UserError`."""
         await asyncio.to_thread(saved_targets.check_new_url, self._settings, url)
-        if error := await send_test_to_new_url(self._settings, url):
+        (result,) = await run_sender(self._settings, "deliver_test_to_new_url", url)
+        if result.error:
             # The error can name a recipient. As a hint, it stays out of the audit event, which
             # read-only visitors see.
-            raise UserError("the test message could not be sent", hint=error)
+            raise UserError("the test message could not be sent", hint=result.error)
         async with self._write_lock:
             await asyncio.to_thread(saved_targets.add_target, self._settings, url)
         self._context.live_state.publish_targets_change()

@@ -22,6 +22,7 @@ from thirdvote.api.shapes import Notified
 from thirdvote.certificates import files
 from thirdvote.core.settings import SAVED_HEARTBEAT_FILE
 from thirdvote.dashboard.credentials import create_write_token
+from thirdvote.dashboard.notify import delivery
 from thirdvote.dashboard.notify.email_form import build_email_url
 from thirdvote.dashboard.notify.messages import MessageItem
 from thirdvote.dashboard.notify.outbox import Outbox
@@ -204,7 +205,7 @@ def test_unsafe_or_invalid_url_is_rejected(admin, url, message):
     response = admin.submit("service", url=url)
 
     assert message in form_error(response)
-    assert_no_secrets(response.text)
+    assert_no_secrets(form_error(response), str(admin.dashboard.events))
     assert admin.target_urls() == []
 
 
@@ -287,7 +288,7 @@ def test_heartbeat_url_must_be_plain_http(admin, url):
     response = admin.submit("heartbeat", url=url)
 
     assert "one http:// or https:// URL" in form_error(response)
-    assert_no_secrets(response.text)
+    assert_no_secrets(form_error(response), str(admin.dashboard.events))
 
 
 def test_secrets_appear_nowhere(admin):
@@ -300,13 +301,15 @@ def test_secrets_appear_nowhere(admin):
             admin.add_email(smtp),
             admin.submit("service", url=webhook.url()),
             admin.submit("heartbeat", url=monitor.url()),
-            admin.submit("heartbeat", url=f"http://127.0.0.1:{free_port()}/secret-token"),
+            admin.submit("service", url=webhook.url()),
         ]
         # All servers now fail, and their errors are displayed too.
         smtp.login = (SMTP_USER, "another")
         webhook.is_failing = True
+        monitor.is_failing = True
         test_form = {"csrf": admin.csrf, "next": "/settings"}
         responses.append(admin.browser.post("/act/test-notifications", data=test_form))
+        responses.append(admin.submit("heartbeat", url=monitor.url()))
     responses += [admin.browser.get(path) for path in ("/", "/api/v1/notifications", "/metrics")]
 
     assert len(admin.target_urls()) == 2
@@ -458,3 +461,38 @@ def test_page_and_api_use_the_same_names(admin):
 
     assert names == ["Email", "ntfy", "Email 2"]
     assert set(names) <= set(extract_text_lines(reader.get("/settings").text))
+
+
+@pytest.mark.parametrize(("form", "scheme"), [("service", "json"), ("heartbeat", "http")])
+def test_rejected_url_is_kept_only_in_its_field(admin, form, scheme):
+    url = f"{scheme}://127.0.0.1:{free_port()}/secret-token"
+    response = admin.submit(form, url=url)
+
+    assert response.headers["Cache-Control"] == "no-store"
+    before, after = response.text.split(f'value="{url}"')
+    assert re.findall(r'name="form" value="(.*?)"', before)[-1] == form
+    later_page = admin.browser.get("/settings").text
+    assert_no_secrets(before, after, later_page, str(admin.dashboard.events))
+
+
+def test_hint_comes_before_the_librarys_error(admin):
+    error = form_error(admin.submit("service", url=f"json://127.0.0.1:{free_port()}"))
+    assert error.index("Check the host") < error.index("Connection refused")
+
+
+@pytest.mark.parametrize(
+    ("entered", "saved"),
+    [
+        ("ntfy.sh/pve", "https://ntfy.sh/pve"),
+        ("push.example.org/pve", "ntfys://push.example.org/pve?mode=private"),
+        ("https://push.example.org/pve/", "ntfys://push.example.org/pve?mode=private"),
+        ("http://nas:8080/pve", "ntfy://nas:8080/pve?mode=private"),
+        ("https://ntfy.sh/pve", "https://ntfy.sh/pve"),
+        ("ntfy://pve/other", "ntfy://pve/other"),
+        ("https://notica.us/?abc123", "https://notica.us/?abc123"),
+    ],
+)
+def test_only_an_ntfy_address_is_converted(admin, monkeypatch, entered, saved):
+    monkeypatch.setattr(delivery, "send", lambda url, message: None)
+    admin.submit("service", url=entered)
+    assert admin.target_urls() == [saved]

@@ -194,7 +194,7 @@ def test_hint_for_an_old_relay_works(internet, status):
             requests.ConnectionError,
             ssl.SSLCertVerificationError(1, "[SSL: FAILED] self-signed (_ssl.c:1006)"),
             Cause.UNTRUSTED_CERTIFICATE,
-            ": self-signed. If",
+            "…: self-signed",
         ),
     ],
 )
