@@ -90,7 +90,7 @@ def test_dashboard_runs_outside_the_checkout(program, tmp_path, monkeypatch):
     arbitrator.start()
     try:
         arbitrator.wait_for_log(address)
-        for path in ("/", "/static/page.css", "/help/"):
+        for path in ("/", "/static/page.css", "/help/", "/help/CHANGELOG"):
             with urlopen(f"http://{address}{path}", timeout=WAIT_TIMEOUT_S) as response:
                 assert response.read()
     finally:

@@ -18,7 +18,7 @@ from thirdvote.dashboard import badge
 from thirdvote.dashboard.api import problem_response
 from thirdvote.dashboard.auth_middleware import BADGE_PREFIX, STATIC_PREFIX, with_security_headers
 from thirdvote.dashboard.live_state import LiveState
-from thirdvote.dashboard.pages.manual import HELP_PREFIX, manual_response
+from thirdvote.dashboard.pages.manual import is_manual_path, manual_response
 from thirdvote.dashboard.pages.rendering import render_public, static_response
 from thirdvote.explain.leader import describe_leader
 
@@ -48,8 +48,8 @@ class StandbyApp:
             return PlainTextResponse("this arbitrator is a standby\n", STANDBY_STATUS)
         if path.startswith(STATIC_PREFIX):
             return static_response(path.removeprefix(STATIC_PREFIX))
-        if path.startswith(HELP_PREFIX):
-            return manual_response(path.removeprefix(HELP_PREFIX))
+        if is_manual_path(path):
+            return manual_response(path)
         if path.startswith(BADGE_PREFIX):
             return _badge_response(group)
         if path == "/metrics":

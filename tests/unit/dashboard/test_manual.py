@@ -2,6 +2,7 @@
 
 import re
 from functools import cache
+from html import unescape
 from urllib.parse import urldefrag, urljoin
 
 import pytest
@@ -12,10 +13,11 @@ from tests.support.html_text import extract_text_lines
 from tests.support.servers.dashboard import create_dashboard
 from thirdvote.api.shapes import ManualSection
 from thirdvote.dashboard.app import make_app
+from thirdvote.dashboard.pages.manual_markdown import load_page
 from thirdvote.explain import manual
 
 ORIGIN = "https://example.com"
-PAGES = sorted(path.stem for path in (ROOT / "docs").glob("*.md"))
+PAGES = ["CHANGELOG", *sorted(path.stem for path in (ROOT / "docs").glob("*.md"))]
 
 
 def make_browser(directory, url=ORIGIN, **settings):
@@ -44,7 +46,7 @@ def test_every_link_anchor_and_image_resolves(tmp_path, base):
         links.update(urljoin(url, link) for link in re.findall(r' (?:href|src)="(.*?)"', main))
     local_links = {link for link in links if link.startswith(ORIGIN)}
 
-    assert {f"{base}/help/backup", f"{base}/help/images/enrol.png"} <= local_links
+    assert {f"{base}/help/CHANGELOG", f"{base}/help/images/enrol.png"} <= local_links
     assert all(link.startswith(f"{base}/help/") for link in local_links)
     assert find_dead_links(browser, local_links) == []
 
@@ -69,7 +71,7 @@ def test_dashboard_links_to_existing_sections(tmp_path):
 @pytest.mark.parametrize("page", PAGES)
 def test_page_shows_no_markup(tmp_path, page):
     html = make_browser(tmp_path).get(f"/help/{page}").text
-    prose = re.sub(r"<code.*?</code>", "", html, flags=re.DOTALL)
+    prose = re.sub(r"<(code|pre).*?</\1>", "", html, flags=re.DOTALL)
     ids = re.findall(r' id="(.*?)"', html)
 
     assert [line for line in extract_text_lines(prose) if re.search(r"<!--|\|-|]\(|`", line)] == []
@@ -78,7 +80,7 @@ def test_page_shows_no_markup(tmp_path, page):
 
 
 def test_link_that_leaves_the_manual_names_its_file(tmp_path):
-    assert "CHANGELOG.md" in make_browser(tmp_path).get("/help/").text
+    assert "CONTRIBUTING.md" in make_browser(tmp_path).get("/help/").text
 
 
 @pytest.mark.parametrize("stands_by", [False, True])
@@ -98,3 +100,28 @@ def test_manual_needs_no_login_and_reveals_no_state(tmp_path, stands_by):
 def test_only_the_manual_is_public(tmp_path, name):
     visitor = make_browser(tmp_path, dashboard_access="token")
     assert visitor.get(f"/help/{name}").status_code == 404
+
+
+@pytest.mark.parametrize("stands_by", [False, True])
+@pytest.mark.parametrize("prefix", ["", "/thirdvote"])
+def test_help_without_a_slash_redirects(tmp_path, prefix, stands_by):
+    visitor = make_browser(tmp_path, ORIGIN + prefix, dashboard_access="token", stands_by=stands_by)
+    assert visitor.get("/help").headers["Location"] == f"{prefix}/help/"
+
+
+@pytest.mark.parametrize(
+    ("language", "block", "copied"),
+    [
+        ("console", "node1# a   # first\noutput\n$ b '<i> #'", ["a", "b '<i> #'"]),
+        ("console", "# a \\\n    b\n# c", ["a \\\n    b", "c"]),
+        ("console", "one# cat << END\n# a\nEND\none# b", ["cat << END\n# a\nEND", "b"]),
+        ("console", "node1# curl …", []),
+        ("toml", "# a\nb = 1", ["# a\nb = 1"]),
+        ("text", "output", []),
+    ],
+)
+def test_copy_buttons_omit_prompts_and_output(tmp_path, language, block, copied):
+    file = tmp_path / "page.md"
+    file.write_text(f"# Title\n```{language}\n{block}\n```\n", encoding="utf-8")
+    texts = re.findall(r">([^<]*)</pre>\s*<button", load_page(file).html)
+    assert list(map(unescape, texts)) == copied

@@ -12,21 +12,33 @@ from http import HTTPStatus
 from pathlib import Path
 
 from starlette.requests import Request
-from starlette.responses import Response
+from starlette.responses import RedirectResponse, Response
+from starlette.routing import Route
 
 import thirdvote
 from thirdvote.dashboard.pages.rendering import render_public
 
-HELP_PREFIX = "/help/"
+HELP_PATH = "/help"
+HELP_PREFIX = f"{HELP_PATH}/"
 
 
-async def show_manual(request: Request) -> Response:
-    return manual_response(request.path_params["name"])
+def is_manual_path(url_path: str) -> bool:
+    return url_path == HELP_PATH or url_path.startswith(HELP_PREFIX)
 
 
-def manual_response(name: str) -> Response:
-    """Return a page or an image. `name` is the part of the path that follows `HELP_PREFIX`."""
-    path = _list_files().get(name or "README")
+def manual_routes() -> list[Route]:
+    async def show(request: Request) -> Response:
+        return manual_response(request.scope["path"])
+
+    return [Route(HELP_PATH, show), Route(HELP_PREFIX + "{name:path}", show)]
+
+
+def manual_response(url_path: str) -> Response:
+    """Return the page or the image at a path that `is_manual_path` accepts."""
+    if url_path == HELP_PATH:
+        # The links between the pages are relative, and need the slash.
+        return RedirectResponse(HELP_PREFIX)
+    path = _list_files().get(url_path.removeprefix(HELP_PREFIX) or "README")
     if path is None:
         return render_public("manual.html", HTTPStatus.NOT_FOUND, page=None)
     if path.suffix == ".png":
@@ -47,5 +59,6 @@ def _list_files() -> Mapping[str, Path]:
     if not directory.is_dir():
         directory = package.parent.parent / "docs"
     pages = {path.stem: path for path in directory.glob("*.md")}
+    pages["CHANGELOG"] = directory.parent / "CHANGELOG.md"
     images = {f"images/{path.name}": path for path in directory.glob("images/*.png")}
     return pages | images

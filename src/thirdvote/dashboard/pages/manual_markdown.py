@@ -18,6 +18,22 @@ from markdown_it import MarkdownIt
 from markdown_it.token import Token
 from markupsafe import Markup
 
+from thirdvote.dashboard.pages.rendering import render_fragment
+
+# A command in a console block, or else a line of output.
+_CONSOLE_RE = re.compile(
+    r"""
+    (?P<prompt>[\w-]*[#$])[ ]
+    (?P<command>
+        .*<<[ ](?P<delimiter>\w+)\n(?:.*\n)*?(?P=delimiter)  # With a here-document.
+        | (?:.*\\\n)*.*?  # With any continuation lines.
+    )
+    (?:[ ]{2,}\#[ ](?P<comment>.*))?\n
+    | (?P<output>.*)\n
+    """,
+    re.VERBOSE,
+)
+
 
 @dataclass(frozen=True, slots=True)
 class Heading:
@@ -39,7 +55,10 @@ def load_page(path: Path) -> ManualPage:
     parser = MarkdownIt("commonmark").enable("table")
     tokens = parser.parse(path.read_text(encoding="utf-8"))
     headings = _add_anchors(tokens)
-    for token in tokens:
+    for index, token in enumerate(tokens):
+        if token.type == "fence" and token.info not in ("", "text"):
+            token.type = "html_block"
+            token.content = _render_code(token, f"code-{index}")
         if token.children:
             token.children = _rewrite_links(token.children)
         # This is the alignment of a table cell. The Content-Security-Policy forbids inline styles.
@@ -52,6 +71,19 @@ def load_page(path: Path) -> ManualPage:
         sections=tuple(heading for heading in headings if heading.tag == "h2"),
         html=Markup(html),  # noqa: S704
     )
+
+
+def _render_code(fence: Token, block_id: str) -> str:
+    """Render a code block with Copy buttons.
+
+    In a console block, each command gets its own button, because the commands can be alternatives
+    or belong on different hosts.
+    """
+    if fence.info == "console":
+        entries = [match.groupdict() for match in _CONSOLE_RE.finditer(fence.content)]
+    else:
+        entries = [{"prompt": "", "command": fence.content.rstrip(), "comment": ""}]
+    return render_fragment("manual_code.html", entries=entries, block_id=block_id)
 
 
 def _add_anchors(tokens: Sequence[Token]) -> list[Heading]:
@@ -77,11 +109,13 @@ def _rewrite_links(tokens: Sequence[Token]) -> list[Token]:
     for token in tokens:
         if token.type == "link_open":
             url = urlsplit(str(token.attrs["href"]))
-            if url.path.startswith("../"):
-                source_file = url.path.removeprefix("../")
+            # The changelog is outside docs/ in the source, but among the other pages here.
+            path = url.path.removeprefix("docs/").replace("../CHANGELOG.md", "CHANGELOG.md")
+            if path.startswith("../"):
+                source_file = path.removeprefix("../")
                 continue
             if not url.scheme:
-                token.attrs["href"] = url._replace(path=url.path.removesuffix(".md")).geturl()
+                token.attrs["href"] = url._replace(path=path.removesuffix(".md")).geturl()
         elif token.type == "link_close" and source_file:
             token = Token("text", "", 0, content=f" ({source_file} in the source)")
             source_file = ""

@@ -15,7 +15,6 @@ const RETRY_MS = 3000;
 // A host that loses power closes no connections. Without a timeout, stale data would look live.
 const RESPONSE_TIMEOUT_MS = 20000;
 const SEARCH_DEBOUNCE_MS = 250;
-const COPY_RESULT_MS = 5000;
 const MIN_CLOCK_SKEW_MS = 15000;
 const DAY_MINUTES = 1440;
 // The share of the date axis that the label of a day needs.
@@ -198,9 +197,6 @@ function placeChildren(parent, children) {
   }
 }
 
-// The timer of each Copy button that displays its result. A refresh leaves its label alone.
-const copyResultTimers = new Map();
-
 // Make `root` equal to `targetRoot` in place. Elements with a key are reused wherever they have
 // moved. Other nodes are matched with the next sibling of their type.
 function patchTree(root, targetRoot) {
@@ -214,6 +210,7 @@ function patchTree(root, targetRoot) {
       return;
     }
     patchAttributes(current, target);
+    // A button of copy.js keeps its label while it displays a result.
     if (copyResultTimers.has(current)) return;
     const unused = [...current.childNodes].filter((child) => !keyed.has(child));
     const takeMatch = (node) => {
@@ -369,30 +366,7 @@ document.addEventListener("click", (event) => {
   }
   const foldLink = event.target.closest(".pins a, a[href='#protocol']");
   if (foldLink) document.querySelector(foldLink.getAttribute("href")).open = true;
-  const copyButton = event.target.closest("button[data-copy]");
-  if (copyButton) {
-    copyText(document.getElementById(copyButton.dataset.copy)).then((copied) => {
-      showCopyResult(copyButton, copied ? "Copied" : "Press Ctrl+C");
-    });
-  }
 });
-
-function showCopyResult(button, text) {
-  const restoreLabel = () => {
-    copyResultTimers.delete(button);
-    button.textContent = "Copy";
-  };
-  button.textContent = text;
-  clearTimeout(copyResultTimers.get(button));
-  copyResultTimers.set(button, setTimeout(restoreLabel, COPY_RESULT_MS));
-}
-
-// Copy the text, and leave it selected. The Clipboard API needs HTTPS, so fall back on execCommand.
-async function copyText(element) {
-  getSelection().selectAllChildren(element);
-  if (!navigator.clipboard) return document.execCommand("copy");
-  return navigator.clipboard.writeText(element.textContent.trim()).then(() => true, () => false);
-}
 
 window.addEventListener("popstate", () => refreshNow());
 document.addEventListener("visibilitychange", () => {
@@ -400,7 +374,6 @@ document.addEventListener("visibilitychange", () => {
   else openStream();
 });
 
-document.documentElement.dataset.script = "yes";
 localize(document);
 setInterval(() => localizeTimes(document, 'time[data-show="ago"], time[data-show="left"]'), 1000);
 setInterval(refreshIfVisible, PERIODIC_REFRESH_MS);
