@@ -1,4 +1,4 @@
-"""Tests the dashboard's claim that replacing a lost arbitrator needs no backup."""
+"""Tests the manual's claim that replacing a lost arbitrator needs no backup."""
 
 import shutil
 
