@@ -7,6 +7,7 @@
 const RELOADS_KEY = "thirdvote-reloads";
 // A page that still works after this long is not part of a reload loop.
 const STABLE_AFTER_MS = 60000;
+// Long enough for the redirects of a slow single sign-on.
 const MAX_RELOAD_MS = 30000;
 
 const editedFields = new Set();
@@ -38,7 +39,8 @@ function claimReload(reason) {
 let isReloading = false;
 
 function reloadOrAsk(reason) {
-  if (isReloading) return;
+  // A submitted form loads the next page anyway, and a reload would discard its result.
+  if (isReloading || document.querySelector("form[aria-busy]")) return;
   const alarm = document.getElementById("outdated");
   // Once the user has been asked, they choose the moment.
   if (alarm.hidden && !hasUnsavedContent() && claimReload(reason)) {
