@@ -31,18 +31,17 @@ def check_notifications(targets: Sequence[Notified]) -> Check:
 
 def check_heartbeat(results: Sequence[HeartbeatResult | None]) -> Check:
     """Check the last result of each heartbeat URL, which is None before the first request."""
-    check = partial(Check, "Heartbeat", note=HEARTBEAT_TEXT)
+    check = partial(Check, "Heartbeat")
     link = partial(Link, url="/settings#heartbeat", needs_login=True)
     if not results:
-        return check(Mark.TO_DO, link=link("Set up"))
+        return check(Mark.TO_DO, note=HEARTBEAT_TEXT, link=link("Set up"))
     known = [result for result in results if result is not None]
     if any(result.error for result in known):
-        note = "the last request to your monitoring service failed"
-        return check(Mark.WARNING, note=note, link=link("Check"))
+        return check(Mark.WARNING, note="the request to your monitor failed", link=link("Check"))
     if len(known) < len(results):
-        return check(Mark.UNKNOWN, "Not sent yet")
+        return check(Mark.UNKNOWN, "Not sent yet", note=HEARTBEAT_TEXT)
     sent_at = min(result.requested_at for result in known)
-    return check(Mark.MET, "Sent", at=format_iso(sent_at), at_format="ago")
+    return check(Mark.MET, "Sent to your monitor", at=format_iso(sent_at), at_format="ago")
 
 
 def check_last_failover(
