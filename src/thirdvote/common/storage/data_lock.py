@@ -254,12 +254,13 @@ def find_lock_owner(data: Path) -> int | None:
 
 
 def _iter_flocks() -> Iterator[_Flock]:
-    """Yield each held flock. Raise OSError if /proc/locks is unreadable."""
+    """Yield each flock that a visible process holds. Raise OSError if /proc/locks is unreadable."""
     for line in Path("/proc/locks").read_text(encoding="ascii").splitlines():
         # For example: "1: FLOCK ADVISORY WRITE 1234 08:01:5678 0 EOF". A process that is still
         # waiting for its lock has "->" in the second field.
         _, lock_type, _, _, pid, device_and_inode, *_ = line.split()
-        if lock_type == "FLOCK":
+        # Before 4.9, Linux also lists the locks of other containers, with process ID 0.
+        if lock_type == "FLOCK" and pid != "0":
             _device, _, inode = device_and_inode.rpartition(":")
             yield _Flock(int(pid), int(inode))
 

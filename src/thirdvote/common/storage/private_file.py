@@ -95,9 +95,10 @@ def memfd_path(content: bytes) -> Iterator[str]:
 
 def _open_memory_file() -> BinaryIO:
     """Open a new file that is kept in memory and has no name."""
-    if hasattr(os, "memfd_create"):
+    # Python lacks memfd_create if it was built against an old glibc, as conda's is. The call fails
+    # before Linux 3.17, as on older Synology models.
+    with suppress(AttributeError, OSError):
         return os.fdopen(os.memfd_create("content", os.MFD_CLOEXEC), "wb")
-    # Python lacks memfd_create if it was built against an old glibc, as conda's is.
     import tempfile
 
     return tempfile.TemporaryFile("wb", dir=TMPFS_DIR)

@@ -1,7 +1,8 @@
-"""Find a container's volumes and its ID in the mount table of this process."""
+"""Find a path's mount, and a container's volumes and ID, in the mount table of this process."""
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterator
 from contextlib import suppress
@@ -19,6 +20,7 @@ VOLUME_IN_PATH_RE = re.compile(r"/volumes/([\w.-]+)/_data$")
 
 
 class _Mount(NamedTuple):
+    mount_id: str
     # The mounted directory's path within its own file system.
     root: str
     mount_point: str
@@ -58,6 +60,25 @@ def find_volume_mount_point(directory: Path) -> str | None:
     return None
 
 
+def find_mount_id(path: Path) -> str | None:
+    """Return the ID of the mount that contains `path`. Raise OSError if it cannot be opened."""
+    # Ask the kernel first: comparing paths also matches mounts that are covered.
+    if match := re.search(r"^mnt_id:\s*(\d+)", _read_fd_info(path), re.MULTILINE):
+        return match[1]
+    # Linux before 3.15, as on older Synology models, does not report the ID.
+    ids = {Path(mount.mount_point): mount.mount_id for mount in _iter_mounts()}
+    path = path.resolve()
+    return next((ids[parent] for parent in (path, *path.parents) if parent in ids), None)
+
+
+def _read_fd_info(path: Path) -> str:
+    descriptor = os.open(path, os.O_PATH)
+    try:
+        return Path(f"/proc/self/fdinfo/{descriptor}").read_text(encoding="ascii")
+    finally:
+        os.close(descriptor)
+
+
 def _iter_mounts() -> Iterator[_Mount]:
     """Yield this process's mounts, or none if they cannot be read. proc(5) has the format."""
     with suppress(OSError):
@@ -65,8 +86,9 @@ def _iter_mounts() -> Iterator[_Mount]:
             # For example: "36 35 98:0 /srv/data /var/lib/thirdvote rw - ext4 /dev/sda1 rw"
             mount_info, _, fs_info = line.partition(" - ")
             match mount_info.split(" "):
-                case [_mount_id, _parent_id, _device, root, mount_point, *_]:
+                case [mount_id, _parent_id, _device, root, mount_point, *_]:
                     yield _Mount(
+                        mount_id=mount_id,
                         root=_unescape_mount_field(root),
                         mount_point=_unescape_mount_field(mount_point),
                         fs_type=fs_info.partition(" ")[0],

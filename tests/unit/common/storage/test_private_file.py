@@ -1,7 +1,9 @@
 """Tests for files that only their owner can read."""
 
+import errno
 import os
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -21,8 +23,13 @@ def test_files_created_by_root_inherit_owner(tmp_path):
         assert status.st_mode & 0o777 == 0o600
 
 
-def test_in_memory_works_without_memfd_create(monkeypatch):
-    monkeypatch.delattr(os, "memfd_create", raising=False)
+@pytest.mark.parametrize("missing_in", ["python", "kernel"])
+def test_in_memory_works_without_memfd_create(monkeypatch, missing_in):
+    if missing_in == "python":
+        monkeypatch.delattr(os, "memfd_create", raising=False)
+    else:
+        error = OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
+        monkeypatch.setattr(os, "memfd_create", Mock(side_effect=error), raising=False)
     with memfd_path(b"secret") as path:
         file = Path(path)
         # OpenSSL opens the path twice, for the certificate and for the key.
