@@ -606,7 +606,9 @@ class LedgerFile:
 
     def _check_writable(self) -> None:
         self._check_unchanged()
-        if is_read_only(self._path.parent):
+        # `is_read_only` syncs, which makes ext4 on older kernels send a flush even to an idle disk.
+        # Opening a file does not. Opening the ledger itself would release SQLite's locks.
+        if not _can_open_for_writing(self._generation_path) and is_read_only(self._path.parent):
             raise self._read_only_error()
         usage = os.statvfs(self._path.parent)
         is_low = usage.f_bavail * usage.f_frsize < LOW_SPACE_BYTES
@@ -701,6 +703,14 @@ class LedgerFile:
             f"check that user {os.geteuid()}, group {os.getegid()}, can write to {directory} "
             "and the files in it"
         )
+
+
+def _can_open_for_writing(path: Path) -> bool:
+    try:
+        os.close(os.open(path, os.O_WRONLY))
+    except OSError:
+        return False
+    return True
 
 
 def _has_same_holders(stored: ClusterRecord | None, current: ClusterRecord | None) -> bool:

@@ -614,6 +614,14 @@ def test_ledger_is_abandoned_in_a_renamed_directory(tmp_path, is_replaced):
     assert load(tmp_path / "elsewhere" / "ledger.db").is_stale
 
 
+def test_health_check_does_not_flush_an_idle_disk(path, monkeypatch):
+    with open_ledger(path) as (ledger, _):
+        synced = []
+        monkeypatch.setattr(os, "fsync", synced.append)
+        ledger.check_writable()
+        assert synced == []
+
+
 def test_health_check_restores_generation_unless_abandoned(path):
     generation_path = path.with_suffix(".generation")
     with open_ledger(path) as (ledger, _):
