@@ -78,6 +78,7 @@ services:
     logging:
       driver: json-file  # other log drivers may not accept these options
       options: {max-size: 10m, max-file: "3"}
+    # Older Docker engines write after each check. To let disks spin down, set `test: [NONE]`.
     healthcheck:
       test: [CMD, thirdvote, doctor, --quick]
       interval: 30s

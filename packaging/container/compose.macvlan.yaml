@@ -12,7 +12,7 @@ services:
       THIRDVOTE_ENROLL_ADDRESS: 192.168.1.53
       THIRDVOTE_ENROLL_SSH: "22"
     sysctls:
-      net.ipv4.ip_unprivileged_port_start: 0
+      net.ipv4.ip_unprivileged_port_start: 0  # needs Linux 4.11 or later
     networks:
       nodes:
         ipv4_address: 192.168.1.53
