@@ -10,6 +10,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tarfile
 from urllib.request import Request, urlopen
 
 import pytest
@@ -184,6 +185,16 @@ def test_github_release_has_all_files_and_their_sums(job):
     assert sorted(output.splitlines()) == sorted(expected_lines)
     notes = (job.workspace / "github/notes").read_text(encoding="utf-8")
     assert notes.startswith("- It is newer.")
+
+
+def test_image_has_the_layout_that_qnap_imports(artifacts):
+    with tarfile.open(artifacts / f"build-amd64/thirdvote-{VERSION}-amd64.oci.tar") as archive:
+        layer_id = json.load(archive.extractfile("repositories"))["thirdvote"]["latest"]
+        (entry,) = json.load(archive.extractfile("manifest.json"))
+        assert entry["Layers"] == [f"{layer_id}/layer.tar"]
+        # This mode rejects a compressed layer.
+        with tarfile.open(fileobj=archive.extractfile(entry["Layers"][0]), mode="r:") as layer:
+            assert image.SBOM_PATH in layer.getnames()
 
 
 def test_pypi_gets_only_wheel_and_source_archive(job):
