@@ -43,8 +43,12 @@ REPORT = ReportedTimeouts(
 # How often simulated time catches up. This is far below every timeout of the protocol.
 TICK_S = 0.02
 
-# If the process stalls for longer, the nodes stall too, instead of timing out on their arbitrator.
+# After a stall, the nodes catch up in such steps, so that they do not time out on their arbitrator.
+# If they stayed behind, their heartbeats would seem late, and a shutdown would look like a failure.
 MAX_STEP_S = 0.1
+
+# The rest of a longer pause is skipped, or the nodes would run fast for a long time.
+MAX_LAG_S = 10.0
 
 # The server's own IDs start at 1, and are used if a program connects to the idle vote port.
 FIRST_CONNECTION_ID = 1_000_000
@@ -117,12 +121,12 @@ class LiveCluster:
     async def run(self) -> None:
         """Advance simulated time with the arbitrator's clock, until cancelled."""
         engine = self._world.engine
-        previous = self._server.now()
+        started_at = self._server.now()
         while True:
             await asyncio.sleep(TICK_S)
             now = self._server.now()
-            engine.run(engine.now + min(now - previous, MAX_STEP_S))
-            previous = now
+            started_at = max(started_at, now - engine.now - MAX_LAG_S)
+            engine.run(min(now - started_at, engine.now + MAX_STEP_S))
 
     def list_actions(self) -> dict[str, dict[str, schedule.Fault | None]]:
         """Return the faults by subject and label, with None for those that are not possible now."""
