@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import threading
 import time
 from dataclasses import replace
 from pathlib import Path
@@ -37,6 +38,9 @@ from thirdvote.sim.live_demo.endpoint import LOOPBACK, Endpoint
 # Nobody watches a demo for the default five minutes. This still outlasts a failover.
 NOTIFY_DELAY_S = 10
 
+# Loading Apprise takes several seconds on a busy host.
+WORKER_TIMEOUT_S = 30.0
+
 
 def serve(listen: str | None) -> None:
     """Run the demo until a signal arrives. It reads no settings, and leaves no files."""
@@ -66,6 +70,17 @@ def serve(listen: str | None) -> None:
         # The directory may be in memory, which deserves no warning here.
         resources = replace(open_resources(settings, vote_socket), memory_status={})
         run_with_ledger_file(resources, lambda ledger: DemoService(resources, ledger, endpoint))
+        # A notification may still be waiting for this port.
+        endpoint.socket.close()
+        _wait_for_workers()
+
+
+def _wait_for_workers() -> None:
+    """Wait for processes that send notifications, or they would write to the deleted directory."""
+    # Each of them is awaited by a daemon thread.
+    for thread in threading.enumerate():
+        if thread.daemon:
+            thread.join(WORKER_TIMEOUT_S)
 
 
 def _find_temporary_root() -> str:
