@@ -30,9 +30,10 @@ from typing import Any
 
 from thirdvote.api.codec import from_json
 from thirdvote.common.http.http_connection import HttpError, SimpleResponse
-from thirdvote.common.system.formatting import format_duration, format_iso
+from thirdvote.common.system.formatting import format_iso
 from thirdvote.control_client import ConnectionLost, ControlClient, TimedOut
 from thirdvote.core.model.cluster import Cluster, Holder, Node
+from thirdvote.core.model.durations import format_duration
 from thirdvote.core.model.node_names import authoritative_names, format_node, join_words
 from thirdvote.core.model.reasons import HA_GUEST_REASONS
 from thirdvote.core.portable.grammar import is_or_are

@@ -1,4 +1,4 @@
-"""Explain what a cluster's estimated failover times are based on.
+"""Describe a cluster's estimated failover times, and what they are based on.
 
 The estimates depend on Corosync's token timeout, which the stock daemon does not send. The
 arbitrator uses the timeouts that the cluster has reported (`Cluster.times`), or assumes a value.
@@ -9,10 +9,15 @@ from __future__ import annotations
 from collections.abc import Iterable
 from math import ceil
 
-from thirdvote.api.shapes import Cluster, ClusterTimes
+from thirdvote.api.shapes import Cluster, ClusterTimes, ClusterView
+from thirdvote.core.model.durations import duration
 from thirdvote.core.model.node_names import join_words
 from thirdvote.core.portable.quorum_device import can_lose_several_nodes
-from thirdvote.explain.cluster_health import configured_nodes
+from thirdvote.explain.cluster_health import (
+    configured_nodes,
+    describe_fatal_failures,
+    list_nodes_by_id,
+)
 
 
 def needs_several_losses(cluster: Cluster) -> bool:
@@ -105,3 +110,26 @@ def _format_settings(settings: Iterable[str]) -> str:
 
 def _format_report_date(times: ClusterTimes) -> str:
     return f" on {times.told_on}" if times.told_on else ""
+
+
+def describe_next_failure(view: ClusterView) -> str:
+    """Describe the effect of the next node failure in a clause, or return "" if it is unknown.
+
+    An example is "if a node fails, the other one regains quorum within 12 s".
+    """
+    cluster = view.cluster
+    # How many more nodes can fail without a loss of quorum. It is -1 if quorum is already lost.
+    may_fail = view.condition.may_fail
+    if cluster is None or may_fail is None:
+        return ""
+    if cluster.bounds.overlap_s:
+        overlap = duration(cluster.bounds.overlap_s)
+        return f"if the nodes lose contact, both sides can have quorum for {overlap}"
+    if not may_fail:
+        return describe_fatal_failures(cluster)
+    if len(view.condition.partitions) > 1 or may_fail < 0:
+        return ""
+    failure = "a node fails" if may_fail == 1 else f"{may_fail} nodes fail"
+    others = "the other one regains" if len(list_nodes_by_id(view)) == 2 else "the others regain"
+    time_suffix = failover_time_suffix(cluster)
+    return f"if {failure}, {others} quorum{time_suffix}{format_assumption(cluster)}"

@@ -22,15 +22,11 @@ from thirdvote.api.shapes import (
     Partition,
 )
 from thirdvote.dashboard.pages.banner import headline
-from thirdvote.dashboard.pages.cluster import (
-    ClusterDiagram,
-    build_diagram,
-    describe_next_failure,
-    forecast_failures,
-)
+from thirdvote.dashboard.pages.cluster import ClusterDiagram, build_diagram, forecast_failures
 from thirdvote.dashboard.pages.node_rows import build_node_rows
 from thirdvote.dashboard.pages.svg import draw
 from thirdvote.explain.cluster_health import assess_offline_cluster
+from thirdvote.explain.failover_estimates import describe_next_failure
 
 NOW = datetime(2026, 1, 31, 12, tzinfo=UTC)
 OFFLINE_VIEW = ClusterView(

@@ -43,7 +43,7 @@ from thirdvote.api.shapes import (
     WrongSetting,
 )
 from thirdvote.dashboard.app import make_app
-from thirdvote.dashboard.pages.text import cluster_path
+from thirdvote.dashboard.names import cluster_path
 from thirdvote.errors import UserError
 
 HOSTILE_NAME = "<img src=x onerror=alert(1)>\"'\u202e"

@@ -7,17 +7,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from thirdvote.core.model.durations import duration
 from thirdvote.core.model.node_names import format_count
-from thirdvote.dashboard.pages.text import (
-    cluster_path,
-    duration,
-    format_utc,
-    milliseconds,
-    prose,
-    resolve_cluster_key,
-    sentence,
-    truncate,
-)
+from thirdvote.dashboard.names import cluster_path, resolve_cluster_key, truncate
+from thirdvote.dashboard.pages.text import format_utc, milliseconds, prose, sentence
 
 UNUSUAL_NAMES = [
     "",

@@ -6,8 +6,6 @@ import time
 from datetime import UTC, datetime, timedelta
 from itertools import dropwhile
 
-_DURATION_UNITS = ((86_400, "d"), (3_600, "h"), (60, "min"), (1, "s"))
-
 
 def utc_datetime(seconds: int) -> datetime:
     """Convert a Unix timestamp that may be far in the future, such as a certificate's expiry.
@@ -60,18 +58,6 @@ def format_time_or_date(iso_time: str) -> str:
 def format_datetime(iso_time: str) -> str:
     """Format an ISO 8601 time as the local date and time."""
     return f"{datetime.fromisoformat(iso_time).astimezone():%Y-%m-%d %H:%M:%S}{get_zone_suffix()}"
-
-
-def format_duration(seconds: float) -> str:
-    """Format a duration in its two largest units, such as "3 h 12 min" or "45 s"."""
-    remainder = int(seconds)
-    parts: list[tuple[int, str]] = []
-    for unit_s, unit in _DURATION_UNITS:
-        count, remainder = divmod(remainder, unit_s)
-        # A zero after the first unit counts as one of the two, so 1 d 0 h 5 min becomes "1 d".
-        if count or parts:
-            parts.append((count, unit))
-    return " ".join(f"{count} {unit}" for count, unit in parts[:2] if count) or "0 s"
 
 
 def display_width(text: str) -> int:

@@ -7,6 +7,7 @@ import unicodedata
 from collections.abc import Sequence
 from enum import IntEnum
 
+from thirdvote.dashboard.names import truncate
 from thirdvote.dashboard.notify.messages import (
     MAX_NAME_LENGTH,
     TITLE_PREFIX,
@@ -15,7 +16,6 @@ from thirdvote.dashboard.notify.messages import (
     RenderedMessage,
     render,
 )
-from thirdvote.dashboard.pages.text import truncate
 
 # With these limits, the headline form fits an SMS.
 MAX_TITLE_LENGTH = 52

@@ -10,7 +10,8 @@ from datetime import datetime
 from thirdvote.api.shapes import Certificate, Ending, Health
 from thirdvote.core.model.node_names import format_count, format_node
 from thirdvote.core.settings import EXPIRY_WARNING_DAYS
-from thirdvote.dashboard.pages.text import MAX_HEADLINE_NAME_LENGTH, truncate
+from thirdvote.dashboard.names import truncate
+from thirdvote.dashboard.pages.text import MAX_HEADLINE_NAME_LENGTH
 
 CERTIFICATES_PER_PAGE = 200
 

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 
 from thirdvote.api.shapes import ClusterView
 from thirdvote.core.model.node_names import names_by_id
+from thirdvote.dashboard.names import resolve_cluster_key
 from thirdvote.dashboard.pages.lists import MAX_QUERY_LENGTH
-from thirdvote.dashboard.pages.text import resolve_cluster_key
 from thirdvote.explain.cluster_health import list_nodes_by_id
 
 # More links than this are harder to use than a search.

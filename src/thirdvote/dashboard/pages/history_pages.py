@@ -17,7 +17,13 @@ from starlette.routing import Route
 from thirdvote.api.codec import to_json
 from thirdvote.common.system.formatting import format_iso_ms
 from thirdvote.dashboard.context import DashboardContext, await_or_default
-from thirdvote.dashboard.pages import event_list, rendering, text
+from thirdvote.dashboard.names import (
+    MAX_NAME_LENGTH,
+    cluster_key,
+    resolve_cluster_key,
+    truncate,
+)
+from thirdvote.dashboard.pages import event_list, rendering
 from thirdvote.dashboard.pages.history import HistoryLoader
 from thirdvote.dashboard.pages.window import WINDOW_LABELS
 from thirdvote.dashboard.store_file import MAX_PAGE_SIZE, EventQuery
@@ -57,7 +63,7 @@ class HistoryPages:
         if not views:
             return await self.show_events(request)
         key = request.query_params.get("cluster")
-        name = text.resolve_cluster_key(key, views) if key else next(iter(views))
+        name = resolve_cluster_key(key, views) if key else next(iter(views))
         if name is None:
             return self._render(request, "missing.html", "/history", 404, resource="cluster")
 
@@ -87,9 +93,7 @@ class HistoryPages:
 
     async def show_events(self, request: Request) -> Response:
         query = event_list.parse_event_query(request.query_params)
-        names = [
-            name for name in self._context.live_state.clusters if len(name) <= text.MAX_NAME_LENGTH
-        ]
+        names = [name for name in self._context.live_state.clusters if len(name) <= MAX_NAME_LENGTH]
         return self._render(
             request,
             "events.html",
@@ -130,7 +134,7 @@ def redirect_to_history(request: Request, cluster: str) -> Response:
 
 
 def _history_url(cluster: str, hours: int | str | None, until: str | None) -> str:
-    values = {"cluster": unquote(text.cluster_key(cluster)), "hours": hours, "until": until}
+    values = {"cluster": unquote(cluster_key(cluster)), "hours": hours, "until": until}
     return "/history?" + urlencode({name: value for name, value in values.items() if value})
 
 
@@ -139,9 +143,9 @@ def _format_options(clusters: tuple[str, ...], selected: str) -> Markup:
     """Return the cluster selector's options. A thousand take longer than the rest of the page."""
     return Markup().join(
         Markup('<option value="{}"{}>{}</option>').format(
-            unquote(text.cluster_key(name)),
+            unquote(cluster_key(name)),
             " selected" if name == selected else "",
-            text.truncate(name),
+            truncate(name),
         )
         for name in clusters
     )

@@ -16,18 +16,15 @@ from markupsafe import Markup
 
 from thirdvote.api.shapes import ClusterView, Health, ProblemKind, Refused, Status
 from thirdvote.core.model.node_names import format_count, names_by_id
+from thirdvote.dashboard.names import cluster_key, truncate
 from thirdvote.dashboard.pages import banner
-from thirdvote.dashboard.pages.banner import State, describe_situation, rate_cluster
+from thirdvote.dashboard.pages.banner import State, rate_cluster
 from thirdvote.dashboard.pages.cluster import build_diagram
 from thirdvote.dashboard.pages.history_view import ClusterHistory
 from thirdvote.dashboard.pages.svg import draw_small
-from thirdvote.dashboard.pages.text import (
-    MAX_HEADLINE_NAME_LENGTH,
-    capitalize,
-    cluster_key,
-    truncate,
-)
+from thirdvote.dashboard.pages.text import MAX_HEADLINE_NAME_LENGTH, capitalize
 from thirdvote.explain.readiness import Check, Verdict, rate_readiness
+from thirdvote.explain.situation import describe_situation
 
 # Longer search texts are truncated.
 MAX_QUERY_LENGTH = 200

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from thirdvote.api.shapes import ClusterView, Node
 from thirdvote.core.model.node_names import format_node, names_by_id
-from thirdvote.dashboard.pages.banner import State, is_taking_over, rate_cluster
+from thirdvote.dashboard.pages.banner import State, rate_cluster
 from thirdvote.explain.causes import CAUSE_SUMMARIES
 from thirdvote.explain.cluster_health import is_off_as_planned, list_nodes_by_id
 from thirdvote.explain.cluster_state import find_cause_in_cluster, find_confirmed_shutdowns
@@ -15,6 +15,7 @@ from thirdvote.explain.history.states import LastSeen
 from thirdvote.explain.may_be_off import describe_consequences, describe_failed_reboot
 from thirdvote.explain.pmxcfs_divergence import is_proxmox
 from thirdvote.explain.readiness import has_quorum
+from thirdvote.explain.situation import is_taking_over
 from thirdvote.types import strip_port
 
 

@@ -7,9 +7,9 @@ from functools import partial
 
 from thirdvote.api.shapes import ClusterView, Notified, Status
 from thirdvote.common.system.formatting import format_iso
+from thirdvote.core.model.durations import duration
 from thirdvote.dashboard.context import HeartbeatResult
 from thirdvote.dashboard.pages.history_view import ClusterHistory
-from thirdvote.dashboard.pages.text import duration
 from thirdvote.explain.readiness import Check, Link, Mark, is_safe_to_disturb
 
 TEST_LINK = Link("How to test", "/help/high-availability#test-failover")

@@ -1,4 +1,4 @@
-"""Format times, names, sentences and cluster paths for the HTML pages.
+"""Format times and sentences for the HTML pages.
 
 This module does no I/O, but some results depend on the host's time zone.
 """
@@ -6,29 +6,14 @@ This module does no I/O, but some results depend on the host's time zone.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
 from datetime import UTC, datetime, time, timedelta
-from hashlib import sha256
-from urllib.parse import quote
 
 from markupsafe import Markup, escape
 
-from thirdvote.common.system import formatting
 from thirdvote.common.system.deployment import rewrite_commands_for_host
 from thirdvote.core.model.node_names import NodeNames
-from thirdvote.core.portable.quoting import escape_unprintable
-
-# Longer names are shortened in lists. The element's tooltip shows more.
-MAX_NAME_LENGTH = 80
 
 MAX_HEADLINE_NAME_LENGTH = 40
-
-
-def duration(seconds: float | None) -> str:
-    """Format a duration as "3 h 12 min" or, below ten seconds, "9.5 s". None is "unlimited"."""
-    if seconds is None:
-        return "unlimited"
-    return f"{round(seconds, 1):g} s" if seconds < 10 else formatting.format_duration(seconds)
 
 
 def bind_units(text: str) -> str:
@@ -46,17 +31,6 @@ def milliseconds(seconds: float | None) -> str:
 def format_utc(at: str) -> str:
     """Format an ISO 8601 time as "2026-01-31 12:00:00 UTC", for browsers without JavaScript."""
     return f"{datetime.fromisoformat(at).astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"
-
-
-def truncate(text: str, length: int = MAX_NAME_LENGTH) -> str:
-    """Shorten a text in the middle, because names often differ at their start or end.
-
-    Invisible characters are escaped, and an empty text becomes a pair of quotes.
-    """
-    if len(text) > length:
-        end = length // 4
-        text = f"{text[: length - end - 1]}…{text[-end:]}"
-    return escape_unprintable(text) or '""'
 
 
 def capitalize(clause: str, names: NodeNames | None = None) -> str:
@@ -116,33 +90,4 @@ def _mark_up_match(match: re.Match[str], near: str | None) -> Markup:
     timestamp = closest.astimezone(UTC).isoformat()
     return Markup('<time datetime="{}" data-show="time">{}</time>').format(
         timestamp, format_utc(timestamp)
-    )
-
-
-# Cluster names may contain any characters, but only those that match are put in a URL path.
-# Browsers remove `.` and `..`, and servers reject request lines of 65,535 bytes.
-PATH_SAFE_RE = re.compile(r"[^~.][^\x00-\x1f]{0,199}")
-
-HASHED_NAME_PREFIX = "~"
-
-
-def cluster_key(name: str) -> str:
-    """Return the URL path segment for a cluster: its quoted name, or a hash if that is unsafe."""
-    if PATH_SAFE_RE.fullmatch(name):
-        return quote(name, safe="")
-    return HASHED_NAME_PREFIX + sha256(name.encode()).hexdigest()
-
-
-def cluster_path(name: str) -> str:
-    """Return the URL path of a cluster's page."""
-    return f"/clusters/{cluster_key(name)}"
-
-
-def resolve_cluster_key(key: str, names: Iterable[str]) -> str | None:
-    """Return the name that a percent-decoded `cluster_key` stands for, or None."""
-    if not key.startswith(HASHED_NAME_PREFIX):
-        return key if key in names else None
-    return next(
-        (name for name in names if not PATH_SAFE_RE.fullmatch(name) and cluster_key(name) == key),
-        None,
     )

@@ -1,0 +1,78 @@
+"""Describe a cluster's situation in one clause, for headlines and the titles of messages."""
+
+from __future__ import annotations
+
+from thirdvote.api.shapes import Cluster, ClusterView, Health, ProblemKind
+from thirdvote.core.portable.grammar import has_or_have, is_or_are
+from thirdvote.explain.cluster_health import (
+    describe_failures,
+    describe_online_nodes,
+    is_failing_over,
+)
+from thirdvote.explain.readiness import format_nodes, has_quorum
+from thirdvote.types import NodeId
+
+
+def is_taking_over(view: ClusterView) -> bool:
+    """Return whether the surviving nodes are in the middle of a normal failover."""
+    if view.cluster is None or has_quorum(view):
+        return False
+    return is_failing_over(view.cluster, view.condition.partitions, view.condition.lost)
+
+
+def describe_situation(view: ClusterView) -> str:
+    """Say which nodes have failed, and which have quorum."""
+    cluster = view.cluster
+    condition = view.condition
+    if cluster is None:
+        return _describe_offline_cluster(view)
+    if not condition.partitions:
+        return "the cluster's quorum is unknown"
+
+    lost = [NodeId(node_id) for node_id in condition.lost]
+    failures = describe_failures(cluster, condition.partitions, lost)
+    nodes = condition.partitions[0].nodes
+    if not failures:
+        return _describe_complete_cluster(view, cluster)
+    if has_quorum(view):
+        verb = "keeps" if len(nodes) == 1 else "keep"
+        return f"{', and '.join(failures)}; {format_nodes(view, nodes)} {verb} running"
+    if is_taking_over(view):
+        return f"failing over to {format_nodes(view, nodes)}"
+    if len(condition.partitions) == 1:
+        failures.append(f"and {format_nodes(view, nodes)} {is_or_are(nodes)} waiting")
+    return f"no quorum: {', '.join(failures)}"
+
+
+def _describe_offline_cluster(view: ClusterView) -> str:
+    problems = view.condition.problems
+    if not problems:
+        return "waiting for the nodes to reconnect"
+    if problems[0].kind is ProblemKind.QUORUM:
+        return "probably no quorum: no node is connected"
+    return "the cluster is not connected"
+
+
+def _describe_complete_cluster(view: ClusterView, cluster: Cluster) -> str:
+    """Describe a cluster with one partition and no lost node."""
+    online = describe_online_nodes(len(cluster.nodes) + len(cluster.missing))
+    if not has_quorum(view):
+        return f"no quorum, although {online}"
+    if cluster.missing:
+        nodes_are = f"{format_nodes(view, cluster.missing)} {is_or_are(cluster.missing)}"
+        is_healthy = view.condition.health is Health.GOOD and not view.condition.warning
+        if is_healthy and view.condition.problems:
+            return f"{nodes_are} shutting down, starting or without a daemon"
+        return f"{nodes_are} not connected to the arbitrator"
+    if view.condition.health is Health.GOOD or view.condition.warning:
+        return online
+    return _describe_weakness(view, cluster)
+
+
+def _describe_weakness(view: ClusterView, cluster: Cluster) -> str:
+    """Say why a cluster has a warning although all its nodes are connected, and it has quorum."""
+    if denied := [node.node for node in cluster.nodes if not node.has_vote]:
+        return f"{format_nodes(view, denied)} {has_or_have(denied)} no vote from the arbitrator"
+    if cluster.refused:
+        return "a node is refused"
+    return "a single failure can stop the cluster"
