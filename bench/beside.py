@@ -25,7 +25,7 @@ from bench.servers import Server, create_thirdvote, running
 from bench.worker import run_worker
 from tests.support.ports import free_port
 from thirdvote.control_client import ControlClient
-from thirdvote.dashboard.credentials import ensure_token
+from thirdvote.dashboard.access.credentials import ensure_token
 
 # The time for a new process to start and to send its initial requests.
 SETTLE_S = 3.0

@@ -19,7 +19,7 @@ from thirdvote.cli.doctor.health_check import local_address
 from thirdvote.core.portable.parsing import is_loopback
 from thirdvote.core.portable.quorum_device import VOTE_PORT
 from thirdvote.core.settings.options import parse_listen
-from thirdvote.dashboard.credentials import SETUP_PATH, Credentials, ensure_token
+from thirdvote.dashboard.access.credentials import SETUP_PATH, Credentials, ensure_token
 from thirdvote.errors import UserError
 
 POLL_INTERVAL_S = 0.1

@@ -7,9 +7,9 @@ import re
 from prometheus_client import CollectorRegistry, generate_latest
 
 from thirdvote.api.shapes import Certificates, Group, Ledger, OwnCertificate, Status
-from thirdvote.dashboard import metrics
-from thirdvote.dashboard.event_counters import EventCounters
-from thirdvote.dashboard.live_state import LiveState
+from thirdvote.dashboard.state.event_counters import EventCounters
+from thirdvote.dashboard.state.live_state import LiveState
+from thirdvote.dashboard.web import metrics
 
 TIME = "2026-01-01T00:00:00+00:00"
 CERTIFICATE = OwnCertificate(subject="CN=example", valid_until=TIME)

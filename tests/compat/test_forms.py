@@ -5,9 +5,9 @@ from starlette.testclient import TestClient
 
 from tests.support.samples.clusters import build_stale_waiting_cluster
 from tests.support.servers.dashboard import create_dashboard, log_in
-from thirdvote.dashboard.app import make_app
-from thirdvote.dashboard.arbitrator_client import AsyncControlClient
-from thirdvote.dashboard.credentials import Credentials, create_write_token
+from thirdvote.dashboard.access.credentials import Credentials, create_write_token
+from thirdvote.dashboard.state.arbitrator_client import AsyncControlClient
+from thirdvote.dashboard.web.app import make_app
 from thirdvote.errors import UserError
 
 # Forms for a connected cluster, as released. Never add a field to a form here.

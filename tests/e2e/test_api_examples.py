@@ -17,7 +17,7 @@ from tests.support.samples.clusters import build_cluster, build_node
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.support.servers.dashboard import create_dashboard, serve_dashboard
 from thirdvote.certificates import server_certificates
-from thirdvote.dashboard.credentials import ensure_token
+from thirdvote.dashboard.access.credentials import ensure_token
 
 pytestmark = [
     pytest.mark.slow,

@@ -24,7 +24,7 @@ from tests.support.waiting import poll_until
 from thirdvote.control_client import ControlClient
 from thirdvote.core.protocol.codec import encode
 from thirdvote.core.protocol.messages import EchoReply, EchoRequest, Preinit, PreinitReply, StartTls
-from thirdvote.dashboard.credentials import create_read_token
+from thirdvote.dashboard.access.credentials import create_read_token
 from thirdvote.errors import UserError
 from thirdvote.types import ClusterName
 

@@ -15,7 +15,7 @@ from tests.style.tree import ROOT
 from tests.support.ports import free_port
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S, arbitrator_process
 from tests.support.waiting import poll_until
-from thirdvote.dashboard.credentials import ensure_token
+from thirdvote.dashboard.access.credentials import ensure_token
 
 pytestmark = [
     pytest.mark.slow,

@@ -27,7 +27,7 @@ from tests.support.servers.group_members import (
 from tests.support.waiting import poll_until
 from thirdvote.core.settings import SAVED_TARGETS_FILE
 from thirdvote.dashboard import heartbeat
-from thirdvote.dashboard.live_state import STATUS_TTL_S
+from thirdvote.dashboard.state.live_state import STATUS_TTL_S
 
 pytestmark = pytest.mark.slow
 

@@ -12,10 +12,10 @@ from hypothesis import HealthCheck, Phase, given, settings
 
 from tests.support.servers.dashboard import NOW, FakeHistoryStore, create_dashboard
 from thirdvote.api.shapes import Event, Gap, Level, RoundTrip
-from thirdvote.dashboard.app import make_app
-from thirdvote.dashboard.arbitrator_client import AsyncControlClient
-from thirdvote.dashboard.change_feed import ChangeFeed
-from thirdvote.dashboard.credentials import create_write_token
+from thirdvote.dashboard.access.credentials import create_write_token
+from thirdvote.dashboard.state.arbitrator_client import AsyncControlClient
+from thirdvote.dashboard.state.change_feed import ChangeFeed
+from thirdvote.dashboard.web.app import make_app
 
 # The number of valid and of invalid requests for each operation.
 REQUESTS_PER_MODE = 2

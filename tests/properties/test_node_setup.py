@@ -20,7 +20,7 @@ from tests.support.servers.dashboard import create_dashboard, create_test_client
 from thirdvote.api.codec import to_json
 from thirdvote.cli.doctor import check_clusters
 from thirdvote.cli.status import is_obviously_set_up
-from thirdvote.dashboard.app import make_app
+from thirdvote.dashboard.web.app import make_app
 from thirdvote.explain.findings import FindingKind, Severity
 from thirdvote.explain.node_commands import build_tune_command, stock_setup_commands
 from thirdvote.explain.readiness import check_node_setup

@@ -5,7 +5,7 @@ import pytest
 from tests.support.command_line import run_thirdvote
 from tests.support.samples.certificate_requests import make_csr
 from thirdvote.certificates import cluster_certificates, server_certificates
-from thirdvote.dashboard import credentials
+from thirdvote.dashboard.access import credentials
 
 SECRET_FILES = (
     "enroll/ssh_host_ed25519_key",

@@ -22,8 +22,8 @@ from thirdvote.api.operations import Operation
 from thirdvote.api.shapes import ClusterChanges, Event, Health, Level, RoundTrip, Status
 from thirdvote.certificates import server_certificates, signing
 from thirdvote.client import Client
-from thirdvote.dashboard.change_feed import MAX_BUFFERED_EVENTS
-from thirdvote.dashboard.credentials import create_read_token, ensure_token
+from thirdvote.dashboard.access.credentials import create_read_token, ensure_token
+from thirdvote.dashboard.state.change_feed import MAX_BUFFERED_EVENTS
 from thirdvote.errors import NotFound, UserError
 
 

@@ -11,21 +11,21 @@ from urllib.parse import parse_qsl
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.common.children.dashboard_settings import DashboardSettings
 from thirdvote.core.settings import ENROLMENT_SOCKET
-from thirdvote.dashboard.arbitrator_client import (
+from thirdvote.dashboard.state.arbitrator_client import (
     ArbitratorClient,
     AsyncControlClient,
     CertificateCache,
 )
-from thirdvote.dashboard.event_counters import EventCounters
-from thirdvote.dashboard.live_state import LiveState
-from thirdvote.dashboard.store import Store
+from thirdvote.dashboard.state.event_counters import EventCounters
+from thirdvote.dashboard.state.live_state import LiveState
+from thirdvote.dashboard.state.store import Store
 from thirdvote.errors import UserError
 
 # This module is always loaded, but Starlette is not until the first HTTP connection.
 if TYPE_CHECKING:
     from starlette.requests import Request
 
-    from thirdvote.dashboard.credentials import Session
+    from thirdvote.dashboard.access.credentials import Session
 
 T = TypeVar("T")
 

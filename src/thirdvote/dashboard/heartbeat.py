@@ -15,8 +15,8 @@ import time
 from thirdvote.common.children import child_process
 from thirdvote.core.settings import SAVED_HEARTBEAT_FILE, Settings
 from thirdvote.core.settings.options import parse_heartbeat_url
+from thirdvote.dashboard.access.saved_urls import read_saved
 from thirdvote.dashboard.context import DashboardContext, HeartbeatResult
-from thirdvote.dashboard.saved_urls import read_saved
 from thirdvote.errors import UserError
 from thirdvote.explain.findings import FindingKind
 

@@ -17,11 +17,11 @@ from thirdvote.api.shapes import Event, ProblemKind
 from thirdvote.common.system.formatting import format_iso_ms
 from thirdvote.common.system.tasks import wait_with_timeout
 from thirdvote.common.system.tracebacks import report_exception
-from thirdvote.dashboard.arbitrator_client import ArbitratorClient
 from thirdvote.dashboard.context import await_or_default
-from thirdvote.dashboard.event_reader import EventReader
-from thirdvote.dashboard.live_state import LiveState
-from thirdvote.dashboard.store import Store
+from thirdvote.dashboard.state.arbitrator_client import ArbitratorClient
+from thirdvote.dashboard.state.event_reader import EventReader
+from thirdvote.dashboard.state.live_state import LiveState
+from thirdvote.dashboard.state.store import Store
 from thirdvote.errors import UserError
 from thirdvote.explain.cluster_state import JOIN_GRACE_S
 

@@ -25,7 +25,7 @@ from tests.support.servers.dashboard_with_samples import (
     record_deliveries,
     run_sample_dashboard,
 )
-from thirdvote.dashboard import badge
+from thirdvote.dashboard.web import badge
 
 PHONE_SIZE = (390, 780)
 DESKTOP_SIZE = (1120, 654)

@@ -58,16 +58,16 @@ from thirdvote.core.protocol.messages import Init, Preinit
 from thirdvote.core.settings import Settings
 from thirdvote.core.voting.interface import Connected, EmitEvent, Marked, Persisted, Received
 from thirdvote.core.voting.state_machine import VotingStateMachine
-from thirdvote.dashboard.app import make_app
 from thirdvote.dashboard.context import DashboardContext
-from thirdvote.dashboard.event_counters import EventCounters
-from thirdvote.dashboard.live_state import LiveState
 from thirdvote.dashboard.notify.messages import RenderedMessage, render
 from thirdvote.dashboard.notify.outbox import Outbox
 from thirdvote.dashboard.notify.service import NotificationService
 from thirdvote.dashboard.notify.targets import load_targets
-from thirdvote.dashboard.store import Store
-from thirdvote.dashboard.store_file import ReadCursor
+from thirdvote.dashboard.state.event_counters import EventCounters
+from thirdvote.dashboard.state.live_state import LiveState
+from thirdvote.dashboard.state.store import Store
+from thirdvote.dashboard.state.store_file import ReadCursor
+from thirdvote.dashboard.web.app import make_app
 from thirdvote.extras.group.election import Leader
 from thirdvote.extras.group.etcd_operations import Candidate, ElectionResult, Group
 from thirdvote.extras.group.member import explain_leader_change
@@ -211,9 +211,11 @@ class IncidentPlayer:
             # The commands call `request` instead of using a control socket.
             patch("thirdvote.cli.status.control_client", lambda _: nullcontext(self)),
             patch("thirdvote.cli.history.control_client", lambda _: nullcontext(self)),
-            patch("thirdvote.dashboard.store.time", SimpleNamespace(time=self.wall_time_s)),
+            patch("thirdvote.dashboard.state.store.time", SimpleNamespace(time=self.wall_time_s)),
             patch("thirdvote.cli.history.datetime", self._make_fake_datetime()),
-            patch("thirdvote.dashboard.pages.history.time", SimpleNamespace(time=self.wall_time_s)),
+            patch(
+                "thirdvote.dashboard.web.pages.history.time", SimpleNamespace(time=self.wall_time_s)
+            ),
         ):
             self._exit_stack.enter_context(patcher)
         self._session = self._exit_stack.enter_context(Session(self._directory))

@@ -14,7 +14,7 @@ from functools import cache
 
 from tests.sim.reports.processes import CLUSTER_NAME
 from tests.sim.reports.stories import Kind
-from thirdvote.dashboard.pages.timeline import LaneState
+from thirdvote.dashboard.web.pages.timeline import LaneState
 
 NODES_PATTERN = r"(?P<nodes>pve\d(?: and pve\d)?)"
 DURATION_PATTERN = r"[\d.]+ (?:d|h|min|s)\b(?: \d+ (?:h|min|s)\b)?"

@@ -26,7 +26,7 @@ from tests.sim.reports.periods import (
     select_near,
 )
 from tests.sim.reports.stories import NODES
-from thirdvote.dashboard.pages.timeline import LaneState
+from thirdvote.dashboard.web.pages.timeline import LaneState
 
 HEDGE_RE = re.compile(
     "unknown|may have(?! restarted)|possibly|up to|or later|, or .*daemon", re.IGNORECASE

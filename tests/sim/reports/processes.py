@@ -20,14 +20,14 @@ from thirdvote.common.system.log import EventLog
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.node_names import SOURCE_CLUSTER
 from thirdvote.core.settings import Settings
-from thirdvote.dashboard.arbitrator_client import ArbitratorClient
 from thirdvote.dashboard.context import DashboardContext
-from thirdvote.dashboard.event_counters import EventCounters
-from thirdvote.dashboard.live_state import LiveState
 from thirdvote.dashboard.notify import service
-from thirdvote.dashboard.pages.history import HistoryLoader
 from thirdvote.dashboard.poller import StatePoller
-from thirdvote.dashboard.store import Store
+from thirdvote.dashboard.state.arbitrator_client import ArbitratorClient
+from thirdvote.dashboard.state.event_counters import EventCounters
+from thirdvote.dashboard.state.live_state import LiveState
+from thirdvote.dashboard.state.store import Store
+from thirdvote.dashboard.web.pages.history import HistoryLoader
 from thirdvote.sim.daemon import CLUSTER
 from thirdvote.types import LogLevel
 

@@ -15,8 +15,8 @@ from tests.sim.reports.known_failures import KNOWN_FAILURES
 from tests.sim.reports.player import play
 from tests.sim.reports.stories import EVENTS, Kind, draw_story, write_story
 from thirdvote.dashboard.notify import missed, recap, rules
-from thirdvote.dashboard.pages.banner import State
-from thirdvote.dashboard.pages.timeline import LaneState, Span
+from thirdvote.dashboard.web.pages.banner import State
+from thirdvote.dashboard.web.pages.timeline import LaneState, Span
 from thirdvote.explain import cluster_health, cluster_state
 
 pytestmark = pytest.mark.slow

@@ -16,7 +16,7 @@ from tests.stress.abuse.harness import POLL_INTERVAL_S
 from tests.support.ports import free_port
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S, arbitrator_process
 from thirdvote.core.protocol.messages import InitReply
-from thirdvote.dashboard.credentials import ensure_token
+from thirdvote.dashboard.access.credentials import ensure_token
 from thirdvote.types import MAX_PRINTED_NAME_LENGTH, ClusterName, format_cluster_name
 
 pytestmark = pytest.mark.slow

@@ -18,8 +18,8 @@ from tests.stress.fuzz.mutate import chunks, dictionary_mutator
 from tests.support.samples.groups import as_standby
 from thirdvote.common.http.http_connection import MAX_BODY_BYTES, HttpConnection
 from thirdvote.common.system.rate_limit import ConnectionSlot
-from thirdvote.dashboard.live_state import LiveState
-from thirdvote.dashboard.standby_page import StandbyApp
+from thirdvote.dashboard.state.live_state import LiveState
+from thirdvote.dashboard.web.standby_page import StandbyApp
 
 LOOP = Loop()
 

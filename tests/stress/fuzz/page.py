@@ -34,8 +34,9 @@ from tests.support.servers.dashboard import (
 )
 from thirdvote.api.operations import PREFIX
 from thirdvote.api.shapes import Event, Level
-from thirdvote.dashboard import app, credentials
-from thirdvote.dashboard.auth_middleware import SECURITY_HEADERS
+from thirdvote.dashboard.access import credentials
+from thirdvote.dashboard.web import app
+from thirdvote.dashboard.web.auth_middleware import SECURITY_HEADERS
 
 HOST = "192.0.2.20:5480"
 MARKUP = b"<i>fuzz"

@@ -5,7 +5,7 @@ from dataclasses import replace
 from thirdvote.common.system.formatting import format_iso_ms
 from thirdvote.core.model.event_details import DisconnectKind, EventDetails
 from thirdvote.core.model.events import LogEvent
-from thirdvote.dashboard.store_file import DAY_S, ReadCursor
+from thirdvote.dashboard.state.store_file import DAY_S, ReadCursor
 from thirdvote.types import LogLevel
 
 HOUR_S = 3_600.0

@@ -27,11 +27,11 @@ from thirdvote.api.shapes import Event, EventPage, Gap, Ledger, Level, NodeName,
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.common.children.dashboard_settings import DashboardSettings
 from thirdvote.core.model.events import LogEvent
-from thirdvote.dashboard import listener
 from thirdvote.dashboard.context import DashboardContext
-from thirdvote.dashboard.event_counters import EventCounters
-from thirdvote.dashboard.live_state import LiveState
-from thirdvote.dashboard.store_file import ReadCursor, StoredHistory
+from thirdvote.dashboard.state.event_counters import EventCounters
+from thirdvote.dashboard.state.live_state import LiveState
+from thirdvote.dashboard.state.store_file import ReadCursor, StoredHistory
+from thirdvote.dashboard.web import listener
 
 
 def stored_clusters(file):

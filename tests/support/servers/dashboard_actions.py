@@ -8,8 +8,8 @@ from starlette.testclient import TestClient
 from tests.support.ports import free_port
 from tests.support.servers.arbitrator_process import ArbitratorProcess, arbitrator_process
 from tests.support.servers.dashboard import DashboardHarness, create_dashboard
-from thirdvote.dashboard.app import make_app
-from thirdvote.dashboard.credentials import create_write_token
+from thirdvote.dashboard.access.credentials import create_write_token
+from thirdvote.dashboard.web.app import make_app
 
 
 @dataclass

@@ -21,7 +21,7 @@ from thirdvote.core.settings import Settings
 from thirdvote.dashboard.context import HeartbeatResult
 from thirdvote.dashboard.notify.outbox import Outbox
 from thirdvote.dashboard.notify.targets import load_targets
-from thirdvote.dashboard.store_file import StoredHistory
+from thirdvote.dashboard.state.store_file import StoredHistory
 from thirdvote.explain.node_commands import join_command, join_command_without_curl
 
 FOUR_NODE_IDS = (1, 2, 3, 4)

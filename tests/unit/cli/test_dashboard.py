@@ -13,7 +13,7 @@ from tests.support.fakes.notification_servers import FakeWebhookServer
 from tests.support.waiting import poll_until
 from thirdvote.common.net.tcp import listen_tcp
 from thirdvote.control_client import NotRunning
-from thirdvote.dashboard.credentials import Credentials
+from thirdvote.dashboard.access.credentials import Credentials
 from thirdvote.dashboard.notify.messages import MessageItem
 from thirdvote.dashboard.notify.outbox import Outbox
 from thirdvote.dashboard.notify.targets import parse_targets

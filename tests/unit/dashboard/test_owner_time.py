@@ -11,8 +11,8 @@ from tests.support.servers.dashboard import (
     create_test_client,
     set_password,
 )
-from thirdvote.dashboard.app import make_app
 from thirdvote.dashboard.owner_time import ZONE_FILE, load_time_formatter, record_login_zone
+from thirdvote.dashboard.web.app import make_app
 
 NOW = datetime(2026, 3, 14, 3, 10, tzinfo=UTC).timestamp()
 

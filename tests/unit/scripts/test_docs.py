@@ -11,7 +11,7 @@ from tests.support.samples.clusters import build_cluster
 from tests.support.samples.groups import HEALTHY_GROUP
 from tests.support.servers.dashboard import create_dashboard
 from thirdvote.api.codec import to_json
-from thirdvote.dashboard.app import make_app
+from thirdvote.dashboard.web.app import make_app
 
 
 def test_listed_metrics_match_a_real_scrape(tmp_path):

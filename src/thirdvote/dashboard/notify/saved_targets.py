@@ -7,6 +7,7 @@ settings. All functions may block on the disk, and raise `UserError` if they fai
 from __future__ import annotations
 
 from thirdvote.core.settings import SAVED_TARGETS_FILE, Settings
+from thirdvote.dashboard.access.saved_urls import read_saved, write_saved
 from thirdvote.dashboard.notify.targets import (
     Target,
     collect_targets,
@@ -14,7 +15,6 @@ from thirdvote.dashboard.notify.targets import (
     parse_saved_targets,
     split_words,
 )
-from thirdvote.dashboard.saved_urls import read_saved, write_saved
 from thirdvote.errors import UsageError
 
 # The longest URLs, those of Microsoft Teams workflows, have a few hundred characters.

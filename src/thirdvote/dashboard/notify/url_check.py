@@ -7,9 +7,9 @@ from contextlib import suppress
 
 from thirdvote.common.system.tasks import wait_with_timeout
 from thirdvote.dashboard.context import DashboardContext
-from thirdvote.dashboard.live_state import Change
 from thirdvote.dashboard.notify.outbox import Outbox, run_sender
 from thirdvote.dashboard.notify.targets import Target, collect_targets
+from thirdvote.dashboard.state.live_state import Change
 from thirdvote.errors import UserError
 from thirdvote.explain.findings import FindingKind
 

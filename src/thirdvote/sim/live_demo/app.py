@@ -16,12 +16,12 @@ from starlette.routing import Route, Router
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from thirdvote.common.system.formatting import format_iso
-from thirdvote.dashboard import credentials
-from thirdvote.dashboard.actions import FormResult
-from thirdvote.dashboard.app import make_app
-from thirdvote.dashboard.auth import Authenticator
-from thirdvote.dashboard.auth_middleware import SAFE_METHODS, AuthMiddleware
+from thirdvote.dashboard.access import credentials
 from thirdvote.dashboard.context import DashboardContext, read_form, safe_redirect_path
+from thirdvote.dashboard.web.actions import FormResult
+from thirdvote.dashboard.web.app import make_app
+from thirdvote.dashboard.web.auth import Authenticator
+from thirdvote.dashboard.web.auth_middleware import SAFE_METHODS, AuthMiddleware
 from thirdvote.sim.live_demo.cluster import LiveCluster
 from thirdvote.sim.live_demo.endpoint import Endpoint
 

@@ -24,12 +24,12 @@ from thirdvote.common.system import signals
 from thirdvote.core.settings import CONTROL_SOCKET, OFF, Settings
 from thirdvote.dashboard import heartbeat
 from thirdvote.dashboard.context import DashboardContext
-from thirdvote.dashboard.event_counters import EventCounters
-from thirdvote.dashboard.listener import MAX_CONNECTIONS
-from thirdvote.dashboard.live_state import LiveState
 from thirdvote.dashboard.notify import service as notifications
 from thirdvote.dashboard.poller import StatePoller
-from thirdvote.dashboard.store import Store
+from thirdvote.dashboard.state.event_counters import EventCounters
+from thirdvote.dashboard.state.live_state import LiveState
+from thirdvote.dashboard.state.store import Store
+from thirdvote.dashboard.web.listener import MAX_CONNECTIONS
 from thirdvote.errors import UserError
 from thirdvote.sim.live_demo.app import DemoApp
 from thirdvote.sim.live_demo.cluster import TICK_S, LiveCluster

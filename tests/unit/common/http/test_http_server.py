@@ -25,7 +25,7 @@ from thirdvote.common.http.http_connection import SimpleResponse
 from thirdvote.common.http.http_server import TLS_BUFFER_BYTES, HttpServer
 from thirdvote.common.net.accept_queue import AcceptQueue
 from thirdvote.common.net.tcp import listen_tcp
-from thirdvote.dashboard.certificate import TlsContextLoader
+from thirdvote.dashboard.web.certificate import TlsContextLoader
 from thirdvote.errors import UserError
 
 

@@ -16,9 +16,9 @@ from tests.support.samples.groups import (
 from thirdvote.api.codec import to_json
 from thirdvote.cli.doctor import health_check
 from thirdvote.cli.main import main
-from thirdvote.dashboard.live_state import LiveState
-from thirdvote.dashboard.metrics import group_metrics
-from thirdvote.dashboard.standby_page import StandbyApp
+from thirdvote.dashboard.state.live_state import LiveState
+from thirdvote.dashboard.web.metrics import group_metrics
+from thirdvote.dashboard.web.standby_page import StandbyApp
 from thirdvote.errors import UserError
 
 NO_LEADER_TEXT = "the arbitrators have no leader"

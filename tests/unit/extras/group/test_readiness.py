@@ -4,8 +4,8 @@ from starlette.testclient import TestClient
 
 from tests.support.servers.dashboard import create_dashboard
 from thirdvote.core.settings.etcd_url import DEFAULT_HOLD_S
-from thirdvote.dashboard.app import make_app
 from thirdvote.dashboard.poller import STATUS_INTERVAL_S
+from thirdvote.dashboard.web.app import make_app
 from thirdvote.extras.group.election import lease_ttl_s
 
 

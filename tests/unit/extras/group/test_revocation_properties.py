@@ -41,8 +41,8 @@ from thirdvote.certificates import (
 from thirdvote.cli import rotate_keys
 from thirdvote.core.portable.join_url import JoinUrl, Token
 from thirdvote.core.settings import TOKENS_FILE
-from thirdvote.dashboard import credentials
-from thirdvote.dashboard.credentials import Credentials
+from thirdvote.dashboard.access import credentials
+from thirdvote.dashboard.access.credentials import Credentials
 from thirdvote.enrolment.token_store import TokenStore
 from thirdvote.errors import UserError
 from thirdvote.extras.group import group_join, shared_files

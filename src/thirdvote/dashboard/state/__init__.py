@@ -1,0 +1,1 @@
+"""What the dashboard knows about the arbitrator, live and stored."""

@@ -1,0 +1,1 @@
+"""The dashboard's web server: login, pages, API and metrics."""

@@ -1,0 +1,149 @@
+"""Collect the data for the cards "What to do now" and "After the takeover"."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from math import inf
+
+from starlette.requests import Request
+
+from thirdvote.api.shapes import ClusterView, ManualSection, Step
+from thirdvote.core.model.node_names import authoritative_names, format_node, get_node_confirmation
+from thirdvote.dashboard.context import DashboardContext, get_principal
+from thirdvote.dashboard.state.store_file import DAY_S
+from thirdvote.dashboard.step_commands import adapt_commands
+from thirdvote.dashboard.web.pages.history_view import ClusterHistory
+from thirdvote.dashboard.web.pages.timeline import Lane, LaneState
+from thirdvote.errors import UserError
+from thirdvote.explain.cluster_advice import advise_early_release, has_releasable_holder
+from thirdvote.explain.history.incidents import IncidentKind
+from thirdvote.explain.pmxcfs_divergence import is_proxmox
+from thirdvote.explain.readiness import Link
+from thirdvote.explain.steps import StepAction, Steps
+
+# How long the page reminds of a takeover after the node's return. The owner may be away for days.
+TAKEOVER_REMINDER_S = 7 * DAY_S
+
+# These replace the commands for which the dashboard needs no terminal.
+LINKS_BY_ACTION: dict[str, Link] = {
+    StepAction.OPEN_ENROLMENT: Link("Get the command", "/enrol"),
+    StepAction.SHOW_PROBLEMS: Link("Read the notice at the top of this page", "#main"),
+    StepAction.SHOW_VOTES: Link("Show the reason for each node", "#protocol"),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class ReleaseForm:
+    """The form that releases one lost node."""
+
+    node: int
+    label: str
+    # What the administrator has to type.
+    confirmation: str
+    address: str | None
+    last_heard: str | None
+    # The arbitrator refuses the release if the node has been back since this time.
+    seen_at: str
+
+
+@dataclass(frozen=True, slots=True)
+class Advice:
+    """The contents of the card."""
+
+    cluster: str
+    steps: Steps
+    # The irreversible steps that follow `steps`.
+    last_resort: Steps
+    # Whether the last resort only shortens a wait. The card then folds it away.
+    is_optional: bool
+    # Whether a release step has forms for an administrator who has logged in.
+    can_release: bool
+    # These replace the command of the release step.
+    forms: tuple[ReleaseForm, ...]
+
+    @property
+    def manual(self) -> ManualSection | None:
+        """The section about the whole situation, to which the card's heading links."""
+        return next((step.manual for step in self.steps if step.manual), None)
+
+    def get_link(self, step: Step) -> Link | None:
+        return LINKS_BY_ACTION.get(step.action)
+
+    def offers_form(self, step: Step) -> bool:
+        return self.can_release and step.action == StepAction.RELEASE
+
+
+async def load_advice(
+    context: DashboardContext, request: Request, view: ClusterView
+) -> Advice | None:
+    """Return the card's contents, or None if there is nothing to do."""
+    if not view.condition.steps:
+        return None
+    may_act = get_principal(request).may_act
+    optional: Steps = ()
+    if view.cluster is not None and may_act:
+        optional = advise_early_release(view.cluster)
+    steps = adapt_commands(view.condition.steps + optional)
+
+    has_lost_nodes = view.cluster is not None and has_releasable_holder(view.cluster)
+    can_release = has_lost_nodes and any(step.action == StepAction.RELEASE for step in steps)
+    return Advice(
+        cluster=view.name,
+        steps=tuple(step for step in steps if step.last_resort is None),
+        last_resort=tuple(step for step in steps if step.last_resort is not None),
+        is_optional=bool(optional),
+        can_release=can_release,
+        forms=await _load_release_forms(context, view) if can_release and may_act else (),
+    )
+
+
+async def _load_release_forms(
+    context: DashboardContext, view: ClusterView
+) -> tuple[ReleaseForm, ...]:
+    """Ask the arbitrator which nodes could be released. Return () if the request fails."""
+    try:
+        preview = await context.arbitrator.request(
+            {"command": "release", "cluster": view.name, "check": True}
+        )
+    except UserError:
+        return ()
+    # A name from DNS is left out, because it could belong to another machine.
+    names = authoritative_names(view.names)
+    return tuple(
+        ReleaseForm(
+            node=holder["node"],
+            label=format_node(holder["node"], names),
+            confirmation=get_node_confirmation(holder["node"], names),
+            address=holder["address"],
+            last_heard=holder["last_heard"],
+            seen_at=preview["seen_at"],
+        )
+        for holder in preview["lost"]
+    )
+
+
+def needs_takeover_reminder(history: ClusterHistory) -> bool:
+    """Return whether a released Proxmox VE node has returned recently.
+
+    The arbitrator's own advice about that expires after ten minutes, whether or not anyone has
+    followed it. A notification may be read much later, and its link must still lead to the steps.
+    """
+    cluster = history.view.cluster
+    if cluster is None or not is_proxmox(cluster):
+        return False
+    # Until that advice expires, "What to do now" has the steps.
+    if cluster.released or history.view.condition.warning:
+        return False
+    entries = (entry for incident in history.timeline.incidents for entry in incident.timeline)
+    releases = (entry for entry in entries if entry.kind is IncidentKind.RELEASED)
+    return any(
+        history.now < _find_return_time(history, node, release.at) + TAKEOVER_REMINDER_S
+        for release in releases
+        for node in release.nodes
+    )
+
+
+def _find_return_time(history: ClusterHistory, node: int, released_at: float) -> float:
+    """Return when a released node was first online again, or `released_at` if that is unknown."""
+    spans = history.timeline.lanes.get(node, Lane()).iter_spans(released_at, inf)
+    return next((span.since for span in spans if span.state is LaneState.ONLINE), released_at)

@@ -1,0 +1,106 @@
+"""Serve the pages for connecting a cluster and for certificates."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from functools import partial
+
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+
+from thirdvote.api.codec import from_json
+from thirdvote.api.shapes import Enrolment
+from thirdvote.dashboard.context import DashboardContext, get_session
+from thirdvote.dashboard.web.pages import certificate_list, lists, rendering
+from thirdvote.dashboard.web.pages.targets import load_notification_targets
+from thirdvote.errors import UserError
+
+
+class EnrolmentPages:
+    """The request handlers of both pages."""
+
+    def __init__(self, context: DashboardContext) -> None:
+        self._context = context
+        self._render = partial(rendering.render_page, context.live_state)
+
+    def routes(self) -> list[Route]:
+        return [
+            Route("/certificates", self.show_certificates),
+            Route("/enrol", self.show_enrolment),
+        ]
+
+    async def show_certificates(self, request: Request) -> Response:
+        status = self._context.live_state.status
+        problem = ""
+        try:
+            certificates = await self._context.certificates.read(self._context.arbitrator)
+        except UserError:
+            certificates = ()
+            problem = "the arbitrator does not answer. Its log says why"
+        warnings = () if status is None else status.certificates.warnings
+        rows = certificate_list.certificate_rows(certificates, warnings, datetime.now(UTC))
+        cluster_rows = [row for row in rows if row.cluster is not None]
+        search = request.query_params.get("q", "").strip()[: lists.MAX_QUERY_LENGTH]
+        matches = certificate_list.filter_certificates(cluster_rows, search)
+        headline = certificate_list.certificates_headline(rows)
+        return self._render(
+            request,
+            "certificates.html",
+            "/settings",
+            headline="The certificates cannot be checked" if problem else headline,
+            arbitrator_rows=[row for row in rows if row.cluster is None],
+            rows=matches[: certificate_list.CERTIFICATES_PER_PAGE],
+            match_count=len(matches),
+            total=len(cluster_rows),
+            text=search,
+            problem=problem,
+        )
+
+    async def show_enrolment(self, request: Request) -> Response:
+        session = get_session(request)
+        progress = None if session is None else session.enrolment
+        is_following = progress is not None and progress.is_open
+        may_skip = rendering.REFRESH_HEADER in request.headers and not is_following
+        enrolment = Enrolment()
+        problem = ""
+        try:
+            # Otherwise an open tab would keep restarting the idle enrolment process.
+            if may_skip and await self._context.arbitrator.enrolment_is_idle():
+                return rendering.unchanged_response(request)
+            response = await self._context.enrolment.request({"command": "status"})
+            enrolment = from_json(Enrolment, response["status"])
+        except UserError:
+            problem = (
+                "clusters cannot be connected now, "
+                "because enrolment is disabled or is not responding. The arbitrator's log says more"
+            )
+
+        endpoint = enrolment.ssh or enrolment.https
+        windows = () if endpoint is None else endpoint.windows
+        if session is not None and progress is not None and not problem:
+            progress.update(windows)
+            # An open tab shows how the enrolment ended, but a new visit starts afresh.
+            if not progress.is_open and rendering.is_navigation(request):
+                session.enrolment = None
+                progress = None
+
+        views = self._context.live_state.clusters
+        connected = None if progress is None else progress.find_connected(views)
+        opened = None
+        if progress is not None and progress.is_open and connected is None:
+            opened = progress.opened
+            windows = tuple(window for window in windows if window.window != opened.window.window)
+        return self._render(
+            request,
+            "enrol.html",
+            "/settings",
+            ssh=enrolment.ssh,
+            https=enrolment.https,
+            opened=opened,
+            other_windows=windows,
+            problem=problem,
+            progress=progress,
+            connected=connected,
+            notification_targets=await load_notification_targets(self._context),
+        )

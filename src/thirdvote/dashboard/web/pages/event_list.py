@@ -1,0 +1,60 @@
+"""Parse the filter of the event list, and export events."""
+
+from __future__ import annotations
+
+import csv
+import io
+from collections.abc import Iterable, Mapping
+from dataclasses import fields
+from urllib.parse import urlencode
+
+from thirdvote.api.shapes import Event, Level
+from thirdvote.dashboard.state.store_file import DEFAULT_PAGE_SIZE, EventQuery
+from thirdvote.dashboard.web.pages.lists import MAX_QUERY_LENGTH, parse_int
+
+LEVELS = (Level.INFO, Level.WARNING, Level.ERROR)
+
+# Spreadsheets would evaluate a cell that starts with one of these as a formula.
+CSV_FORMULA_PREFIXES = ("=", "+", "-", "@", "\t", "\r")
+
+
+def parse_event_query(query: Mapping[str, str], limit: int = DEFAULT_PAGE_SIZE) -> EventQuery:
+    """Parse the event filter, ignoring invalid values: the URL may have been typed by hand."""
+    level = query.get("level", "")
+    return EventQuery(
+        cluster=query.get("cluster") or None,
+        node=parse_int(query.get("node", "")),
+        level=Level(level) if level in LEVELS else Level.INFO,
+        text=query.get("q", "").strip()[:MAX_QUERY_LENGTH],
+        before=parse_int(query.get("before", "")),
+        limit=limit,
+        with_failures=level == Level.WARNING,
+    )
+
+
+def events_url(path: str, event_query: EventQuery, before: int | None = None) -> str:
+    """Return the URL that lists the same events, starting below the event ID `before`."""
+    values = {
+        "q": event_query.text,
+        "cluster": event_query.cluster,
+        "node": event_query.node,
+        "level": None if event_query.level is Level.INFO else event_query.level,
+        "before": before,
+    }
+    query = urlencode({name: value for name, value in values.items() if value not in (None, "")})
+    return f"{path}?{query}" if query else path
+
+
+def as_csv(events: Iterable[Event]) -> str:
+    """Return the events as CSV with a header row, safe to open in a spreadsheet."""
+    names = [field.name for field in fields(Event)]
+    file = io.StringIO()
+    writer = csv.writer(file)
+    writer.writerow(names)
+    writer.writerows([_csv_cell(getattr(event, name)) for name in names] for event in events)
+    return file.getvalue()
+
+
+def _csv_cell(value: object) -> str:
+    text = "" if value is None else str(value)
+    return f"'{text}" if text.startswith(CSV_FORMULA_PREFIXES) else text

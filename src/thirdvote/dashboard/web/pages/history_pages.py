@@ -1,0 +1,151 @@
+"""Serve the History page, the list of events, and its downloads."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from datetime import timedelta
+from functools import lru_cache, partial
+from typing import Any
+from urllib.parse import unquote, urlencode
+
+from markupsafe import Markup
+from starlette.requests import Request
+from starlette.responses import RedirectResponse, Response
+from starlette.routing import Route
+
+from thirdvote.api.codec import to_json
+from thirdvote.common.system.formatting import format_iso_ms
+from thirdvote.dashboard.context import DashboardContext, await_or_default
+from thirdvote.dashboard.names import (
+    MAX_NAME_LENGTH,
+    cluster_key,
+    resolve_cluster_key,
+    truncate,
+)
+from thirdvote.dashboard.state.store_file import MAX_PAGE_SIZE, EventQuery
+from thirdvote.dashboard.web.pages import event_list, rendering
+from thirdvote.dashboard.web.pages.history import HistoryLoader
+from thirdvote.dashboard.web.pages.window import WINDOW_LABELS
+from thirdvote.errors import UserError
+
+# The number of cluster names that the event filter offers for completion.
+MAX_SUGGESTIONS = 1_000
+
+# The History page lists the newest incidents and events, and links to the older ones.
+MAX_LISTED_INCIDENTS = 50
+MAX_LISTED_EVENTS = 20
+
+# A longer cluster name could exceed the limit for a URL, so its links list all events.
+MAX_LINKED_NAME_LENGTH = 1_000
+
+HISTORY_UNREADABLE_TEXT = "the history cannot be read. The arbitrator's log says why"
+
+
+class HistoryPages:
+    """The request handlers for the history."""
+
+    def __init__(self, context: DashboardContext, histories: HistoryLoader) -> None:
+        self._histories = histories
+        self._context = context
+        self._render = partial(rendering.render_page, context.live_state)
+
+    def routes(self) -> list[Route]:
+        return [
+            Route("/history", self.show_history),
+            Route("/events", self.show_events),
+            Route("/events.csv", self.download_events),
+            Route("/events.json", self.download_events),
+        ]
+
+    async def show_history(self, request: Request) -> Response:
+        views = self._context.live_state.all_clusters
+        if not views:
+            return await self.show_events(request)
+        key = request.query_params.get("cluster")
+        name = resolve_cluster_key(key, views) if key else next(iter(views))
+        if name is None:
+            return self._render(request, "missing.html", "/history", 404, resource="cluster")
+
+        history = await self._histories.load(views[name], request.query_params)
+        window = history.window
+        until = None if window.is_now else window.until.isoformat()
+        later = window.until + timedelta(hours=window.hours)
+        url = partial(_history_url, name, hours=window.hours, until=until)
+        more_url = None
+        if len(history.incidents) > MAX_LISTED_INCIDENTS:
+            more_url = url(until=format_iso_ms(history.incidents[MAX_LISTED_INCIDENTS].began + 1))
+        query = EventQuery(name, until=until, limit=MAX_LISTED_EVENTS)
+        return self._render(
+            request,
+            "history.html",
+            "/history",
+            history=history,
+            rows=history.build_rows(MAX_LISTED_INCIDENTS),
+            options=_format_options(tuple(views), name) if len(views) > 1 else "",
+            periods=[(hours, label, url(hours=hours)) for hours, label in WINDOW_LABELS.items()],
+            earlier_url=url(until=window.since.isoformat()),
+            later_url=url(until=later.isoformat()),
+            now_url=url(until=None),
+            more_url=more_url,
+            **await self._load_event_log(query),
+        )
+
+    async def show_events(self, request: Request) -> Response:
+        query = event_list.parse_event_query(request.query_params)
+        names = [name for name in self._context.live_state.clusters if len(name) <= MAX_NAME_LENGTH]
+        return self._render(
+            request,
+            "events.html",
+            "/history",
+            clusters=names[:MAX_SUGGESTIONS],
+            **await self._load_event_log(query),
+        )
+
+    async def _load_event_log(self, query: EventQuery) -> dict[str, Any]:
+        """Return the variables of `event_log.html`. `page` is None if it cannot be read."""
+        page = await await_or_default(self._context.history.events(query), None)
+        if len(query.cluster or "") > MAX_LINKED_NAME_LENGTH:
+            query = replace(query, cluster=None)
+        return {
+            "query": query,
+            "page": page,
+            "newest_url": event_list.events_url("/events", query),
+            "older_url": event_list.events_url("/events", query, page.older if page else None),
+            "csv_url": event_list.events_url("/events.csv", query, query.before),
+            "json_url": event_list.events_url("/events.json", query, query.before),
+        }
+
+    async def download_events(self, request: Request) -> Response:
+        query = event_list.parse_event_query(request.query_params, MAX_PAGE_SIZE)
+        try:
+            page = await self._context.history.events(query)
+        except UserError:
+            return Response(f"{HISTORY_UNREADABLE_TEXT}\n", 503, media_type="text/plain")
+        if request.url.path.endswith(".csv"):
+            return Response(event_list.as_csv(page.events), media_type="text/csv")
+        return Response(json.dumps(to_json(page.events), indent=1), media_type="application/json")
+
+
+def redirect_to_history(request: Request, cluster: str) -> Response:
+    """Redirect a link to the timeline that earlier versions had on a cluster's page."""
+    query = request.query_params
+    return RedirectResponse(_history_url(cluster, query.get("hours"), query.get("until")), 303)
+
+
+def _history_url(cluster: str, hours: int | str | None, until: str | None) -> str:
+    values = {"cluster": unquote(cluster_key(cluster)), "hours": hours, "until": until}
+    return "/history?" + urlencode({name: value for name, value in values.items() if value})
+
+
+@lru_cache(maxsize=1)
+def _format_options(clusters: tuple[str, ...], selected: str) -> Markup:
+    """Return the cluster selector's options. A thousand take longer than the rest of the page."""
+    return Markup().join(
+        Markup('<option value="{}"{}>{}</option>').format(
+            unquote(cluster_key(name)),
+            " selected" if name == selected else "",
+            truncate(name),
+        )
+        for name in clusters
+    )

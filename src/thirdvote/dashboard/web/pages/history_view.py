@@ -1,0 +1,269 @@
+"""Select the part of a cluster's timeline that a page displays, and word its rows.
+
+This module does no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from functools import cached_property
+from math import inf
+from typing import NamedTuple
+
+from thirdvote.api.shapes import ClusterView, Health
+from thirdvote.core.model.node_names import (
+    NodeNames,
+    format_count,
+    format_node,
+    join_words,
+    names_by_id,
+)
+from thirdvote.dashboard.state.store_file import DAY_S, HistoryGap
+from thirdvote.dashboard.web.pages.timeline import Lane, LaneState, Span, Timeline
+from thirdvote.dashboard.web.pages.window import TimeWindow
+from thirdvote.explain.cluster_health import list_nodes_by_id
+from thirdvote.explain.history.incidents import (
+    INTERVENTIONS,
+    QUORUM_LOSSES,
+    Incident,
+    IncidentKind,
+    TimelineEntry,
+)
+from thirdvote.explain.history.texts import (
+    IMMEDIATE_THRESHOLD_S,
+    format_entry,
+    format_length,
+    format_seconds,
+    format_title,
+)
+
+# The number of bars in the cluster list. Each covers 24 hours, and the last one ends now.
+DAY_BARS = 7
+
+# The nodes are unknown for up to this long while the arbitrator's host reboots.
+MAX_RESTART_S = 600.0
+
+
+class Period(NamedTuple):
+    """A period in Unix time."""
+
+    since: float
+    until: float
+
+    def overlaps(self, since: float, until: float | None) -> bool:
+        """Return whether another period overlaps this one. It has no end if `until` is None."""
+        return since < self.until and (until is None or until >= self.since)
+
+    def select(self, incidents: Iterable[Incident]) -> list[Incident]:
+        return [incident for incident in incidents if self.overlaps(incident.began, incident.ended)]
+
+
+@dataclass(frozen=True, slots=True)
+class IncidentRow:
+    """An incident in words."""
+
+    anchor: str
+    began_at: float
+    is_ongoing: bool
+    health: Health
+    title: str
+    outcome: str
+    # Whether to show the outcome even where space is short, because the title understates it.
+    is_outcome_serious: bool
+    length: str
+    # Pairs of a Unix time and a sentence.
+    steps: Sequence[tuple[float, str]]
+
+
+@dataclass(frozen=True)
+class ClusterHistory:
+    """A cluster's history during a time window. Sequences are sorted newest first."""
+
+    view: ClusterView
+    timeline: Timeline
+    window: TimeWindow
+    now: float
+    is_readable: bool = True
+    # Nothing is known after this time, because the arbitrator has stopped responding.
+    known_until: float = inf
+
+    @cached_property
+    def names(self) -> NodeNames:
+        return names_by_id(self.view.names)
+
+    @property
+    def last_incident_at(self) -> float | None:
+        """When the latest incident ended, or began if it is ongoing. It may precede the window."""
+        if not self.timeline.incidents:
+            return None
+        last = self.timeline.incidents[-1]
+        return last.ended or last.began
+
+    @property
+    def last_failover(self) -> TimelineEntry | None:
+        """The latest failover. It may precede the window."""
+        failovers = (incident.failover for incident in reversed(self.timeline.incidents))
+        return next(filter(None, failovers), None)
+
+    @cached_property
+    def _period(self) -> Period:
+        # Events lie in the future if the clock was set back. A live window must not hide them.
+        until = inf if self.window.is_now else self.window.until.timestamp()
+        return Period(self.window.since.timestamp(), until)
+
+    @cached_property
+    def incidents(self) -> list[Incident]:
+        return self._period.select(reversed(self.timeline.incidents))
+
+    @cached_property
+    def shutdowns(self) -> list[TimelineEntry]:
+        shutdowns = reversed(self.timeline.shutdowns)
+        return [entry for entry in shutdowns if self._period.overlaps(entry.at, entry.until)]
+
+    @cached_property
+    def gaps(self) -> list[HistoryGap]:
+        gaps = reversed(self.timeline.gaps)
+        return [gap for gap in gaps if self._period.overlaps(gap.since, gap.until)]
+
+    @property
+    def is_recorded(self) -> bool:
+        """Whether the records begin before the window ends."""
+        return self.timeline.known_since < self._period.until
+
+    @property
+    def longest_without_quorum(self) -> str:
+        """The longest time without quorum in any incident, such as "up to 3 min"."""
+        kinds = QUORUM_LOSSES | {IncidentKind.QUORATE}
+        entries = (entry for incident in self.incidents for entry in incident.timeline)
+        longest = self._find_longest(entry for entry in entries if entry.kind in kinds)
+        return format_seconds(0) if longest is None else format_length(longest)
+
+    def _find_longest(self, entries: Iterable[TimelineEntry]) -> TimelineEntry | None:
+        # The timeline may be cached, so the length of an ongoing state is out of date.
+        current = (
+            entry._replace(seconds=max(0.0, self.now - entry.at)) if entry.until == inf else entry
+            for entry in entries
+        )
+        return max(current, key=lambda entry: entry.seconds, default=None)
+
+    @property
+    def days(self) -> tuple[Health | None, ...]:
+        """The worst health of each day, oldest first. None means that it is unknown."""
+        starts = [self.now - age * DAY_S for age in range(DAY_BARS, 0, -1)]
+        return tuple(map(self._assess_day, map(Period, starts, [*starts[1:], inf])))
+
+    def _assess_day(self, day: Period) -> Health | None:
+        if incidents := day.select(self.incidents):
+            outages = (outage for incident in incidents for outage in incident.outages)
+            has_outage = any(day.overlaps(outage.at, outage.until) for outage in outages)
+            return Health.BAD if has_outage else Health.ODD
+        if not self.timeline.known_since < day.until <= self.known_until:
+            return None
+        is_unknown = any(day.overlaps(*period) for period in self._unknown_periods)
+        return None if is_unknown else Health.GOOD
+
+    @cached_property
+    def _unknown_periods(self) -> list[Period]:
+        """The gaps, and the absences without an event, as after a restart of the arbitrator."""
+        return [Period(gap.since, gap.until) for gap in self.gaps] + [
+            Period(span.since, span.until)
+            for spans in self.lanes.values()
+            for span in spans
+            if span.state is LaneState.UNKNOWN and span.until - span.since > MAX_RESTART_S
+        ]
+
+    @cached_property
+    def lanes(self) -> dict[int | None, list[Span]]:
+        """The spans of each node in the window, and then those of the arbitrator (None)."""
+        nodes = set(list_nodes_by_id(self.view))
+        # A node may have been removed from the cluster since.
+        entries = (entry for incident in self.incidents for entry in incident.timeline)
+        for entry in (*entries, *self.shutdowns):
+            nodes.update(entry.nodes)
+        connected_since = find_connect_times(self.view)
+        lanes: dict[int | None, list[Span]] = {
+            node: self._list_spans(node, connected_since.get(node)) for node in sorted(nodes)
+        }
+        lanes[None] = self._list_spans(None, min(connected_since.values(), default=self.now))
+        return lanes
+
+    def _list_spans(self, node: int | None, connected_since: float | None) -> list[Span]:
+        """Return a lane's spans, corrected by the current state, because events may be missing."""
+        lane = self.timeline.lanes.get(node, Lane()).copy()
+        if connected_since is not None:
+            lane.fill(connected_since, inf, LaneState.ONLINE, only=LaneState.UNKNOWN)
+        elif lane.states[-1] in (LaneState.ONLINE, LaneState.NO_QUORUM):
+            lane.states[-1] = LaneState.UNKNOWN
+        lane.fill(self.known_until, inf, LaneState.UNKNOWN)
+        return list(lane.iter_spans(self.window.since.timestamp(), self.window.until.timestamp()))
+
+    def build_rows(self, limit: int) -> list[IncidentRow]:
+        """Return the rows of the newest incidents."""
+        return [self._build_row(incident) for incident in self.incidents[:limit]]
+
+    def _build_row(self, incident: Incident) -> IncidentRow:
+        cause = next(entry for entry in incident.timeline if entry.is_problem)
+        length_s = max(0.0, (incident.ended or self.now) - incident.began)
+        has_outage = bool(incident.outages)
+        has_intervention = any(entry.kind in INTERVENTIONS for entry in incident.timeline)
+        return IncidentRow(
+            anchor=f"incident-{incident.began * 1_000:.0f}",
+            began_at=incident.began,
+            is_ongoing=incident.ended is None,
+            health=Health.BAD if has_outage else Health.ODD,
+            title=self._capitalize(format_title(cause, self.names)),
+            outcome=self._capitalize(self._describe_outcome(incident)),
+            is_outcome_serious=has_outage or has_intervention,
+            length=format_seconds(length_s),
+            steps=[
+                (entry.at, self._capitalize(format_entry(entry, self.names)) + ".")
+                for entry in incident.timeline
+            ],
+        )
+
+    def _describe_outcome(self, incident: Incident) -> str:
+        by_kind = {entry.kind: entry for entry in incident.timeline}
+        if takeover := by_kind.get(IncidentKind.TOOK_OVER):
+            return f"takeover on {self.format_nodes(takeover.nodes)}"
+        if release := by_kind.get(IncidentKind.RELEASED):
+            return f"{self.format_nodes(release.nodes)} was released"
+        if longest := self._find_longest(incident.outages):
+            if longest.kind is IncidentKind.QUORUM_UNKNOWN:
+                return f"possibly no quorum for {format_length(longest)}"
+            return f"no quorum for {format_length(longest)}"
+        failover = incident.failover
+        if failover is not None and failover.seconds >= IMMEDIATE_THRESHOLD_S:
+            return f"failover in {failover.seconds:.0f} s"
+        quorate = by_kind.get(IncidentKind.QUORATE)
+        return "" if quorate is None else format_entry(quorate, self.names)
+
+    @property
+    def shutdowns_title(self) -> str:
+        nodes = sorted({node for shutdown in self.shutdowns for node in shutdown.nodes})
+        count = format_count(len(self.shutdowns), "planned shutdown")
+        if any(entry.kind is not IncidentKind.SHUT_DOWN for entry in self.shutdowns):
+            stops = "daemon stop" if len(self.shutdowns) == 1 else "daemon stops"
+            count = f"{format_count(len(self.shutdowns), 'shutdown')} or {stops}"
+        return f"{count} of {self.format_nodes(nodes)}"
+
+    def describe_shutdown(self, shutdown: TimelineEntry) -> str:
+        # How long it was off is unknown, because it may have started without a network.
+        ending = "" if shutdown.until == inf else f" It was back after {format_length(shutdown)}."
+        return f"{self._capitalize(format_entry(shutdown, self.names))}.{ending}"
+
+    def format_nodes(self, nodes: Sequence[int]) -> str:
+        return join_words(format_node(node, self.names) for node in nodes)
+
+    def _capitalize(self, clause: str) -> str:
+        """Capitalize a clause, unless it starts with the name of a node or a program."""
+        keeps_case = clause.startswith((*self.names.values(), "corosync-"))
+        return clause if keeps_case else clause[:1].upper() + clause[1:]
+
+
+def find_connect_times(view: ClusterView) -> dict[int, float]:
+    """Return the Unix time since which each connected node has been connected."""
+    seen_at = datetime.fromisoformat(view.seen_at).timestamp()
+    nodes = () if view.cluster is None else view.cluster.nodes
+    return {node.node: seen_at - node.connected_for_s for node in nodes}

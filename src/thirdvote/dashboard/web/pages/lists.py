@@ -1,0 +1,251 @@
+"""Filter, sort and paginate the list of clusters, and summarize it.
+
+This module does no I/O.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import NamedTuple
+from urllib.parse import urlencode
+
+from markupsafe import Markup
+
+from thirdvote.api.shapes import ClusterView, Health, ProblemKind, Refused, Status
+from thirdvote.core.model.node_names import format_count, names_by_id
+from thirdvote.dashboard.names import cluster_key, truncate
+from thirdvote.dashboard.web.pages import banner
+from thirdvote.dashboard.web.pages.banner import State, rate_cluster
+from thirdvote.dashboard.web.pages.cluster import build_diagram
+from thirdvote.dashboard.web.pages.history_view import ClusterHistory
+from thirdvote.dashboard.web.pages.svg import draw_small
+from thirdvote.dashboard.web.pages.text import MAX_HEADLINE_NAME_LENGTH, capitalize
+from thirdvote.explain.readiness import Check, Verdict, rate_readiness
+from thirdvote.explain.situation import describe_situation
+
+# Longer search texts are truncated.
+MAX_QUERY_LENGTH = 200
+
+
+# Kept small, because the page is rendered again after every change, and is read on phones.
+CLUSTERS_PER_PAGE = 100
+
+# A shorter list fits on one screen.
+MAX_CLUSTERS_WITHOUT_SEARCH = 10
+
+STATE_RANKS = {state: rank for rank, state in enumerate(State)}
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterFilter:
+    """The search text, health filter and page number of the cluster list."""
+
+    text: str = ""
+    health: Health | None = None
+    page: int = 1
+
+    def address(self, **changes: object) -> str:
+        """Return the URL of the cluster list, with `changes` applied to this filter."""
+        changed = replace(self, **changes)  # type: ignore[arg-type]
+        values = {
+            "q": changed.text,
+            "health": changed.health or "",
+            "page": changed.page if changed.page > 1 else "",
+        }
+        query = urlencode({name: value for name, value in values.items() if value})
+        return f"/?{query}" if query else "/"
+
+
+@dataclass(frozen=True, slots=True)
+class Overview:
+    """One page of the cluster list."""
+
+    filter: ClusterFilter
+    # The numbers of all clusters, regardless of the filter.
+    counts: Mapping[Health, int]
+    total: int
+    rows: tuple[ClusterView, ...]
+    pages: int
+
+    @property
+    def has_search(self) -> bool:
+        """Whether to show the search. A filter in the URL must never hide clusters unnoticed."""
+        return self.total > MAX_CLUSTERS_WITHOUT_SEARCH or self.filter != ClusterFilter()
+
+
+@dataclass(frozen=True, slots=True)
+class Summary:
+    """The banner above the list."""
+
+    state: State
+    subject: str
+    headline: str
+    # The most urgent cluster and its situation, unless all are healthy.
+    worst: ClusterView | None = None
+    detail: str = ""
+
+
+class Row(NamedTuple):
+    """A cluster in the list."""
+
+    name: str
+    key: str
+    state: State
+    diagram: Markup
+    headline: str
+    verdict: Verdict | None
+    # Empty if the history is not cached.
+    days: tuple[Health | None, ...]
+
+
+def build_row(
+    view: ClusterView,
+    status: Status | None,
+    shared_checks: Sequence[Check],
+    history: ClusterHistory | None,
+) -> Row:
+    """Describe a cluster for the list."""
+    return Row(
+        view.name,
+        cluster_key(view.name),
+        rate_cluster(view),
+        draw_small(build_diagram(view)),
+        capitalize(banner.headline(view), names_by_id(view.names)),
+        rate_readiness(view, status, shared_checks),
+        () if history is None else history.days,
+    )
+
+
+def parse_cluster_filter(query: Mapping[str, str]) -> ClusterFilter:
+    """Parse the cluster filter, ignoring invalid values: the URL may have been typed by hand."""
+    health = query.get("health", "")
+    page = query.get("page", "")
+    is_page_valid = page.isascii() and page.isdigit() and 0 < len(page) < 7
+    return ClusterFilter(
+        text=query.get("q", "").strip()[:MAX_QUERY_LENGTH],
+        health=Health(health) if health in set(Health) else None,
+        page=int(page) if is_page_valid else 1,
+    )
+
+
+def overview(views: Collection[ClusterView], cluster_filter: ClusterFilter) -> Overview:
+    """Return the requested page of matching clusters, the most urgent first."""
+    matches = sorted(
+        (view for view in views if _matches_filter(view, cluster_filter)), key=_urgency_key
+    )
+    page_count = max(1, math.ceil(len(matches) / CLUSTERS_PER_PAGE))
+    page = min(max(cluster_filter.page, 1), page_count)
+    visible = matches[(page - 1) * CLUSTERS_PER_PAGE : page * CLUSTERS_PER_PAGE]
+    return Overview(
+        filter=replace(cluster_filter, page=page),
+        counts=Counter(view.condition.health for view in views),
+        total=len(views),
+        rows=tuple(visible),
+        pages=page_count,
+    )
+
+
+def _urgency_key(view: ClusterView) -> tuple[bool, bool, int, str]:
+    """Return the sort key that puts the worst news first."""
+    condition = view.condition
+    health_rank = STATE_RANKS[rate_cluster(view)]
+    return condition.hazard is None, not condition.warning, health_rank, view.name
+
+
+def _matches_filter(view: ClusterView, cluster_filter: ClusterFilter) -> bool:
+    """Match the health, and search the cluster's name, sentence, node names and addresses."""
+    if cluster_filter.health not in (None, view.condition.health):
+        return False
+    if not cluster_filter.text:
+        return True
+    searchable = [view.name, view.condition.sentence]
+    searchable += [name.name for name in view.names]
+    if view.cluster is not None:
+        searchable += [node.address for node in view.cluster.nodes]
+    text = " ".join(searchable).casefold()
+    return all(word in text for word in cluster_filter.text.casefold().split())
+
+
+def summarize(views: Collection[ClusterView], refused: Sequence[Refused], awaited: int) -> Summary:
+    """Summarize all clusters, including those that a filter hides."""
+    total = format_count(len(views) + awaited, "cluster")
+    troubled = [view for view in views if _is_troubled(view)]
+    headline = clusters_headline(troubled or views, refused, awaited)
+    if not troubled:
+        return Summary(State.ODD if refused or awaited else State.GOOD, total, headline)
+
+    counts = Counter(rate_cluster(view) for view in troubled)
+    state = State.BAD if counts[State.BAD] else State.ODD
+    worst = min(troubled, key=_urgency_key)
+    detail = describe_situation(worst)
+    # The headline names the cluster only if it stands out.
+    if counts[state] > 1 and not worst.condition.warning:
+        detail = f"in {truncate(worst.name, MAX_HEADLINE_NAME_LENGTH)}, {detail}"
+    detail = capitalize(detail, names_by_id(worst.names))
+    return Summary(state, f"{counts[state]:,} of {total}", headline, worst, detail)
+
+
+def _is_troubled(view: ClusterView) -> bool:
+    return view.condition.health is not Health.GOOD or bool(view.condition.warning)
+
+
+def clusters_headline(
+    views: Collection[ClusterView], refused: Sequence[Refused] = (), awaited: int = 0
+) -> str:
+    """Return the worst news, for an administrator who has just been woken up.
+
+    `awaited` is the number of clusters that have yet to reconnect after a restart.
+    """
+    headline = _hazard_headline(views) or _health_headline(views)
+    if headline:
+        return headline
+    if len(refused) == 1:
+        return f"{refused[0].address} is refused"
+    if refused:
+        return f"{len(refused):,} nodes are refused"
+    if awaited:
+        return f"Waiting for {format_count(awaited, 'cluster')}"
+    if not views:
+        return "No cluster has connected yet"
+    return f"All {len(views):,} clusters are healthy"
+
+
+def _hazard_headline(views: Collection[ClusterView]) -> str | None:
+    endangered = [view for view in views if view.condition.warning]
+    if not endangered:
+        return None
+    worst = min(endangered, key=_urgency_key)
+    headline = f"{truncate(worst.name, MAX_HEADLINE_NAME_LENGTH)}: {worst.condition.warning}"
+    also_urgent = [
+        view
+        for view in views
+        if view is not worst and (view.condition.warning or view.condition.health is Health.BAD)
+    ]
+    if not also_urgent:
+        return headline
+    clusters_need = "cluster needs" if len(also_urgent) == 1 else "clusters need"
+    return f"{headline}; {len(also_urgent):,} more {clusters_need} attention"
+
+
+def _health_headline(views: Collection[ClusterView]) -> str | None:
+    for health, singular, plural in (
+        (Health.BAD, "is critical", "are critical"),
+        (Health.ODD, "has a warning", "have warnings"),
+    ):
+        affected = [view for view in views if view.condition.health is health]
+        if len(affected) > 1:
+            return f"{len(affected):,} clusters {plural}"
+        if affected:
+            view = affected[0]
+            predicate = "is not connected" if view.cluster is None else singular
+            if any(problem.kind is ProblemKind.QUORUM for problem in view.condition.problems):
+                predicate = "has no quorum"
+            return f"{truncate(view.name, MAX_HEADLINE_NAME_LENGTH)} {predicate}"
+    return None
+
+
+def parse_int(text: str) -> int | None:
+    return int(text) if text.isascii() and text.isdigit() and len(text) < 19 else None

@@ -1,0 +1,116 @@
+"""Tests for the answer to "Ready for a failure?", which is "Yes" only if there is evidence."""
+
+import re
+from dataclasses import replace
+
+import pytest
+
+from tests.support.samples.clusters import (
+    BOOT_GUARD_TIMEOUTS,
+    build_cluster,
+    build_degraded_cluster,
+    build_node,
+    build_split_cluster,
+    build_stale_rejoined_cluster,
+    build_stale_waiting_cluster,
+    build_view,
+)
+from tests.support.samples.groups import HEALTHY_GROUP, with_third_arbitrator
+from tests.support.servers.dashboard import NOW, STATUS, create_dashboard, create_test_client
+from tests.support.servers.dashboard_with_samples import ALERT_SETTINGS, record_deliveries
+from thirdvote.api.shapes import Notified
+from thirdvote.dashboard.context import HeartbeatResult
+from thirdvote.dashboard.web.app import make_app
+from thirdvote.dashboard.web.pages.readiness import (
+    check_heartbeat,
+    check_notifications,
+)
+from thirdvote.explain.readiness import assess_readiness, check_group
+
+GUARDED = build_cluster(ha_guests="possible", times=BOOT_GUARD_TIMEOUTS)
+DELIVERED = Notified(name="email", sent_at=NOW)
+SENT = HeartbeatResult(0.0, "", 0)
+
+
+def assess(cluster=GUARDED, status=STATUS, targets=(DELIVERED,), heartbeats=(SENT,)):
+    checks = [check_notifications(targets), check_heartbeat(heartbeats), *check_group(status)]
+    return assess_readiness(build_view(cluster), status, checks)
+
+
+def with_bounds(**changes):
+    return replace(GUARDED, bounds=replace(GUARDED.bounds, **changes))
+
+
+@pytest.mark.parametrize("group", [None, HEALTHY_GROUP])
+def test_cluster_that_meets_every_check_is_ready(group):
+    assert assess(status=replace(STATUS, group=group)).verdict.state == "good"
+
+
+FLAWS = {
+    "node lost": {"cluster": build_degraded_cluster()},
+    "split": {"cluster": build_split_cluster()},
+    "daemon stopped": {"cluster": build_cluster(build_node(1))},
+    "node without vote": {"cluster": build_cluster(build_node(1), build_node(2, has_vote=False))},
+    "hazard": {"cluster": build_stale_rejoined_cluster(times=BOOT_GUARD_TIMEOUTS)},
+    "replication off after takeover": {"cluster": replace(GUARDED, rejoined=(2,))},
+    "no boot guard": {"cluster": replace(GUARDED, times=None)},
+    "old helper files": {
+        "cluster": replace(GUARDED, times=replace(BOOT_GUARD_TIMEOUTS, files_outdated=True))
+    },
+    "assumed timeout": {"cluster": with_bounds(assumed_token_ms=3_000)},
+    "overlap": {"cluster": with_bounds(overlap_s=4.0)},
+    "unlimited overlap": {"cluster": with_bounds(overlap_s=None)},
+    "unlimited failover": {"cluster": with_bounds(after_failure_s=None)},
+    "ledger fails": {"status": replace(STATUS, ledger=replace(STATUS.ledger, state="failing"))},
+    "standby down": {"status": replace(STATUS, group=with_third_arbitrator())},
+    "no target": {"targets": []},
+    "untested target": {"targets": [Notified(name="email")]},
+    "one target fails": {"targets": [DELIVERED, replace(DELIVERED, problem="refused")]},
+    "no heartbeat": {"heartbeats": []},
+    "heartbeat not sent": {"heartbeats": [None]},
+    "one heartbeat fails": {"heartbeats": [SENT, replace(SENT, error="refused")]},
+}
+
+
+@pytest.mark.parametrize("flaw", FLAWS)
+def test_cluster_with_any_flaw_is_not_ready(flaw):
+    assert assess(**FLAWS[flaw]).verdict.state != "good"
+
+
+def test_list_has_the_verdict_of_the_clusters_page(tmp_path):
+    dashboard = create_dashboard(tmp_path, GUARDED, replace(GUARDED, name="shop"))
+    browser = create_test_client(make_app(dashboard.context))
+    for path in ("/clusters/office", "/clusters/shop", "/"):
+        verdicts = re.findall(r'class="state pill \w+">([^<]+)', browser.get(path).text)
+        assert set(verdicts) == {"2 things to do"}
+
+
+def test_failover_time_stays_on_the_line_of_its_unit(tmp_path):
+    browser = create_test_client(make_app(create_dashboard(tmp_path, GUARDED).context))
+    assert re.search(r"Quorum within [\d.]+\N{NO-BREAK SPACE}s", browser.get("/").text)
+
+
+def test_untested_failover_is_only_a_suggestion(tmp_path):
+    dashboard = create_dashboard(tmp_path, GUARDED, **ALERT_SETTINGS)
+    record_deliveries(dashboard)
+    page = create_test_client(make_app(dashboard.context)).get("/").text
+    assert "How to test" in page
+    assert 'pill good">Yes<' in page
+
+
+def test_no_readiness_without_quorum_or_arbitrator():
+    assert assess(build_stale_waiting_cluster()) is None
+    assert assess(status=None) is None
+
+
+def test_errors_do_not_reveal_recipients_or_hosts():
+    readiness = assess(
+        targets=[Notified(name="secret", problem="secret", dropped="secret")],
+        heartbeats=[replace(SENT, error="secret")],
+    )
+    assert "secret" not in repr(readiness)
+
+
+@pytest.mark.parametrize("flaw", FLAWS)
+def test_verdict_never_heads_an_empty_card(flaw):
+    assert assess(**FLAWS[flaw]).checks

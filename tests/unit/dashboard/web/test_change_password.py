@@ -1,0 +1,111 @@
+"""Tests for changing the dashboard's password, and for the help with a forgotten one."""
+
+import pytest
+from starlette.testclient import TestClient
+
+from tests.support.servers.dashboard import DASHBOARD_PASSWORD, create_dashboard, log_in
+from thirdvote.certificates import files
+from thirdvote.dashboard.access import credentials
+from thirdvote.dashboard.web.app import make_app
+from thirdvote.dashboard.web.login import AUTH_BURST
+from thirdvote.errors import UserError
+
+NEW_PASSWORD = "neue Wörter & mehr"
+FORM = {"current": DASHBOARD_PASSWORD, "password": NEW_PASSWORD, "again": NEW_PASSWORD}
+
+
+class Admin:
+    """A browser that is logged in to a dashboard without public access."""
+
+    def __init__(self, directory, **settings):
+        self.dashboard = create_dashboard(directory, dashboard_access="token", **settings)
+        self.app = make_app(self.dashboard.context)
+        self.browser = TestClient(self.app, headers={"Accept": "text/html"})
+        self.csrf = log_in(self.browser, self.dashboard)
+
+    def change(self, **fields):
+        return self.browser.post("/change-password", data=FORM | {"csrf": self.csrf} | fields).text
+
+    def has_stored(self, password):
+        return credentials.Credentials(self.dashboard.context.data).check_password(password)
+
+
+@pytest.fixture
+def admin(tmp_path):
+    return Admin(tmp_path)
+
+
+def test_change_logs_out_everyone_else(admin):
+    other = TestClient(admin.app)
+    other.post("/login", data={"password": DASHBOARD_PASSWORD})
+    copy = TestClient(admin.app, cookies=dict(admin.browser.cookies))
+    assert [client.get("/settings").status_code for client in (other, copy)] == [200, 200]
+
+    page = admin.change()
+
+    assert "The password is changed" in page
+    assert admin.has_stored(NEW_PASSWORD)
+    assert [client.get("/settings").status_code for client in (other, copy)] == [401, 401]
+    assert "Wörter" not in page + str(admin.dashboard.events)
+
+
+def test_own_read_access_still_outlasts_the_session(admin):
+    admin.change()
+    restarted = TestClient(make_app(admin.dashboard.context), cookies=dict(admin.browser.cookies))
+    assert restarted.get("/settings").status_code == 200
+
+
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [
+        ({"current": ""}, "the current password is wrong"),
+        ({"again": "something else"}, "the two passwords differ"),
+        ({"password": "short", "again": "short"}, "not a password of 12"),
+        ({"csrf": "wrong"}, "belongs to an earlier login"),
+    ],
+)
+def test_invalid_form_keeps_the_password(admin, fields, message):
+    assert message in admin.change(**fields)
+    assert admin.has_stored(DASHBOARD_PASSWORD)
+
+
+def test_guesses_share_the_rate_limit_of_the_login(admin):
+    for _ in range(AUTH_BURST):
+        admin.change(current="wrong")
+
+    assert "too many attempts" in admin.change()
+    assert admin.has_stored(DASHBOARD_PASSWORD)
+    assert TestClient(admin.app).post("/login", data={"password": "wrong"}).status_code == 429
+
+
+def test_write_token_cannot_change_the_password(admin, tmp_path):
+    headers = {"Authorization": f"Bearer {credentials.create_write_token(tmp_path)}"}
+    response = TestClient(admin.app).post("/change-password", data=FORM, headers=headers)
+    assert response.status_code == 403
+
+
+def test_full_disk_is_reported_and_keeps_the_login(admin, monkeypatch):
+    def fail(*_):
+        raise UserError("the disk is full")
+
+    monkeypatch.setattr(files, "write", fail)
+    assert "The password was not changed: the disk is full" in admin.change()
+
+
+def test_login_page_has_the_reset_command(admin):
+    assert "thirdvote dashboard password</code>" in TestClient(admin.app).get("/login").text
+
+
+def test_password_file_rules_out_the_form_and_the_command(tmp_path):
+    file = tmp_path / "secret"
+    file.write_text(DASHBOARD_PASSWORD)
+    admin = Admin(tmp_path, dashboard_password_file=str(file))
+
+    page = admin.change()
+    login_page = TestClient(admin.app).get("/login").text
+
+    assert "The password was not changed" in page
+    assert "/change-password" not in page
+    assert not admin.has_stored(NEW_PASSWORD)
+    assert "dashboard-password-file" in login_page
+    assert "thirdvote dashboard password" not in login_page
