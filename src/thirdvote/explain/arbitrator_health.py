@@ -390,11 +390,6 @@ def format_arbitrator_name(arbitrator: Arbitrator, group: Group) -> str:
     return f"{arbitrator.name} ({arbitrator.address})"
 
 
-def count_standbys(group: Group) -> int:
-    """Return the number of arbitrators that stand by to take over."""
-    return sum(arbitrator.state == ArbitratorState.STANDS_BY for arbitrator in group.members)
-
-
 def advise_on_addresses(group: Group) -> ProblemText | None:
     """Return advice if an arbitrator is in a container network, or the addresses differ."""
     running = [arbitrator for arbitrator in group.members if arbitrator.state in RUNNING]

@@ -19,7 +19,6 @@ from tests.support.samples.problems import HEALTHY_STATUS, STATUS_BY_FINDING
 from thirdvote.api.codec import to_json
 from thirdvote.explain.arbitrator_health import (
     CANNOT_LEAD_TEXT,
-    count_standbys,
     find_group_problems,
     find_problems,
 )
@@ -147,10 +146,6 @@ def test_problem_has_time_and_advice():
     assert problem.since == GONE_SINCE
     assert problem.about == "arbiter-c"
     assert problem.hint
-
-
-def test_only_standbys_count_as_able_to_take_over():
-    assert count_standbys(with_third_arbitrator()) == 1
 
 
 @pytest.mark.parametrize("kind", STATUS_BY_FINDING)

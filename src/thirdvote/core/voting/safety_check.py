@@ -74,10 +74,6 @@ class SafetyCheck:
             case _:
                 self.expire_at(node_id, loss.answered_echo_at + timing.min_vote_lifetime)
 
-    def has_quorate_nodes(self, now: float) -> bool:
-        """Return whether any node still counts as quorate. Use this when none is connected."""
-        return any(now < until for until in self._quorate_until.values())
-
     def find_blockers(
         self, members: Collection[NodeId], vote_expiries: Mapping[NodeId, float], now: float
     ) -> list[Blocker]:

@@ -55,7 +55,6 @@ def test_earliest_expiry_ends_the_quorum(now, expected):
     check.expire_at(4, 50.0)
 
     assert find_waits(check, now=now) == expected
-    assert check.has_quorate_nodes(now) is bool(expected)
 
 
 def test_new_grant_cancels_the_expiry():
