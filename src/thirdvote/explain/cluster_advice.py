@@ -6,7 +6,7 @@ advice for a cluster with no connected node is in `offline_texts`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 
 from thirdvote.api.shapes import Cluster, ClusterProblem, LastResort, ProblemKind, Step
@@ -22,6 +22,7 @@ from thirdvote.explain.cluster_state import (
     find_cause_in_cluster,
     find_stopping_nodes,
 )
+from thirdvote.explain.node_lists import format_nodes
 from thirdvote.explain.plan import plans
 from thirdvote.explain.plan.quorum import QuorumSetup
 from thirdvote.explain.steps import StepAction, Steps
@@ -182,9 +183,9 @@ def _advise_on_proxmox_split(cluster: Cluster, problems: Sequence[ClusterProblem
         return ()
     cut_off = others.union(_find_lost_nodes(problems))
     return node_advice.advise_on_proxmox_split(
-        quorate=_format_nodes(cluster, voting),
-        cut_off=_format_nodes(cluster, cut_off),
-        survivor=_format_nodes(cluster, [min(voting)]),
+        quorate=format_nodes(cluster, voting),
+        cut_off=format_nodes(cluster, cut_off),
+        survivor=format_nodes(cluster, [min(voting)]),
         is_plural=len(cut_off) > 1,
     )
 
@@ -198,7 +199,7 @@ def _advise_on_proxmox_failover(cluster: Cluster, problems: Sequence[ClusterProb
         return ()
     return node_advice.advise_on_failover(
         cause=causes[failed[0]] if len(failed) == 1 else OutageCause.LOST,
-        failed=_format_nodes(cluster, failed),
+        failed=format_nodes(cluster, failed),
         survivor=pmxcfs_divergence.format_surviving_node(cluster, lost),
         is_plural=len(failed) > 1,
     )
@@ -251,8 +252,4 @@ def _find_lost_nodes(problems: Sequence[ClusterProblem]) -> list[NodeId]:
 
 def _format_lost_holders(cluster: Cluster) -> str:
     lost = [holder.node for holder in cluster.holders if not holder.connected]
-    return _format_nodes(cluster, lost)
-
-
-def _format_nodes(cluster: Cluster, node_ids: Iterable[int]) -> str:
-    return plans.format_nodes([NodeId(node_id) for node_id in node_ids], names_by_id(cluster.names))
+    return format_nodes(cluster, lost)

@@ -6,13 +6,13 @@ and `Absent.last` are the nodes that had the vote last. This module does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sized
+from collections.abc import Sized
 from dataclasses import replace
 from typing import NamedTuple
 
 from thirdvote.api.shapes import Absent, Step
 from thirdvote.core.model.event_details import DisconnectKind
-from thirdvote.core.model.node_names import join_words, names_by_id
+from thirdvote.core.model.node_names import join_words
 from thirdvote.core.portable.grammar import is_or_are
 from thirdvote.explain import manual, node_advice, pmxcfs_divergence
 from thirdvote.explain.cluster_state import (
@@ -21,9 +21,8 @@ from thirdvote.explain.cluster_state import (
     may_be_running,
     was_running,
 )
-from thirdvote.explain.plan import plans
+from thirdvote.explain.node_lists import format_nodes
 from thirdvote.explain.steps import Steps
-from thirdvote.types import NodeId
 
 NO_NODES_TEXT = "no node is connected. The nodes may be down, or it may be only the network"
 STOPPED_TEXT = "no node is connected, because the last one was shut down, or its daemon was stopped"
@@ -133,7 +132,7 @@ def _describe_lost_address(cluster: Absent) -> Description:
 def _describe_running_cluster(cluster: Absent) -> Description:
     running = [node.node for node in cluster.unconnected if was_running(node)]
     return Description(
-        f"no node is connected, but {_format_nodes(cluster, running)} {was_or_were(running)} "
+        f"no node is connected, but {format_nodes(cluster, running)} {was_or_were(running)} "
         "running when the last connection ended. So the cluster may be running without the "
         "arbitrator's vote",
         _advise_on_connection(cluster),
@@ -145,16 +144,16 @@ def _describe_stopped_cluster(cluster: Absent) -> Description:
     if not cluster.needed_vote:
         # No node was seen to leave, so perhaps only the daemons have stopped, as in an upgrade.
         return Description(STOPPED_TEXT, (RESTART_DAEMONS_STEP, start))
-    last = _format_nodes(cluster, cluster.last)
+    last = format_nodes(cluster, cluster.last)
     order = f"first start {last}, which {was_or_were(cluster.last)} shut down last"
     start = replace(start, caution=order)
     return Description(STOPPED_TEXT, (start, RESTART_DAEMONS_STEP))
 
 
 def _describe_inquorate_cluster(cluster: Absent) -> Description:
-    last = _format_nodes(cluster, cluster.last)
+    last = format_nodes(cluster, cluster.last)
     other_nodes = set(cluster.nodes) - set(cluster.last)
-    others = _format_nodes(cluster, other_nodes, "or") if other_nodes else "another node"
+    others = format_nodes(cluster, other_nodes, "or") if other_nodes else "another node"
     start_order = Step(title=f"start {last}"), node_advice.fallback_step(last, others)
     return Description(
         f"{last} {is_or_are(cluster.last)} not connected, so the cluster has no quorum, unless "
@@ -178,7 +177,7 @@ def _advise_on_running_node(cluster: Absent) -> Steps:
     for node in cluster.unconnected:
         if may_be_running(node):
             cause = find_cause(node, is_reachable=True)
-            return node_advice.advise_on_running_node(cause, _format_nodes(cluster, [node.node]))
+            return node_advice.advise_on_running_node(cause, format_nodes(cluster, [node.node]))
     return ()
 
 
@@ -187,14 +186,9 @@ def _advise_on_last_node(cluster: Absent) -> Steps:
     for node in cluster.unconnected:
         if node.node in cluster.last and node.ending != DisconnectKind.STOPPED:
             cause = find_cause(node, is_reachable=False)
-            node_name = _format_nodes(cluster, [node.node])
+            node_name = format_nodes(cluster, [node.node])
             return node_advice.advise_on_unreachable_node(cause, node_name)
     return ()
-
-
-def _format_nodes(cluster: Absent, node_ids: Iterable[int], conjunction: str = "and") -> str:
-    nodes = [NodeId(node_id) for node_id in node_ids]
-    return plans.format_nodes(nodes, names_by_id(cluster.names), conjunction)
 
 
 def was_or_were(subjects: Sized) -> str:

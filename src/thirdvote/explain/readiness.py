@@ -9,14 +9,14 @@ problems, and add `check_node_setup`, which never changes their exit status.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from enum import Enum
 from functools import partial
 from typing import Literal, NamedTuple
 
 from thirdvote.api.group import RUNNING
 from thirdvote.api.shapes import Cluster, ClusterView, Condition, Health, Status
-from thirdvote.core.model.node_names import format_count, names_by_id
+from thirdvote.core.model.node_names import format_count
 from thirdvote.explain.failover_estimates import (
     are_timeouts_confirmed,
     describe_contradicting_settings,
@@ -24,7 +24,7 @@ from thirdvote.explain.failover_estimates import (
     failover_time_suffix,
 )
 from thirdvote.explain.node_commands import NO_HELPER_FILES_TEXT, describe_tuning
-from thirdvote.explain.plan import plans
+from thirdvote.explain.node_lists import format_nodes
 from thirdvote.explain.plan.failures import find_indispensable_nodes, needs_arbitrator
 from thirdvote.explain.plan.quorum import model_cluster
 from thirdvote.explain.pmxcfs_divergence import (
@@ -35,7 +35,6 @@ from thirdvote.explain.pmxcfs_divergence import (
 )
 from thirdvote.explain.proxies import describe_proxy_risk
 from thirdvote.explain.steps import capitalize
-from thirdvote.types import NodeId
 
 GUESTS_TEXT = "its HA guests need 2 to 3 minutes to restart. Others stay down"
 NO_HTTPS_HINT = "to let the nodes report their setup, first turn on `enroll-https` in the settings"
@@ -213,11 +212,6 @@ def _list_fatal_failures(view: ClusterView, cluster: Cluster) -> Iterator[Check]
         lost = format_nodes(view, view.condition.lost)
         note = f"{lost} can take over only after you confirm that {needed} is off"
     yield Check(f"If {needed} fails", Mark.NOTE, "Quorum is lost", note=note)
-
-
-def format_nodes(view: ClusterView, node_ids: Iterable[int], conjunction: str = "and") -> str:
-    """List some of the cluster's nodes by name."""
-    return plans.format_nodes(list(map(NodeId, node_ids)), names_by_id(view.names), conjunction)
 
 
 def _check_overlap(cluster: Cluster) -> Iterator[Check]:

@@ -9,7 +9,8 @@ from thirdvote.explain.cluster_health import (
     describe_online_nodes,
     is_failing_over,
 )
-from thirdvote.explain.readiness import format_nodes, has_quorum
+from thirdvote.explain.node_lists import format_nodes
+from thirdvote.explain.readiness import has_quorum
 from thirdvote.types import NodeId
 
 

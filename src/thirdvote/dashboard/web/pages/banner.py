@@ -9,8 +9,8 @@ from enum import StrEnum
 
 from thirdvote.api.shapes import Cluster, ClusterView, Health
 from thirdvote.explain.failover_estimates import describe_next_failure
+from thirdvote.explain.node_lists import format_nodes
 from thirdvote.explain.pmxcfs_divergence import find_awaited_holders
-from thirdvote.explain.readiness import format_nodes
 from thirdvote.explain.situation import (
     describe_situation,
     is_taking_over,
