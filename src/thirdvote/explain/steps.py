@@ -12,10 +12,11 @@ Code that acts on advice reads the fields of a `Step`, never its wording. When y
 
 from __future__ import annotations
 
+import re
 from enum import StrEnum
 
 from thirdvote.api.shapes import Step
-from thirdvote.core.model.node_names import join_words
+from thirdvote.core.model.node_names import NodeNames, join_words
 
 Steps = tuple[Step, ...]
 
@@ -32,11 +33,6 @@ class StepAction(StrEnum):
     OPEN_ENROLMENT = "open-enrolment"
     SHOW_PROBLEMS = "show-problems"
     SHOW_VOTES = "show-votes"
-
-
-def capitalize(text: str) -> str:
-    """Capitalise the first letter. Unlike `str.capitalize`, leave the others alone."""
-    return text[:1].upper() + text[1:]
 
 
 def format_paragraph(steps: Steps) -> str:
@@ -111,3 +107,12 @@ def _join_clauses(clauses: list[str]) -> str:
 
 def _format_host(step: Step) -> str:
     return step.host or "the arbitrator"
+
+
+def capitalize(clause: str, names: NodeNames | None = None) -> str:
+    """Capitalize a clause, unless it starts with one of `names` or a setting's name."""
+    starts_with_node_name = clause.startswith(tuple((names or {}).values()))
+    starts_with_plain_word = re.match(r"[a-z]+\b(?![._-]\w)", clause)
+    if starts_with_plain_word and not starts_with_node_name:
+        return clause[:1].upper() + clause[1:]
+    return clause

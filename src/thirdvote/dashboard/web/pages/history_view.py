@@ -38,6 +38,7 @@ from thirdvote.explain.history.texts import (
     format_seconds,
     format_title,
 )
+from thirdvote.explain.steps import capitalize
 
 # The number of bars in the cluster list. Each covers 24 hours, and the last one ends now.
 DAY_BARS = 7
@@ -213,12 +214,12 @@ class ClusterHistory:
             began_at=incident.began,
             is_ongoing=incident.ended is None,
             health=Health.BAD if has_outage else Health.ODD,
-            title=self._capitalize(format_title(cause, self.names)),
-            outcome=self._capitalize(self._describe_outcome(incident)),
+            title=capitalize(format_title(cause, self.names), self.names),
+            outcome=capitalize(self._describe_outcome(incident), self.names),
             is_outcome_serious=has_outage or has_intervention,
             length=format_seconds(length_s),
             steps=[
-                (entry.at, self._capitalize(format_entry(entry, self.names)) + ".")
+                (entry.at, capitalize(format_entry(entry, self.names), self.names) + ".")
                 for entry in incident.timeline
             ],
         )
@@ -251,15 +252,10 @@ class ClusterHistory:
     def describe_shutdown(self, shutdown: TimelineEntry) -> str:
         # How long it was off is unknown, because it may have started without a network.
         ending = "" if shutdown.until == inf else f" It was back after {format_length(shutdown)}."
-        return f"{self._capitalize(format_entry(shutdown, self.names))}.{ending}"
+        return f"{capitalize(format_entry(shutdown, self.names), self.names)}.{ending}"
 
     def format_nodes(self, nodes: Sequence[int]) -> str:
         return join_words(format_node(node, self.names) for node in nodes)
-
-    def _capitalize(self, clause: str) -> str:
-        """Capitalize a clause, unless it starts with the name of a node or a program."""
-        keeps_case = clause.startswith((*self.names.values(), "corosync-"))
-        return clause if keeps_case else clause[:1].upper() + clause[1:]
 
 
 def find_connect_times(view: ClusterView) -> dict[int, float]:

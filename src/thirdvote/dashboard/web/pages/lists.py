@@ -22,9 +22,10 @@ from thirdvote.dashboard.web.pages.banner import State, rate_cluster
 from thirdvote.dashboard.web.pages.cluster import build_diagram
 from thirdvote.dashboard.web.pages.history_view import ClusterHistory
 from thirdvote.dashboard.web.pages.svg import draw_small
-from thirdvote.dashboard.web.pages.text import MAX_HEADLINE_NAME_LENGTH, capitalize
+from thirdvote.dashboard.web.pages.text import MAX_HEADLINE_NAME_LENGTH
 from thirdvote.explain.readiness import Check, Verdict, rate_readiness
 from thirdvote.explain.situation import describe_situation
+from thirdvote.explain.steps import capitalize
 
 # Longer search texts are truncated.
 MAX_QUERY_LENGTH = 200

@@ -41,6 +41,7 @@ from thirdvote.explain.pmxcfs_divergence import (
 from thirdvote.explain.proxies import advise_on_proxy
 from thirdvote.explain.readiness import has_quorum
 from thirdvote.explain.rejections import describe_rejection, describe_unauthenticated_peers
+from thirdvote.explain.steps import capitalize
 
 PACKAGE_DIRECTORY = Path(__file__).parent
 
@@ -215,7 +216,7 @@ def _environment() -> Environment:
         "static": _static_url,
         # Formatting
         "bind_units": text.bind_units,
-        "capitalize": text.capitalize,
+        "capitalize": capitalize,
         "duration": duration,
         "format_count": format_count,
         "format_iso": format_iso,

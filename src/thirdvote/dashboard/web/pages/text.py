@@ -12,6 +12,7 @@ from markupsafe import Markup, escape
 
 from thirdvote.common.system.deployment import rewrite_commands_for_host
 from thirdvote.core.model.node_names import NodeNames
+from thirdvote.explain.steps import capitalize
 
 MAX_HEADLINE_NAME_LENGTH = 40
 
@@ -31,15 +32,6 @@ def milliseconds(seconds: float | None) -> str:
 def format_utc(at: str) -> str:
     """Format an ISO 8601 time as "2026-01-31 12:00:00 UTC", for browsers without JavaScript."""
     return f"{datetime.fromisoformat(at).astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"
-
-
-def capitalize(clause: str, names: NodeNames | None = None) -> str:
-    """Capitalize a clause, unless it starts with one of `names` or a setting's name."""
-    starts_with_node_name = clause.startswith(tuple((names or {}).values()))
-    starts_with_plain_word = re.match(r"[a-z]+\b(?![._-]\w)", clause)
-    if starts_with_plain_word and not starts_with_node_name:
-        return clause[:1].upper() + clause[1:]
-    return clause
 
 
 def sentence(clause: str, near: str | None = None, names: NodeNames | None = None) -> Markup:
