@@ -191,7 +191,7 @@ class Authenticator:
         """Return whether the browser is known to use HTTP, even if its proxy connects with TLS.
 
         Such a browser would drop a Secure cookie. The headers need no trusted sender, because
-        they grant nothing, and affect only the sender's own cookies.
+        they grant nothing. They can only narrow the host names that `may_offer_login` accepts.
         """
         http_origin = f"http://{client.host}".lower()
         if "origin" in headers:
