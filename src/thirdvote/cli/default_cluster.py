@@ -14,7 +14,7 @@ from thirdvote.errors import UsageError, UserError
 
 def fetch_only_cluster(client: ControlClient) -> str:
     """Return the name of the only cluster, or raise `UserError` if there are none or several."""
-    names = _fetch_known_clusters(client)
+    names = list(_fetch_known_clusters(client))
     if not names:
         raise UserError("no cluster is connected", "`thirdvote status` shows what to do")
     if len(names) > 1:
@@ -40,14 +40,20 @@ def resolve_cluster_and_node(
         try:
             client.request({**probe, "cluster": first})
         except UserError:
-            names = _fetch_known_clusters(client)
-            if len(names) == 1 and first not in names:
-                return names[0], first
+            match list(_fetch_known_clusters(client).values()):
+                case [cluster] if first != cluster["name"] and _may_be_node(first, cluster):
+                    return cluster["name"], first
     return first, second
 
 
-def _fetch_known_clusters(client: ControlClient) -> list[str]:
+def _may_be_node(word: str, cluster: Mapping[str, Any]) -> bool:
+    """Return whether a word is a node's ID or name, as opposed to a mistyped cluster."""
+    node_names = {entry["name"].lower() for entry in cluster.get("names", ())}
+    return word.isdecimal() or word.lower() in node_names
+
+
+def _fetch_known_clusters(client: ControlClient) -> dict[str, Mapping[str, Any]]:
     snapshot = client.request({"command": "snapshot"})["snapshot"]
     clusters = [*snapshot["clusters"], *snapshot.get("absent", ())]
     # A cluster that connects during the request can be in both lists.
-    return sorted({cluster["name"] for cluster in clusters})
+    return {cluster["name"]: cluster for cluster in clusters}

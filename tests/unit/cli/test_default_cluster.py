@@ -63,6 +63,12 @@ def test_name_is_optional_only_with_one_cluster(run, monkeypatch, short, full):
         run(short, story=())
 
 
+@pytest.mark.parametrize("command", ["release", "may-be-off"])
+def test_mistyped_cluster_is_not_taken_for_a_node(run, command):
+    with pytest.raises(UserError, match="stroy is not known"):
+        run(f"{command} stroy")
+
+
 def test_cluster_wins_over_a_node_with_its_name(run):
     out = run("may-be-off story", story=("names story pve2", *CONNECTED_STORY))
 
