@@ -8,7 +8,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from thirdvote.api.codec import from_json
 from thirdvote.control_client import ControlClient
+from thirdvote.core.model.cluster import NodeName
+from thirdvote.core.model.node_names import find_nodes
 from thirdvote.errors import UsageError, UserError
 
 
@@ -48,8 +51,8 @@ def resolve_cluster_and_node(
 
 def _may_be_node(word: str, cluster: Mapping[str, Any]) -> bool:
     """Return whether a word is a node's ID or name, as opposed to a mistyped cluster."""
-    node_names = {entry["name"].lower() for entry in cluster.get("names", ())}
-    return word.isdecimal() or word.lower() in node_names
+    names = (from_json(NodeName, entry) for entry in cluster.get("names", ()))
+    return bool(find_nodes(word, names))
 
 
 def _fetch_known_clusters(client: ControlClient) -> dict[str, Mapping[str, Any]]:
