@@ -60,6 +60,9 @@ HEARTBEAT_LABEL_TEXT = "Heartbeat URL"
 
 Fields = dict[str, str]
 
+TEST_FAILED_TEXT = "the test message could not be sent"
+NTFY_FAILED_TEXT = f"the address was taken for an ntfy topic, but {TEST_FAILED_TEXT}"
+
 
 @dataclass(frozen=True, slots=True)
 class TargetRow:
@@ -165,9 +168,12 @@ class SettingsPage:
         return "the test email was sent, and the target is saved. Check that the email has arrived"
 
     async def _add_service(self, fields: Fields) -> str:
+        entered = fields.get("url", "").strip()
+        url = await self._convert_ntfy_address(entered)
         # If the test fails, its hints refer to the converted URL, so the form must show that.
-        fields["url"] = await self._convert_ntfy_address(fields.get("url", "").strip())
-        await self._test_and_save(fields["url"])
+        fields["url"] = url
+        is_ntfy_assumed = url not in (entered, f"https://{entered}")
+        await self._test_and_save(url, NTFY_FAILED_TEXT if is_ntfy_assumed else TEST_FAILED_TEXT)
         return "the test message was sent, and the target is saved. Check that it has arrived"
 
     async def _convert_ntfy_address(self, text: str) -> str:
@@ -184,14 +190,14 @@ class SettingsPage:
         # Without the mode, Apprise would send to ntfy.sh if it finds the host name invalid.
         return f"{scheme}://{match['host']}/{match['topic']}?mode=private"
 
-    async def _test_and_save(self, url: str) -> None:
+    async def _test_and_save(self, url: str, failure: str = TEST_FAILED_TEXT) -> None:
         """Send a test message to `url` and save it, or raise `UserError`."""
         await asyncio.to_thread(saved_targets.check_new_url, self._settings, url)
         (result,) = await run_sender(self._settings, "deliver_test_to_new_url", url)
         if result.error:
             # The error can name a recipient. As a hint, it stays out of the audit event, which
             # read-only visitors see.
-            raise UserError("the test message could not be sent", hint=result.error)
+            raise UserError(failure, hint=result.error)
         async with self._write_lock:
             await asyncio.to_thread(saved_targets.add_target, self._settings, url)
         self._context.live_state.publish_targets_change()

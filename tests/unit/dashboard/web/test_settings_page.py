@@ -475,6 +475,11 @@ def test_rejected_url_is_kept_only_in_its_field(admin, form, scheme):
     assert_no_secrets(before, after, later_page, str(admin.dashboard.events))
 
 
+def test_error_says_that_ntfy_was_assumed(admin):
+    error = form_error(admin.submit("service", url=f"http://127.0.0.1:{free_port()}/hook"))
+    assert "taken for an ntfy topic" in error
+
+
 def test_hint_comes_before_the_librarys_error(admin):
     error = form_error(admin.submit("service", url=f"json://127.0.0.1:{free_port()}"))
     assert error.index("Check the host") < error.index("Connection refused")
