@@ -24,7 +24,7 @@ services:
       # Optional: the address at which nodes reach this host. By default, the dashboard uses the address in your browser.
       THIRDVOTE_ADDRESS: ${THIRDVOTE_ADDRESS:-}
       THIRDVOTE_ENROLL_ADDRESS: ${THIRDVOTE_ENROLL_ADDRESS:-}  # the same setting; takes precedence
-      # Set any setting from docs/reference.md in the file .env, for example TZ=Europe/Berlin. Only limits must be added here.
+      # Set any setting from docs/settings.md in the file .env, for example TZ=Europe/Berlin. Only limits must be added here.
       TZ: ${TZ:-}
       THIRDVOTE_CONFIG: ${THIRDVOTE_CONFIG:-}
       THIRDVOTE_HANDOVER: ${THIRDVOTE_HANDOVER:-}

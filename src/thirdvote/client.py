@@ -125,7 +125,7 @@ class Client:
         return self._request(operations.ONE_CLUSTER, name)
 
     def plan(self, name: str) -> dict[str, Any]:
-        """Return the effect of each possible failure on a cluster. See docs/reference.md."""
+        """Return the effect of each possible failure on a cluster. See docs/api.md."""
         return self._request(operations.PLAN, name)
 
     def certificates(self) -> tuple[shapes.Certificate, ...]:

@@ -38,7 +38,7 @@ _FAILURE = Severity.FAILURE
 class FindingKind(Enum):
     """A kind of finding: its public ID, its severity, and optionally the text for its end.
 
-    `make docs` copies the string below each member into docs/reference.md.
+    `make docs` copies the string below each member into docs/findings.md.
     """
 
     # The arbitrator and its host.

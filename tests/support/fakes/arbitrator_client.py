@@ -19,7 +19,7 @@ from thirdvote.errors import UserError
 
 @dataclass
 class FakeArbitratorClient(ArbitratorClient):
-    """An `ArbitratorClient` that responds from memory, as docs/reference.md specifies."""
+    """An `ArbitratorClient` that responds from memory, as docs/api.md specifies."""
 
     _path: Path = Path("nowhere")
     connected: dict[str, Cluster] = field(default_factory=dict)

@@ -429,5 +429,5 @@ def _event_to_row(event: LogEvent, event_id: int, bucket: str, number: int) -> t
 
 
 def _event_to_json(event: LogEvent) -> str:
-    """Serialize an event with the fields that docs/reference.md promises."""
+    """Serialize an event with the fields that docs/log.md promises."""
     return json.dumps({"id": event.id, "time": format_iso_ms(event.at), **event.as_json()})

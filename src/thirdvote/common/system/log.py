@@ -4,7 +4,7 @@
 own thread, so that a stopped terminal or an unread pipe cannot delay a vote. Lines that do not fit
 into its queue are dropped and counted.
 
-docs/reference.md lists all event names.
+docs/log.md lists all event names.
 """
 
 from __future__ import annotations

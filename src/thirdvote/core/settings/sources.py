@@ -63,7 +63,7 @@ KUBERNETES_ENV_VAR_RE = re.compile(
     re.VERBOSE,
 )
 
-SEE_HELP_HINT = "`thirdvote serve --help` and docs/reference.md explain each setting"
+SEE_HELP_HINT = "`thirdvote serve --help` and docs/settings.md explain each setting"
 
 FLAG_ORIGIN = "flag"
 

@@ -4,7 +4,7 @@ A *scene* is a state of the cluster: which nodes are down, how the others are pa
 has the vote and quorum. The first scene is the state in which the plan starts. Every other scene
 follows from an earlier one (`after`) by one failure.
 
-The keys are a stable interface, and are documented in docs/reference.md.
+The keys are a stable interface, and are documented in docs/api.md.
 """
 
 from __future__ import annotations
