@@ -23,7 +23,7 @@ from thirdvote.core.settings.options import (
     OPTIONS,
 )
 from thirdvote.core.voting.failover_bounds import estimate_failover_s
-from thirdvote.explain.findings import FindingKind
+from thirdvote.explain.findings import FindingKind, Severity
 from thirdvote.explain.plan.failures import build_failure_table
 from thirdvote.explain.plan.quorum import uniform_setup
 from thirdvote.types import Algorithm
@@ -53,19 +53,20 @@ def _format_names(names: Iterable[str]) -> str:
 
 
 def format_commands() -> str:
-    """List every command with its options, grouped as in `thirdvote --help`."""
+    """Tabulate every command with its options, grouped as in `thirdvote --help`."""
     root_context = click.Context(thirdvote, info_name="thirdvote")
-    lines: list[str] = []
+    sections = []
     for heading, names in COMMANDS.items():
-        lines += [f"**{heading[0].upper()}{heading[1:]}**", ""]
-        for name in names:
-            lines += _format_command(thirdvote, root_context, name)
-            lines.append("")
-    return "\n".join(lines).rstrip()
+        rows = [row for name in names for row in _list_command_rows(thirdvote, root_context, name)]
+        table = _format_table(["Command", "Purpose", "Options"], rows)
+        sections.append(f"## {heading[0].upper()}{heading[1:]}\n\n{table}")
+    return "\n\n".join(sections)
 
 
-def _format_command(parent: click.Group, parent_context: click.Context, name: str) -> Iterator[str]:
-    """Yield the lines for a command, followed by those of its subcommands."""
+def _list_command_rows(
+    parent: click.Group, parent_context: click.Context, name: str
+) -> Iterator[list[str]]:
+    """Yield the row for a command, followed by those of its subcommands."""
     command = parent.get_command(parent_context, name)
     assert command is not None, "the group lists it"
     context = click.Context(command, info_name=name, parent=parent_context)
@@ -74,19 +75,19 @@ def _format_command(parent: click.Group, parent_context: click.Context, name: st
     if not isinstance(command, click.Group):
         usage += [piece for piece in command.collect_usage_pieces(context) if piece != "[OPTIONS]"]
     first_paragraph = (command.help or "").split("\n\n")[0]
-    yield f"- `{' '.join(usage)}`: {_collapse_whitespace(first_paragraph)}"
-
-    for parameter in command.get_params(context):
-        record = parameter.get_help_record(context)
-        if record is None or not isinstance(parameter, click.Option):
-            continue
-        if COMMON_OPTIONS.isdisjoint(parameter.opts) and not _is_setting(parameter):
-            syntax, help_text = record
-            yield f"  - `{syntax}`: {_collapse_whitespace(help_text)}"
+    options = [parameter.opts[0] for parameter in command.params if _is_own_option(parameter)]
+    yield [f"`{' '.join(usage)}`", first_paragraph, _format_names(options)]
 
     if isinstance(command, click.Group):
         for subcommand_name in command.list_commands(context):
-            yield from _format_command(command, context, subcommand_name)
+            yield from _list_command_rows(command, context, subcommand_name)
+
+
+def _is_own_option(parameter: click.Parameter) -> bool:
+    """Return whether this is a visible option that the manual does not list elsewhere."""
+    if not isinstance(parameter, click.Option) or parameter.hidden:
+        return False
+    return COMMON_OPTIONS.isdisjoint(parameter.opts) and not _is_setting(parameter)
 
 
 def _is_setting(parameter: click.Option) -> bool:
@@ -175,10 +176,13 @@ def read_attribute_docstrings(cls: type) -> dict[str, str]:
 
 
 def format_findings() -> str:
-    """Tabulate the findings of `thirdvote doctor`."""
-    descriptions = read_attribute_docstrings(FindingKind)
-    rows = [[f"`{kind.id}`", kind.level.word, descriptions[kind.name]] for kind in FindingKind]
-    return _format_table(["Finding", "Level", "Meaning"], rows)
+    """List the IDs of the findings of `thirdvote doctor` by level, the worst first."""
+    sections = []
+    for level in sorted(Severity, reverse=True):
+        ids = [kind.id for kind in FindingKind if kind.level is level]
+        items = "\n".join(f"- `{finding_id}`" for finding_id in sorted(ids))
+        sections.append(f"## Level `{level.word}`\n\n{items}")
+    return "\n\n".join(sections)
 
 
 def format_metrics() -> str:

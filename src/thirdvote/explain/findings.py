@@ -38,7 +38,8 @@ _FAILURE = Severity.FAILURE
 class FindingKind(Enum):
     """A kind of finding: its public ID, its severity, and optionally the text for its end.
 
-    `make docs` copies the string below each member into docs/findings.md.
+    The string below each member says when it applies. `make docs` lists the IDs in
+    docs/findings.md.
     """
 
     # The arbitrator and its host.
