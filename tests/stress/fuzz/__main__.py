@@ -1,6 +1,10 @@
 """`python -m tests.stress.fuzz --seconds 600`: any input at length. A failure leaves its input in a
 file, which `--replay` runs again.
 
+The fuzzer checks that two partitions never have the vote at once, that no other cluster is
+affected, that replies have a limited size, that a token yields only one certificate, and that
+unauthenticated peers learn nothing.
+
 Where atheris is installed it steers by what the inputs reach; elsewhere they are drawn at
 random.
 """
