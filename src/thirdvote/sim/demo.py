@@ -79,7 +79,9 @@ def demo(fast: bool, dashboard: bool, listen: str | None, **_: Any) -> None:
         output.line(f"   {explanation}")
         output.flush()
         time.sleep(0 if fast else SCENE_PAUSE_S)
-    output.paragraph("the demo is over. To connect a real cluster, run: thirdvote enroll open")
+    output.paragraph(
+        "the demo is over. To connect a real cluster, see Getting started in the manual"
+    )
     if command := demo_command():
         output.line("to cause failures yourself, and watch them in the dashboard, run:")
         output.command(command)

@@ -69,3 +69,8 @@ def test_unusable_address_names_the_option():
                 Endpoint(listen)
             assert "--listen" in caught.value.with_hint
             assert "arbitrator" not in caught.value.with_hint
+
+
+def test_connect_page_does_not_report_a_fault(fetch, link):
+    fetch(link)
+    assert "enrolment is turned off" in fetch("/enrol")

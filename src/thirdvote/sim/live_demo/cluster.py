@@ -150,7 +150,7 @@ class LiveCluster:
         off = [name for node, name in NAMES.items() if node not in self._world.network.powered]
         tried = {type(fault) for fault in self._world.applied}
         if len(off) == len(NAMES):
-            return "Both nodes are off. Start one, and see whether it may run alone."
+            return "Both nodes are off. Start one. If it has missed changes, it has to wait."
         if off:
             return f"{off[0]} is off. Watch this page for half a minute, then start {off[0]}."
         if self._is_split:

@@ -11,6 +11,7 @@ from starlette.routing import Route
 
 from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Enrolment
+from thirdvote.core.settings import OFF
 from thirdvote.dashboard.context import DashboardContext, get_session
 from thirdvote.dashboard.web.pages import certificate_list, lists, rendering
 from thirdvote.dashboard.web.pages.targets import load_notification_targets
@@ -71,10 +72,11 @@ class EnrolmentPages:
             response = await self._context.enrolment.request({"command": "status"})
             enrolment = from_json(Enrolment, response["status"])
         except UserError:
-            problem = (
-                "clusters cannot be connected now, "
-                "because enrolment is disabled or is not responding. The arbitrator's log says more"
-            )
+            settings = self._context.settings
+            state = "disabled or is not responding. The arbitrator's log says more"
+            if settings.enroll_ssh == settings.enroll_https == OFF:
+                state = "turned off"
+            problem = f"clusters cannot be connected now, because enrolment is {state}"
 
         endpoint = enrolment.ssh or enrolment.https
         windows = () if endpoint is None else endpoint.windows
