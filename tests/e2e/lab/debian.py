@@ -220,9 +220,9 @@ class DebianHost:
 
 
 @contextmanager
-def debian_host(root, folder):
+def debian_host(root, folder, *shared_dirs):
     """Yield a `DebianHost` that has finished booting."""
-    host = DebianHost(root, folder)
+    host = DebianHost(root, folder, *shared_dirs)
     try:
         host.wait_until_booted()
         yield host
