@@ -21,6 +21,7 @@ from pathlib import Path
 from bench import documents
 from bench.handover_table import (
     DEFAULT_NODES,
+    DETECTION,
     FAULTS,
     SERVERS,
     THIRDVOTE_NODES,
@@ -30,9 +31,11 @@ from bench.handover_table import (
     Report,
     Setup,
     Table,
+    all_faults_title,
     format_markdown,
+    power_cuts_title,
 )
-from bench.machine import describe_invocation
+from bench.machine import describe_invocation, split_invocation
 from bench.measurements import HANDOVER_PATH
 from tests.e2e.lab.arbitrator import (
     WITHOUT_HA_GUESTS,
@@ -151,26 +154,46 @@ def measure(token_ms: int, arguments: argparse.Namespace) -> list[tuple[Setup, R
 
 
 def save_tables(tables: dict[str, Table]) -> None:
-    """Merge the tables into the stored results, and update the documentation."""
+    """Merge the tables into the stored results, and update the documentation.
+
+    A run that repeats all stored measurements of a token timeout replaces the earlier runs with
+    that timeout. Any other run replaces only an earlier run of the same command.
+    """
     stored = json.loads(HANDOVER_PATH.read_text(encoding="utf-8"))
+    invocation = describe_invocation("bench.handover")
+    command, _ = split_invocation(invocation)
+    for token_ms in TOKEN_TIMEOUTS_MS:
+        titles = (power_cuts_title(token_ms), all_faults_title(token_ms))
+        measured_cells = _list_cells(tables, titles)
+        if not measured_cells:
+            continue
+        runs = stored["runs"].get(str(token_ms), [])
+        if measured_cells >= _list_cells(stored["tables"], titles):
+            runs = []
+            stored["tables"] |= {title: {} for title in titles}
+        other_runs = [run for run in runs if not run.startswith(command)]
+        stored["runs"][str(token_ms)] = [*other_runs, invocation]
+
     for title, table in tables.items():
         stored_table = stored["tables"].setdefault(title, {})
         for label, row in table.items():
             stored_table.setdefault(label, {}).update(row)
-
-    # This run replaces any earlier run of the same command.
-    invocation = describe_invocation("bench.handover")
-    command = _extract_command(invocation)
-    other_runs = [run for run in stored["runs"] if _extract_command(run) != command]
-    stored["runs"] = [*other_runs, invocation]
 
     text = json.dumps(stored, indent=1, ensure_ascii=False)
     HANDOVER_PATH.write_text(text + "\n", encoding="utf-8")
     documents.main()
 
 
-def _extract_command(invocation: str) -> str:
-    return invocation.partition("`,")[0]
+def _list_cells(tables: dict[str, Table], titles: Iterable[str]) -> set[tuple[str, str, str]]:
+    """Return the title, row and column of each cell that a repeated run is certain to fill."""
+    return {
+        (title, label, column)
+        for title in titles
+        for label, row in tables.get(title, {}).items()
+        for column in row
+        # Whether some faults lead to a new ring depends on their timing.
+        if column != DETECTION
+    }
 
 
 def _log(message: str) -> None:

@@ -57,6 +57,12 @@ def describe_invocation(module: str) -> str:
     return f"{details['command']}, {details['date']}, {details['machine']}, {details['system']}"
 
 
+def split_invocation(invocation: str) -> tuple[str, str]:
+    """Split a line from `describe_invocation` into the command, and the date and machine."""
+    command, _, environment = invocation.partition("`, ")
+    return f"{command}`", environment
+
+
 @contextmanager
 def keep_cpus_awake() -> Iterator[bool]:
     """Keep the CPUs from sleeping, and yield whether that was possible. It requires root.

@@ -5,38 +5,40 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from functools import cache, partial
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
-from bench import idle, restart, soak_report
+from bench import idle, soak_report
 from bench.handover_table import (
     DEFAULT_NODES,
-    DETECTION,
+    MISSING,
+    OVERLAP_COLUMN,
     POWER_CUT_COLUMN,
     RATIOS_TITLE,
     SETUP_LABELS,
     TARGETS,
     THIRDVOTE_NODES,
-    TOKEN_TIMEOUTS_MS,
     TUNED_NODES,
     Table,
     all_faults_title,
     format_markdown,
     power_cuts_title,
 )
-from bench.performance_tables import FORMATTERS, format_sizes, format_table, format_times
-from bench.probe import ECHO
-from bench.results import MEDIAN, QNETD, THIRDVOTE_SAFE, Results
-from bench.targets import TARGET_MET
+from bench.machine import split_invocation
+from bench.performance_tables import (
+    COMPARED_SERVERS,
+    FORMATTERS,
+    format_table,
+    format_target_summary,
+)
+from bench.process import MIB
+from bench.results import Results
+from tests.e2e.lab.settings import QUICK_TOKEN_MS
+from thirdvote.core.portable.quorum_device import DEFAULT_TOKEN_MS
 
 RESULTS_DIRECTORY = Path(__file__).with_name("figures")
 ABUSE_PATH = RESULTS_DIRECTORY / "abuse.json"
-
-ABUSE_HEADER = (
-    "| what | how much | votes | echoes, ms: median / 99 % / longest | processor | memory, MiB: "
-    "before → most → after | lines of log |\n"
-    "|---|---|---|---|---|---|---|"
-)
 APART_PATH = RESULTS_DIRECTORY / "apart.json"
 HANDOVER_PATH = RESULTS_DIRECTORY / "handover.json"
 LOOP_TURNS_PATH = RESULTS_DIRECTORY / "loop_turns.json"
@@ -54,8 +56,8 @@ MAIN_SETUPS = (
     SETUP_LABELS[THIRDVOTE_NODES, "on both"],
 )
 
-# The stored results contain more setups than the tables of all faults show.
-ALL_FAULTS_COLUMNS = (*MAIN_SETUPS, SETUP_LABELS[DEFAULT_NODES, "fast"], DETECTION)
+# The stored results contain more setups than the table of all faults shows.
+ALL_FAULTS_COLUMNS = (*MAIN_SETUPS, SETUP_LABELS[DEFAULT_NODES, "fast"])
 
 # The faults in the summary table, and their row labels.
 SUMMARY_LABELS_BY_FAULT = {
@@ -89,51 +91,68 @@ def _format_performance(name: str) -> str:
     return FORMATTERS[name](_load_performance())
 
 
-def _format_power_cuts(token_ms: int) -> str:
-    return format_markdown(_load_handover_table(power_cuts_title(token_ms)))
+def _format_power_cuts() -> str:
+    default_table = _load_handover_table(power_cuts_title(DEFAULT_TOKEN_MS))
+    quick_table = _load_handover_table(power_cuts_title(QUICK_TOKEN_MS))
+    rows = []
+    for label in dict.fromkeys([*MAIN_SETUPS, *default_table]):
+        cells = [
+            table.get(label, {}).get(column, MISSING)
+            for table in (default_table, quick_table)
+            for column in (POWER_CUT_COLUMN, OVERLAP_COLUMN)
+        ]
+        rows.append([label, *cells])
+    quick = f"`token: {QUICK_TOKEN_MS}`"
+    return format_table(
+        ["", "failover", "overlap", f"failover, {quick}", f"overlap, {quick}"], rows
+    )
 
 
-def _format_all_faults(token_ms: int) -> str:
-    return format_markdown(_load_handover_table(all_faults_title(token_ms)), ALL_FAULTS_COLUMNS)
+def _format_all_faults() -> str:
+    table = _load_handover_table(all_faults_title(QUICK_TOKEN_MS))
+    return format_markdown(table, ALL_FAULTS_COLUMNS)
+
+
+def _format_handover_runs() -> str:
+    """List the runs behind the failover figures, grouping those of one date and machine."""
+    runs = dict.fromkeys(chain.from_iterable(_load_json(HANDOVER_PATH)["runs"].values()))
+    commands_by_environment: dict[str, list[str]] = {}
+    for run in runs:
+        command, environment = split_invocation(run)
+        commands_by_environment.setdefault(environment, []).append(command)
+    lines = []
+    for environment, commands in commands_by_environment.items():
+        label = commands[0] if len(commands) == 1 else f"{len(commands)} runs"
+        lines.append(f"- {label}: {environment}")
+    return "\n".join(lines)
+
+
+def _format_mean_failover(setup_label: str) -> str:
+    """Format the mean failover after a power cut, at Corosync's default token timeout."""
+    power_cuts = _load_handover_table(power_cuts_title(DEFAULT_TOKEN_MS))
+    # Keep only the mean of a cell such as "8.0 (7.0 to 9.0)".
+    return power_cuts[setup_label][POWER_CUT_COLUMN].split()[0]
 
 
 def _format_handover_summary() -> str:
     """Format the most important faults, at Corosync's default token timeout."""
-    token_ms = TOKEN_TIMEOUTS_MS[0]
-    power_cuts = _load_handover_table(power_cuts_title(token_ms))
-    all_faults = _load_handover_table(all_faults_title(token_ms))
-    # Keep only the mean of a cell such as "8.0 (7.0 to 9.0)".
-    means = [power_cuts[setup][POWER_CUT_COLUMN].split()[0] for setup in MAIN_SETUPS]
-    rows = [["a node loses power", *means]]
+    all_faults = _load_handover_table(all_faults_title(DEFAULT_TOKEN_MS))
+    rows = [["a node loses power", *map(_format_mean_failover, MAIN_SETUPS)]]
     for fault, label in SUMMARY_LABELS_BY_FAULT.items():
         rows.append([label, *(all_faults[fault][setup] for setup in MAIN_SETUPS)])
     return format_table(["fault", *MAIN_SETUPS[:-1], "`thirdvote node`"], rows)
 
 
-def _format_token_timeouts() -> str:
-    """Format the mean and range of the failover after a power cut, at each token timeout."""
-    tables = [_load_handover_table(power_cuts_title(token_ms)) for token_ms in TOKEN_TIMEOUTS_MS]
-    rows = []
-    for label in (*MAIN_SETUPS, DETECTION):
-        rows.append([label, *(table[label][POWER_CUT_COLUMN] for table in tables)])
-    columns = [f"`token: {token_ms}`" for token_ms in TOKEN_TIMEOUTS_MS]
-    return format_table(["seconds until the other node has quorum", *columns], rows)
+def _format_failover_cells() -> list[str]:
+    qnetd = _format_mean_failover(SETUP_LABELS[DEFAULT_NODES, "stock"])
+    tuned_qnetd = _format_mean_failover(SETUP_LABELS[TUNED_NODES, "stock"])
+    thirdvote = _format_mean_failover(SETUP_LABELS[TUNED_NODES, "safe"])
+    return [f"{qnetd} s ({tuned_qnetd} s if tuned)", f"{thirdvote} s"]
 
 
-def _format_comparison() -> str:
-    """Format the main performance results of corosync-qnetd and thirdvote."""
-    results = _load_performance()
-    row_definitions = (
-        ("time for an echo, with 1,000 clusters", f"{ECHO}, {MEDIAN}", 1_000, format_times),
-        ("start", f"{restart.START_TIME}, {MEDIAN}", 0, format_times),
-        ("memory, idle, all processes", idle.TOTAL_MEMORY, 0, format_sizes),
-    )
-    rows = []
-    for label, metric, clusters, format_cell in row_definitions:
-        qnetd = format_cell([results.get(QNETD, metric, clusters)])
-        thirdvote = format_cell([results.get(THIRDVOTE_SAFE, metric, clusters)])
-        rows.append([label, qnetd, thirdvote])
-    return format_table(["", "corosync-qnetd", "thirdvote"], rows)
+def _format_memory_cells() -> list[str]:
+    sizes = [_load_performance().get(server, idle.TOTAL_MEMORY) for server in COMPARED_SERVERS]
+    return [MISSING if size is None else f"{size / MIB:.0f} MiB" for size in sizes]
 
 
 def _format_steps() -> str:
@@ -160,14 +179,15 @@ def _format_trimmed_range(sorted_times: list[float]) -> str:
 
 def _format_handover_targets() -> str:
     ratios = _load_handover_table(RATIOS_TITLE)
-    rows = []
+    misses = []
     for setup, max_ratio, baseline in TARGETS:
-        label = SETUP_LABELS[setup.node_type, setup.variant]
-        ratio = ratios[str(setup)][baseline]
-        state = TARGET_MET if float(ratio) <= max_ratio else "missed"
-        rows.append([label, str(setup.token_ms), baseline, f"{max_ratio:g}", ratio, state])
-    header = ["cluster", "`token`", "compared with", "limit", "measured", "result"]
-    return format_table(header, rows)
+        label = f"{SETUP_LABELS[setup.node_type, setup.variant]}, `token: {setup.token_ms}`"
+        ratio = ratios.get(str(setup), {}).get(baseline)
+        if ratio is None:
+            misses.append(f"{label}: not measured.")
+        elif float(ratio) > max_ratio:
+            misses.append(f"{label}: {ratio} times {baseline}, with a limit of {max_ratio:g}.")
+    return format_target_summary("python -m bench.handover", len(TARGETS), misses)
 
 
 def _format_pauses() -> str:
@@ -206,11 +226,6 @@ def _format_soak() -> str:
     return soak_report.format_report(_load_json(SOAK_PATH))
 
 
-def _format_abuse(table: str) -> str:
-    runs = _load_json(ABUSE_PATH)[table].values()
-    return "\n".join([ABUSE_HEADER, *(run["row"] for run in runs)])
-
-
 def _format_abuse_summary() -> str:
     runs = {name: run for table in _load_json(ABUSE_PATH).values() for name, run in table.items()}
     failed = {name: run["failures"] for name, run in runs.items() if run["failures"]}
@@ -230,11 +245,10 @@ def _format_abuse_summary() -> str:
 # Keyed by the name in the `<!-- make docs: NAME -->` marker.
 PARTS: dict[str, Callable[[], str]] = {
     **{name: partial(_format_performance, name) for name in FORMATTERS},
-    **{f"power-cuts-{ms}": partial(_format_power_cuts, ms) for ms in TOKEN_TIMEOUTS_MS},
-    **{f"all-faults-{ms}": partial(_format_all_faults, ms) for ms in TOKEN_TIMEOUTS_MS},
+    "power-cuts": _format_power_cuts,
+    "all-faults": _format_all_faults,
+    "handover-runs": _format_handover_runs,
     "handover-summary": _format_handover_summary,
-    "tokens": _format_token_timeouts,
-    "comparison": _format_comparison,
     "steps": _format_steps,
     "handover-targets": _format_handover_targets,
     "pauses": _format_pauses,
@@ -242,6 +256,10 @@ PARTS: dict[str, Callable[[], str]] = {
     "loop-turns": _format_loop_turns,
     "soak": _format_soak,
     "abuse-summary": _format_abuse_summary,
-    "abuse-network": partial(_format_abuse, "network"),
-    "abuse-machine": partial(_format_abuse, "machine"),
+}
+
+# The measured cells of README.md's comparison, keyed by the link text that starts their row.
+ROWS: dict[str, Callable[[], list[str]]] = {
+    "Average time to quorum": _format_failover_cells,
+    "Idle memory": _format_memory_cells,
 }

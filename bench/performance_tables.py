@@ -1,32 +1,41 @@
-"""Format the results of `python -m bench` as Markdown tables for bench/README.md."""
+"""Format the results of `python -m bench` as Markdown for bench/README.md."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import partial
+from collections.abc import Callable, Iterable, Sequence
 
-from bench import beside, dashboard, group, idle, ledger, memory, restart, scale
+from bench import beside, dashboard, group, idle, ledger, memory, restart
 from bench.probe import ECHO, VOTE_AFTER_PEER_STOP, VOTE_AFTER_RING_CHANGE, VOTE_ON_JOIN
 from bench.process import KIB, MIB
 from bench.results import (
     MEDIAN,
     QNETD,
-    SERVERS,
     STATISTICS,
     THIRDVOTE_SAFE,
     THIRDVOTE_STOCK,
     Results,
 )
-from bench.targets import bytes_per_node, evaluate_targets, ratio
+from bench.targets import TARGET_MET, evaluate_targets
 
 MISSING = "–"
+NOT_MEASURED_TEXT = "Not measured this time."
 
 SERVER_LABELS = {
     QNETD: "corosync-qnetd",
     THIRDVOTE_STOCK: "thirdvote, `stock`",
     THIRDVOTE_SAFE: "thirdvote, `safe`",
 }
-COMPARISON_HEADER = [*SERVER_LABELS.values(), "ratio, `stock`", "ratio, `safe`"]
+
+# The tables show only the default policy. The charts and the targets also cover `stock`.
+COMPARED_SERVERS = (QNETD, THIRDVOTE_SAFE)
+COMPARISON_HEADER = ("corosync-qnetd", "thirdvote")
+
+MEMORY_LABELS = {
+    idle.TOTAL_MEMORY: "idle",
+    idle.TOTAL_MEMORY_WITH_WEB_SERVER: "after the dashboard's first request",
+    idle.TOTAL_MEMORY_WITH_ENROLMENT: "with the enrolment process running as well",
+    idle.IDLE_MEMORY: "the voting process alone, idle",
+}
 
 # From the largest unit to the smallest.
 _TIME_UNITS = (("s", 1.0), ("ms", 1e-3), ("µs", 1e-6))
@@ -72,16 +81,11 @@ def _format_with_unit(values: CellValues, units: Sequence[tuple[str, float]]) ->
     return f"{numbers} {unit_name}"
 
 
-def _format_ratios(values: CellValues, baselines: CellValues) -> str:
-    ratios = [ratio(value, baseline) for value, baseline in zip(values, baselines, strict=True)]
-    return " / ".join(map(format_number, ratios)) if any(ratios) else MISSING
-
-
 def format_table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     """Format a Markdown table, omitting the rows in which all values are missing."""
     lines = [_format_row(row) for row in rows if set(row[1:]) != {MISSING}]
     if not lines:
-        return "Not measured this time."
+        return NOT_MEASURED_TEXT
     alignments = ["---", *("---:" for _ in header[1:])]
     separator = "|" + "|".join(alignments) + "|"
     return "\n".join([_format_row(header), separator, *lines])
@@ -91,90 +95,59 @@ def _format_row(cells: Sequence[str]) -> str:
     return "|" + "|".join(f" {cell} " if cell else " " for cell in cells) + "|"
 
 
-def _comparison_row(
-    label: str,
-    values_by_server: Mapping[str, CellValues],
-    format_cell: Callable[[CellValues], str] = format_times,
-) -> list[str]:
-    """Return a label and the cells for `COMPARISON_HEADER`."""
-    cells = [format_cell(values_by_server[server]) for server in SERVERS]
-    ratios = [
-        _format_ratios(values_by_server[server], values_by_server[QNETD])
-        for server in (THIRDVOTE_STOCK, THIRDVOTE_SAFE)
-    ]
-    return [label, *cells, *ratios]
-
-
 def _get_statistics(results: Results, server: str, metric: str, clusters: int) -> CellValues:
     return [results.get(server, f"{metric}, {statistic}", clusters) for statistic in STATISTICS]
 
 
-def _statistics_by_server(
-    results: Results, metric: str, clusters: int = 0
-) -> dict[str, CellValues]:
-    return {server: _get_statistics(results, server, metric, clusters) for server in SERVERS}
+def _time_cells(results: Results, metric: str, clusters: int = 0) -> list[str]:
+    return [format_times([results.get(server, metric, clusters)]) for server in COMPARED_SERVERS]
 
 
-def _value_by_server(results: Results, metric: str, clusters: int = 0) -> dict[str, CellValues]:
-    return {server: [results.get(server, metric, clusters)] for server in SERVERS}
+def _size_cells(results: Results, metric: str, clusters: int = 0) -> list[str]:
+    return [format_sizes([results.get(server, metric, clusters)]) for server in COMPARED_SERVERS]
 
 
-def _latency_table(results: Results, metric: str) -> str:
-    rows = [
-        _comparison_row(f"{clusters:,}", _statistics_by_server(results, metric, clusters))
-        for clusters in results.cluster_counts(f"{metric}, {MEDIAN}")
+def _statistics_cells(results: Results, metric: str, clusters: int) -> list[str]:
+    return [
+        format_times(_get_statistics(results, server, metric, clusters))
+        for server in COMPARED_SERVERS
     ]
-    return format_table(["clusters", *COMPARISON_HEADER], rows)
 
 
-def _cpu_time_table(results: Results) -> str:
+def _memory_table(results: Results) -> str:
+    rows = [[label, *_size_cells(results, metric)] for metric, label in MEMORY_LABELS.items()]
+    for metric in (memory.WITHOUT_TLS, memory.WITH_TLS, memory.WITH_CERTIFICATE):
+        for clusters in results.cluster_counts(metric):
+            rows.append([metric, *_size_cells(results, metric, clusters)])
+    return format_table(["", *COMPARISON_HEADER], rows)
+
+
+def _one_cluster_table(results: Results) -> str:
     rows = [
-        _comparison_row(f"{clusters:,}", _value_by_server(results, scale.ECHO_CPU_TIME, clusters))
-        for clusters in results.cluster_counts(scale.ECHO_CPU_TIME)
+        [metric, *_time_cells(results, f"{metric}, {MEDIAN}", clusters=1)]
+        for metric in (ECHO, VOTE_ON_JOIN, VOTE_AFTER_PEER_STOP)
+    ]
+    start_cells = _time_cells(results, f"{restart.START_TIME}, {MEDIAN}")
+    rows.append(["first response after the process starts", *start_cells])
+    rows.append([idle.FIRST_SSH_RESPONSE, *_time_cells(results, idle.FIRST_SSH_RESPONSE)])
+    return format_table(["", *COMPARISON_HEADER], rows)
+
+
+def _latency_table(results: Results) -> str:
+    rows = [
+        [f"{clusters:,}", *_statistics_cells(results, VOTE_AFTER_RING_CHANGE, clusters)]
+        for clusters in results.cluster_counts(f"{VOTE_AFTER_RING_CHANGE}, {MEDIAN}")
     ]
     return format_table(["clusters", *COMPARISON_HEADER], rows)
 
 
 def _restart_table(results: Results) -> str:
     metrics = (restart.DEGRADED_RECOVERY, restart.HEALTHY_RECOVERY, restart.ECHO_DURING_RECOVERY)
-    rows = []
-    for clusters in results.cluster_counts(restart.TOTAL_RECOVERY):
-        totals = _value_by_server(results, restart.TOTAL_RECOVERY, clusters)
-        rows.append(_comparison_row(f"{restart.TOTAL_RECOVERY}, {clusters:,} clusters", totals))
-        for metric in metrics:
-            rows.append(_comparison_row(metric, _statistics_by_server(results, metric, clusters)))
-    return format_table(["", *COMPARISON_HEADER], rows)
-
-
-def _start_table(results: Results) -> str:
-    start_times = _statistics_by_server(results, restart.START_TIME)
-    ssh_response_times = _value_by_server(results, idle.FIRST_SSH_RESPONSE)
     rows = [
-        _comparison_row(restart.START_TIME, start_times),
-        _comparison_row(idle.FIRST_SSH_RESPONSE, ssh_response_times),
+        [f"{metric}, {clusters:,} clusters", *_statistics_cells(results, metric, clusters)]
+        for clusters in results.cluster_counts(restart.TOTAL_RECOVERY)
+        for metric in metrics
     ]
-    return format_table(["", *COMPARISON_HEADER], rows)
-
-
-def _memory_table(results: Results) -> str:
-    rows = []
-    for metric in (
-        idle.IDLE_MEMORY,
-        idle.IDLE_PROPORTIONAL_MEMORY,
-        idle.TOTAL_MEMORY,
-        idle.TOTAL_MEMORY_WITH_WEB_SERVER,
-        idle.TOTAL_MEMORY_WITH_ENROLMENT,
-    ):
-        rows.append(_comparison_row(metric, _value_by_server(results, metric), format_sizes))
-    # The smallest load is the baseline of `bytes_per_node`.
-    for clusters in results.cluster_counts(scale.MEMORY)[1:]:
-        label = f"memory per additional node, {clusters:,} clusters"
-        per_node = {server: [bytes_per_node(results, server, clusters)] for server in SERVERS}
-        rows.append(_comparison_row(label, per_node, format_sizes))
-    for metric in (memory.WITHOUT_TLS, memory.WITH_TLS, memory.WITH_CERTIFICATE):
-        for clusters in results.cluster_counts(metric):
-            sizes = _value_by_server(results, metric, clusters)
-            rows.append(_comparison_row(metric, sizes, format_sizes))
     return format_table(["", *COMPARISON_HEADER], rows)
 
 
@@ -186,25 +159,34 @@ def _ledger_table(results: Results) -> str:
     return format_table(["", "thirdvote"], rows)
 
 
-def _beside_table(results: Results) -> str:
-    rows = []
-    for scenario in beside.SCENARIOS:
-        for clusters in results.cluster_counts(f"{ECHO}, {MEDIAN}"):
-            echoes = _get_statistics(results, scenario.name, ECHO, clusters)
-            decisions = _get_statistics(results, scenario.name, VOTE_AFTER_PEER_STOP, clusters)
-            if any(echoes) or any(decisions):
-                rows.append([scenario.name, format_times(echoes), format_times(decisions)])
-    return format_table(["", "echo", "vote after the other node has stopped"], rows)
+def _beside_summary(results: Results) -> str:
+    metric = f"{VOTE_AFTER_PEER_STOP}, {MEDIAN}"
+    medians = [
+        median
+        for scenario in beside.SCENARIOS
+        for clusters in results.cluster_counts(metric)
+        if (median := results.get(scenario.name, metric, clusters)) is not None
+    ]
+    if not medians:
+        return NOT_MEASURED_TEXT
+    return (
+        f"In {len(medians)} scenarios, including a blocked log and an overloaded dashboard, the "
+        f"median vote took between {format_times([min(medians)])} and "
+        f"{format_times([max(medians)])} with `stock`."
+    )
 
 
-def _dashboard_table(results: Results) -> str:
-    servers = (dashboard.WITHOUT_DASHBOARD, dashboard.WITH_DASHBOARD)
-    rows = []
-    for phase in (dashboard.JOIN_PHASE, dashboard.IDLE_PHASE, dashboard.DISCONNECT_PHASE):
-        for clusters in results.cluster_counts(phase):
-            cells = [format_times([results.get(server, phase, clusters)]) for server in servers]
-            rows.append([f"{clusters:,} clusters: {phase}", *cells])
-    return format_table(["the arbitrator's CPU time", *servers], rows)
+def _dashboard_summary(results: Results) -> str:
+    cluster_counts = results.cluster_counts(dashboard.IDLE_PHASE)
+    if not cluster_counts:
+        return NOT_MEASURED_TEXT
+    clusters = max(cluster_counts)
+    alone_s = results.get(dashboard.WITHOUT_DASHBOARD, dashboard.IDLE_PHASE, clusters)
+    watched_s = results.get(dashboard.WITH_DASHBOARD, dashboard.IDLE_PHASE, clusters)
+    return (
+        f"For {clusters:,} idle clusters, the voting process used {format_times([watched_s])} of "
+        f"CPU time per minute with a dashboard, and {format_times([alone_s])} without one."
+    )
 
 
 def _group_table(results: Results) -> str:
@@ -222,13 +204,26 @@ def _group_table(results: Results) -> str:
     return format_table(["", *group.DEPLOYMENT_NAMES], rows)
 
 
-def _targets_table(results: Results) -> str:
-    rows = []
-    for target in evaluate_targets(results):
-        server = SERVER_LABELS[target.server]
-        value = format_number(target.value)
-        rows.append([target.description, server, f"{target.limit:g}", value, target.state])
-    return format_table(["target", "server", "limit", "measured", "result"], rows)
+def format_target_summary(command: str, target_count: int, misses: Sequence[str]) -> str:
+    """Format how many targets a benchmark meets, with a list item for each miss."""
+    if not misses:
+        return f"`{command}` meets all {target_count} of its targets."
+    met_count = target_count - len(misses)
+    summary = f"`{command}` meets {met_count} of its {target_count} targets, and misses these:"
+    return "\n".join([summary, "", *(f"- {miss}" for miss in misses)])
+
+
+def _targets_summary(results: Results) -> str:
+    targets = evaluate_targets(results)
+    misses = []
+    for target in targets:
+        label = f"{target.description} ({SERVER_LABELS[target.server]})"
+        if target.value is None:
+            misses.append(f"{label}: not measured.")
+        elif target.state != TARGET_MET:
+            value = format_number(target.value)
+            misses.append(f"{label}: {value}, with a limit of {target.limit:g}. {target.cause}")
+    return format_target_summary("make bench", len(targets), misses)
 
 
 def _environment_list(results: Results) -> str:
@@ -240,17 +235,13 @@ def _environment_list(results: Results) -> str:
 # Keyed by the name in the `<!-- make docs: NAME -->` marker.
 FORMATTERS: dict[str, Callable[[Results], str]] = {
     "about": _environment_list,
-    "targets": _targets_table,
-    "echo": partial(_latency_table, metric=ECHO),
-    "decision": partial(_latency_table, metric=VOTE_AFTER_PEER_STOP),
-    "again": partial(_latency_table, metric=VOTE_AFTER_RING_CHANGE),
-    "join": partial(_latency_table, metric=VOTE_ON_JOIN),
-    "processor": _cpu_time_table,
+    "targets": _targets_summary,
+    "one-cluster": _one_cluster_table,
+    "latency": _latency_table,
     "restart": _restart_table,
-    "start": _start_table,
     "memory": _memory_table,
     "ledger": _ledger_table,
-    "beside": _beside_table,
-    "dashboard": _dashboard_table,
+    "beside": _beside_summary,
+    "dashboard": _dashboard_summary,
     "group": _group_table,
 }

@@ -25,8 +25,6 @@ HOURS = "hours"
 TOTAL_CONNECTIONS = "lives"
 LEDGER_RECORDS = "ledger records"
 
-EXCUSED_DELAYS_LABEL = "delays while others had the processors"
-
 KIB_PER_MIB = 1_024
 
 # Faster growth counts as a leak. In one simulated hour, each cluster has about 17 faults, which is
@@ -136,12 +134,12 @@ def analyze(data: SoakData) -> tuple[str, list[str]]:
 
 def format_report(data: SoakData) -> str:
     """Format the soak test's section of bench/README.md."""
-    table, failures = analyze(data)
+    _, failures = analyze(data)
     if failures:
         verdict = "\n".join(["It fails:", "", *(f"- {message}" for message in failures)])
     else:
         verdict = "Nothing grew beyond its limit."
-    return "\n\n".join([_format_command(data), table, verdict, _format_event_counts(data)])
+    return "\n\n".join([_format_run(data), verdict])
 
 
 def _format_amount(value: float, unit: str) -> str:
@@ -154,21 +152,15 @@ def _format_growth(growth: Growth, unit: str, factor: int = 1) -> str:
     return f"{slope} ± {error} {unit}".rstrip()
 
 
-def _format_command(data: SoakData) -> str:
-    """Format the command that repeats the run, and the simulated duration."""
+def _format_run(data: SoakData) -> str:
+    """Format the command that repeats the run, its length and its excused delays."""
     parameters = data["about"]
     options = " ".join(f"--{name} {parameters[name]:g}" for name in ("clusters", "speed", "hours"))
     return (
-        f"`python -m bench.soak {options} --seed {parameters['seed']}`, "
-        f"{data['series'][HOURS][-1]:.1f} hours by the clocks:"
+        f"`python -m bench.soak {options} --seed {parameters['seed']}` simulated "
+        f"{data['series'][HOURS][-1]:.0f} hours. It counted {data['excused']:,} late votes or lost "
+        "connections while the CPUs were overloaded."
     )
-
-
-def _format_event_counts(data: SoakData) -> str:
-    counts = {**data["counts"], EXCUSED_DELAYS_LABEL: data["excused"]}
-    events = sorted(counts, key=lambda event: counts[event], reverse=True)
-    rows = [[event, f"{counts[event]:,}"] for event in events]
-    return format_table(["what has happened", "times"], rows)
 
 
 def draw_chart(series: Mapping[str, Sequence[float]]) -> None:
@@ -195,5 +187,5 @@ def _plot_sizes(
 ) -> None:
     for name, label in labels.items():
         axes.plot(series[HOURS], [size_kib / KIB_PER_MIB for size_kib in series[name]], label=label)
-    axes.set(title=title, xlabel="hours by the clocks", ylim=(0, None))
+    axes.set(title=title, xlabel="simulated hours", ylim=(0, None))
     axes.legend()

@@ -14,7 +14,6 @@ from functools import partial
 from pathlib import Path
 
 from bench import documents
-from bench.measurements import ABUSE_HEADER
 from tests.stress.abuse import (
     in_tls,
     insiders,
@@ -25,7 +24,7 @@ from tests.stress.abuse import (
     report,
     unauthenticated,
 )
-from tests.stress.abuse.harness import running_harness
+from tests.stress.abuse.harness import ABUSE_HEADER, running_harness
 from tests.stress.abuse.machine import Fault, Setup, with_fault_injection
 
 # Longer than a node waits for an echo (8 s), and than the arbitrator waits for INIT (10 s) or for a
@@ -79,7 +78,7 @@ def main():
     parser.add_argument(
         "--seconds", type=float, default=SECONDS, help="for each of them (default: %(default)s)"
     )
-    parser.add_argument("--write", action="store_true", help="update the rows in bench/README.md")
+    parser.add_argument("--write", action="store_true", help="save the results in bench/figures")
     parser.add_argument("names", nargs="*", help="run only faults whose name contains one of these")
     arguments = parser.parse_args()
     if arguments.write and arguments.seconds < SECONDS:

@@ -60,6 +60,12 @@ OWN_CLUSTER = "insider"
 # In tests, attackers run at low priority, so that they do not disturb the tests next to them.
 NICE = 10
 
+ABUSE_HEADER = (
+    "| what | how much | votes | echoes, ms: median / 99 % / longest | processor | memory, MiB: "
+    "before → most → after | lines of log |\n"
+    "|---|---|---|---|---|---|---|"
+)
+
 
 @dataclass(frozen=True, slots=True)
 class Target:

@@ -1,5 +1,6 @@
-"""Tests for the summary and the tables that go into bench/README.md."""
+"""Tests for the stored results, and their summary in bench/README.md."""
 
+import json
 import re
 from dataclasses import replace
 
@@ -30,6 +31,11 @@ HARMLESS = TrialResult(
 )
 
 
+def read_rows(table):
+    runs = json.loads(report.ABUSE_PATH.read_text(encoding="utf-8"))[table]
+    return [run["row"] for run in runs.values()]
+
+
 def test_rerun_replaces_only_its_own_result(tmp_path, monkeypatch):
     path = tmp_path / "abuse.json"
     path.write_text('{"network": {}}')
@@ -41,7 +47,7 @@ def test_rerun_replaces_only_its_own_result(tmp_path, monkeypatch):
     for result in (HARMLESS, other, rerun):
         report.save("network", result)
 
-    assert measurements.PARTS["abuse-network"]().splitlines()[2:] == [rerun.row(), other.row()]
+    assert read_rows("network") == [rerun.row(), other.row()]
     assert measurements.PARTS["abuse-summary"]().splitlines()[:4] == [
         "- 1 of 2 runs passed.",
         "- Failed: a breeze (node 1 lost the arbitrator).",
@@ -52,7 +58,7 @@ def test_rerun_replaces_only_its_own_result(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("table", TABLES)
 def test_each_fault_is_published_with_at_least_30_s(table):
-    text = measurements.PARTS[f"abuse-{table}"]()
+    text = "\n".join(read_rows(table))
     seconds = dict(re.findall(r"^\| (.+?) \|.*, (\d+) s \|", text, re.MULTILINE))
     assert seconds.keys() == TABLES[table].keys()
     assert min(map(int, seconds.values())) >= 30

@@ -209,17 +209,34 @@ def test_fault_filter_selects_only_power_cuts(token_ms):
     assert {plan.settings.token_ms for _, plan in plans} == {token_ms}
 
 
-def test_saving_keeps_results_that_were_not_remeasured(tmp_path, monkeypatch):
+def save_over_earlier_runs(tmp_path, monkeypatch, row):
+    """Save one row for the default token timeout, and return the stored row and all runs."""
     path = tmp_path / "handover.json"
-    earlier = {"runs": ["an earlier one"], "tables": {"a": {"row": {"one": "1", "two": "2"}}}}
+    title = all_faults_title(DEFAULT_TOKEN_MS)
+    earlier = {
+        "runs": {"3000": ["earlier"], "1000": ["other token"]},
+        "tables": {title: {"split": {"one": "1", "two": "2", DETECTION: "6"}}},
+    }
     path.write_text(json.dumps(earlier))
     monkeypatch.setattr(handover, "HANDOVER_PATH", path)
+    monkeypatch.setattr(handover, "describe_invocation", lambda module: "`new`, today")
     monkeypatch.setattr(handover.documents, "main", lambda: None)
 
-    handover.save_tables({"a": {"row": {"two": "3"}}, "b": {"row": {"one": "4"}}})
+    handover.save_tables({title: {"split": row}})
 
     stored = json.loads(path.read_text())
-    assert stored["tables"] == {"a": {"row": {"one": "1", "two": "3"}}, "b": {"row": {"one": "4"}}}
-    earlier_run, new_run = stored["runs"]
-    assert earlier_run == "an earlier one"
-    assert new_run.startswith("`python ")
+    return stored["tables"][title]["split"], stored["runs"]
+
+
+def test_saving_keeps_results_that_were_not_remeasured(tmp_path, monkeypatch):
+    row, runs = save_over_earlier_runs(tmp_path, monkeypatch, {"two": "3", "three": "4"})
+
+    assert row == {"one": "1", "two": "3", "three": "4", DETECTION: "6"}
+    assert runs == {"3000": ["earlier", "`new`, today"], "1000": ["other token"]}
+
+
+def test_complete_run_replaces_earlier_runs_of_its_token(tmp_path, monkeypatch):
+    row, runs = save_over_earlier_runs(tmp_path, monkeypatch, {"one": "3", "two": "4"})
+
+    assert row == {"one": "3", "two": "4"}
+    assert runs == {"3000": ["`new`, today"], "1000": ["other token"]}

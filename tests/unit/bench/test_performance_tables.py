@@ -2,13 +2,15 @@
 
 import pytest
 
-from bench import group
+from bench import group, idle
 from bench.charts import draw_charts
 from bench.performance_tables import FORMATTERS
-from bench.probe import ECHO
+from bench.probe import ECHO, VOTE_AFTER_RING_CHANGE
+from bench.process import MIB
 from bench.restart import HEALTHY_RECOVERY
 from bench.results import QNETD, THIRDVOTE_SAFE, THIRDVOTE_STOCK, Results
 from bench.scale import MEMORY
+from bench.targets import IDLE_MEMORY_CAUSE_TEXT
 from tests.style.tree import ROOT
 
 pytestmark = pytest.mark.slow
@@ -17,24 +19,36 @@ pytestmark = pytest.mark.slow
 def make_results():
     failure = "corosync-qnetd, 5,000 clusters: not done within 120 s"
     results = Results(environment={"date": "2026-12-17"}, failures=[failure])
-    results.add_times(QNETD, ECHO, [0.002, 0.004], clusters=1_000)
-    results.add_times(THIRDVOTE_STOCK, ECHO, [0.0002, 0.0003], clusters=1_000)
-    results.add_times(THIRDVOTE_SAFE, ECHO, [0.00015], clusters=5_000)
+    results.add_times(QNETD, VOTE_AFTER_RING_CHANGE, [0.002, 0.004], clusters=1_000)
+    results.add_times(THIRDVOTE_STOCK, VOTE_AFTER_RING_CHANGE, [0.0002, 0.0003], clusters=1_000)
+    results.add_times(THIRDVOTE_SAFE, VOTE_AFTER_RING_CHANGE, [0.00015], clusters=5_000)
+    results.add_times(THIRDVOTE_SAFE, ECHO, [0.0001], clusters=5_000)
     results.add(THIRDVOTE_SAFE, MEMORY, 1e8, clusters=1_000)
     results.add_curve(THIRDVOTE_SAFE, HEALTHY_RECOVERY, [1.0, 2.0, 3.0])
     return results
 
 
-def test_row_lists_each_server_and_its_ratio_to_qnetd():
+def test_row_compares_qnetd_with_the_default_policy():
     """A cell has the median, the 99th percentile and the maximum."""
-    rows = FORMATTERS["echo"](make_results()).splitlines()
+    rows = FORMATTERS["latency"](make_results()).splitlines()
 
-    row = "| 1,000 | 3.00 / 4.00 / 4.00 ms | 250 / 300 / 300 µs | – | 0.083 / 0.075 / 0.075 | – |"
-    assert row in rows
-    assert "| 5,000 | – | – | 150 / 150 / 150 µs | – | – |" in rows
+    assert "| 1,000 | 3.00 / 4.00 / 4.00 ms | – |" in rows
+    assert "| 5,000 | – | 150 / 150 / 150 µs |" in rows
 
 
-@pytest.mark.parametrize("table", ["start", "ledger"])
+def test_summary_lists_only_missed_targets_with_their_cause():
+    results = Results()
+    results.add(THIRDVOTE_SAFE, idle.IDLE_MEMORY, 40 * MIB)
+    results.add(THIRDVOTE_SAFE, idle.TOTAL_MEMORY, 45 * MIB)
+
+    summary = FORMATTERS["targets"](results)
+
+    assert "meets 1 of its" in summary
+    assert f"40.0, with a limit of 32. {IDLE_MEMORY_CAUSE_TEXT}" in summary
+    assert idle.TOTAL_MEMORY not in summary
+
+
+@pytest.mark.parametrize("table", ["one-cluster", "ledger", "beside", "dashboard"])
 def test_table_without_values_becomes_a_note(table):
     assert FORMATTERS[table](make_results()) == "Not measured this time."
 
