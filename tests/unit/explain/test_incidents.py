@@ -161,6 +161,27 @@ def test_deliberate_removal_is_not_an_incident(removed_at):
     assert build_incidents(events, 600.0) == ()
 
 
+@pytest.mark.parametrize("removed_at", [125.0, 133.0, 145.0])
+def test_removal_keeps_a_recent_failover(removed_at):
+    failover = [
+        *(ring(0.0, node, members=BOTH) for node in BOTH),
+        ring(100.0, 1, members=(1,), ring_id="1.9"),
+        left(105.0, node=2, silent_s=8.0),
+        quorum(106.0, 1, True),
+        joined(115.0, 2),
+        *(ring(115.0, node, members=BOTH, ring_id="1.12") for node in BOTH),
+    ]
+    removal = [
+        *(left(removed_at - 3, node, DisconnectKind.STOPPED) for node in BOTH),
+        build_log_event(removed_at, EventKind.REMOVED),
+    ]
+
+    (expected,) = build_incidents(failover, 600.0)
+    (incident,) = build_incidents(failover + removal, 600.0)
+
+    assert format_timeline(incident) == format_timeline(expected)
+
+
 def test_version_0_1_events_are_parsed_from_text():
     texts = [
         (0, "changed", 1, "reports nodes 1, 2 in ring 1.5"),

@@ -172,7 +172,9 @@ def _cut_into_stretches(
     for event in events:
         if event.event == EventKind.REMOVED:
             # The daemons are stopped around this time to remove the device. No node is lost.
-            yield [old for old in stretch if old.at < event.at - SETTLE_TIME_S], event.at
+            recent = {old.node: old for old in stretch if old.at >= event.at - SETTLE_TIME_S}
+            stops = [last for last in recent.values() if last.event == EventKind.LEFT]
+            yield [old for old in stretch if old not in stops], event.at
             stretch.clear()
             is_removed = True
         elif event.event in _NODE_EVENTS and event.node is not None:
