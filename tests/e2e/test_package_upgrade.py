@@ -140,11 +140,15 @@ def test_start_is_repeated_until_the_daemon_can_run(lab, node):
 
     earlier_count = count_failed_starts()
     options = f"/etc/default/{DAEMON}"
+    # With a slow stop, the hook's next attempt overlaps with systemd's own restart.
+    slow_stop = f"/etc/systemd/system/{DAEMON}.service.d/slow-stop.conf"
+    node.run("tee", slow_stop, text="[Service]\nExecStopPost=sleep 4\n")
+    node.run("systemctl", "daemon-reload")
     try:
         upgrade(node, after_stop=f"echo COROSYNC_QDEVICE_OPTIONS=-X > {options}")
         wait_until(lambda: count_failed_starts() >= earlier_count + 2, "the hook has tried twice")
     finally:
-        node.run("rm", "-f", options)
+        node.shell(f"rm -f {options} {slow_stop}; systemctl daemon-reload")
 
     assert_votes_with_installed_version(lab, node)
 
