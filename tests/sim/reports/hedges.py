@@ -28,8 +28,10 @@ from tests.sim.reports.periods import (
 from tests.sim.reports.stories import NODES
 from thirdvote.dashboard.web.pages.timeline import LaneState
 
+# No event shows whether a node has changed its configuration.
 HEDGE_RE = re.compile(
-    "unknown|may have(?! restarted)|possibly|up to|or later|, or .*daemon", re.IGNORECASE
+    "unknown|may have(?! restarted| a newer configuration)|possibly|up to|or later|, or .*daemon",
+    re.IGNORECASE,
 )
 
 # A change is reported and stored within this time.
