@@ -22,8 +22,8 @@ from thirdvote.explain.cluster_state import (
     find_cause_in_cluster,
     find_stopping_nodes,
 )
-from thirdvote.explain.node_lists import format_nodes
 from thirdvote.explain.plan import plans
+from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.plan.quorum import QuorumSetup
 from thirdvote.explain.steps import StepAction, Steps
 from thirdvote.types import Algorithm, NodeId
@@ -183,9 +183,9 @@ def _advise_on_proxmox_split(cluster: Cluster, problems: Sequence[ClusterProblem
         return ()
     cut_off = others.union(_find_lost_nodes(problems))
     return node_advice.advise_on_proxmox_split(
-        quorate=format_nodes(cluster, voting),
-        cut_off=format_nodes(cluster, cut_off),
-        survivor=format_nodes(cluster, [min(voting)]),
+        quorate=format_nodes_of(cluster, voting),
+        cut_off=format_nodes_of(cluster, cut_off),
+        survivor=format_nodes_of(cluster, [min(voting)]),
         is_plural=len(cut_off) > 1,
     )
 
@@ -199,7 +199,7 @@ def _advise_on_proxmox_failover(cluster: Cluster, problems: Sequence[ClusterProb
         return ()
     return node_advice.advise_on_failover(
         cause=causes[failed[0]] if len(failed) == 1 else OutageCause.LOST,
-        failed=format_nodes(cluster, failed),
+        failed=format_nodes_of(cluster, failed),
         survivor=pmxcfs_divergence.format_surviving_node(cluster, lost),
         is_plural=len(failed) > 1,
     )
@@ -252,4 +252,4 @@ def _find_lost_nodes(problems: Sequence[ClusterProblem]) -> list[NodeId]:
 
 def _format_lost_holders(cluster: Cluster) -> str:
     lost = [holder.node for holder in cluster.holders if not holder.connected]
-    return format_nodes(cluster, lost)
+    return format_nodes_of(cluster, lost)

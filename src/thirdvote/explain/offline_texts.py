@@ -21,7 +21,7 @@ from thirdvote.explain.cluster_state import (
     may_be_running,
     was_running,
 )
-from thirdvote.explain.node_lists import format_nodes
+from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.steps import Steps
 
 NO_NODES_TEXT = "no node is connected. The nodes may be down, or it may be only the network"
@@ -132,7 +132,7 @@ def _describe_lost_address(cluster: Absent) -> Description:
 def _describe_running_cluster(cluster: Absent) -> Description:
     running = [node.node for node in cluster.unconnected if was_running(node)]
     return Description(
-        f"no node is connected, but {format_nodes(cluster, running)} {was_or_were(running)} "
+        f"no node is connected, but {format_nodes_of(cluster, running)} {was_or_were(running)} "
         "running when the last connection ended. So the cluster may be running without the "
         "arbitrator's vote",
         _advise_on_connection(cluster),
@@ -144,16 +144,16 @@ def _describe_stopped_cluster(cluster: Absent) -> Description:
     if not cluster.needed_vote:
         # No node was seen to leave, so perhaps only the daemons have stopped, as in an upgrade.
         return Description(STOPPED_TEXT, (RESTART_DAEMONS_STEP, start))
-    last = format_nodes(cluster, cluster.last)
+    last = format_nodes_of(cluster, cluster.last)
     order = f"first start {last}, which {was_or_were(cluster.last)} shut down last"
     start = replace(start, caution=order)
     return Description(STOPPED_TEXT, (start, RESTART_DAEMONS_STEP))
 
 
 def _describe_inquorate_cluster(cluster: Absent) -> Description:
-    last = format_nodes(cluster, cluster.last)
+    last = format_nodes_of(cluster, cluster.last)
     other_nodes = set(cluster.nodes) - set(cluster.last)
-    others = format_nodes(cluster, other_nodes, "or") if other_nodes else "another node"
+    others = format_nodes_of(cluster, other_nodes, "or") if other_nodes else "another node"
     start_order = Step(title=f"start {last}"), node_advice.fallback_step(last, others)
     return Description(
         f"{last} {is_or_are(cluster.last)} not connected, so the cluster has no quorum, unless "
@@ -177,7 +177,7 @@ def _advise_on_running_node(cluster: Absent) -> Steps:
     for node in cluster.unconnected:
         if may_be_running(node):
             cause = find_cause(node, is_reachable=True)
-            return node_advice.advise_on_running_node(cause, format_nodes(cluster, [node.node]))
+            return node_advice.advise_on_running_node(cause, format_nodes_of(cluster, [node.node]))
     return ()
 
 
@@ -186,7 +186,7 @@ def _advise_on_last_node(cluster: Absent) -> Steps:
     for node in cluster.unconnected:
         if node.node in cluster.last and node.ending != DisconnectKind.STOPPED:
             cause = find_cause(node, is_reachable=False)
-            node_name = format_nodes(cluster, [node.node])
+            node_name = format_nodes_of(cluster, [node.node])
             return node_advice.advise_on_unreachable_node(cause, node_name)
     return ()
 

@@ -37,7 +37,7 @@ from thirdvote.core.portable.quoting import format_command
 from thirdvote.explain import manual
 from thirdvote.explain.cluster_state import find_shut_down_nodes
 from thirdvote.explain.node_advice import REPAIR_NETWORK_STEP, fallback_step
-from thirdvote.explain.node_lists import format_nodes
+from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.steps import StepAction, Steps, capitalize
 
 TAKE_OVER_COMMAND = "thirdvote-take-over"
@@ -150,12 +150,12 @@ def _warn_about_starting(cluster: Cluster | Absent) -> str:
     verb = "start"
     if isinstance(cluster, Cluster):
         if must_shut_down_first(cluster):
-            waiting = format_nodes(cluster, _find_waiting_nodes(cluster))
-            lost = format_nodes(cluster, _find_awaited_lost_nodes(cluster))
+            waiting = format_nodes_of(cluster, _find_waiting_nodes(cluster))
+            lost = format_nodes_of(cluster, _find_awaited_lost_nodes(cluster))
             return f"shut down {waiting} before you start {lost}"
         if _is_any_connected(cluster, unsafe_nodes):
             verb = "reconnect"
-    return f"do not {verb} {format_nodes(cluster, unsafe_nodes)} yet" if unsafe_nodes else ""
+    return f"do not {verb} {format_nodes_of(cluster, unsafe_nodes)} yet" if unsafe_nodes else ""
 
 
 def advise_next_step(cluster: Cluster, *, is_split: bool) -> Steps:
@@ -170,7 +170,7 @@ def advise_next_step(cluster: Cluster, *, is_split: bool) -> Steps:
         return *_advise_starting(cluster, lost), *_advise_taking_over(cluster, lost)
     if confirmed := _find_confirmed_nodes(cluster):
         leave_off = Step(
-            title=f"leave {format_nodes(cluster, confirmed)} off",
+            title=f"leave {format_nodes_of(cluster, confirmed)} off",
             text="the cluster recovers by itself",
         )
         caution = f"skip this step if `{TAKE_OVER_COMMAND}` is already running"
@@ -214,7 +214,7 @@ def _advise_after_takeover(cluster: Cluster) -> Steps:
     stale = find_stale_nodes(cluster)
     if stale and not _have_met(cluster, stale):
         start = Step(
-            title=f"you can now start {format_nodes(cluster, stale)}",
+            title=f"you can now start {format_nodes_of(cluster, stale)}",
             caution=f"first save {_its(stale)} configuration if you still need it, because "
             "rejoining replaces it",
             manual=manual.BEFORE_REJOIN,
@@ -227,7 +227,7 @@ def remind_of_replication(cluster: Cluster) -> Steps:
     """Return the steps that remain when the nodes are together again after a takeover, if any."""
     if not cluster.rejoined or cluster.missing or cluster.may_run_twice:
         return ()
-    rejoined = format_nodes(cluster, cluster.rejoined)
+    rejoined = format_nodes_of(cluster, cluster.rejoined)
     return (
         Step(
             title=f"if you use replication, copy the data that you need from {rejoined}",
@@ -262,9 +262,9 @@ def advise_start_order(cluster: Absent) -> Steps:
     if not has_guests or not cluster.last or not (other_nodes or cluster.needed_vote):
         return ()
 
-    newest = format_nodes(cluster, cluster.last)
+    newest = format_nodes_of(cluster, cluster.last)
     # After a restart without a history, only the nodes in the ledger are known.
-    others = format_nodes(cluster, other_nodes) if other_nodes else "the rest of the cluster"
+    others = format_nodes_of(cluster, other_nodes) if other_nodes else "the rest of the cluster"
     first_step = Step(
         title=f"first start only {newest}, which had quorum last", manual=manual.START_ORDER
     )
@@ -283,8 +283,8 @@ def advise_on_unfinished_takeover(cluster: Cluster | Absent) -> Steps:
     if not stale:
         return ()
     keep_away = Step(
-        title=f"do not start {format_nodes(cluster, stale)} yet, and do not repair {_its(stale)} "
-        "network",
+        title=f"do not start {format_nodes_of(cluster, stale)} yet, and do not repair "
+        f"{_its(stale)} network",
         caution="the stale configuration there could replace the current one, and guests could "
         "run on two nodes",
     )
@@ -303,9 +303,9 @@ def recommend_take_over(cluster: Cluster) -> str:
     if not has_take_over_command(cluster):
         download = f" ({MISSING_COMMAND_TEXT}: see '{manual.TAKEOVER.heading}')"
     return (
-        f"it is safer to run `{TAKE_OVER_COMMAND}` on {format_nodes(cluster, waiting)} "
+        f"it is safer to run `{TAKE_OVER_COMMAND}` on {format_nodes_of(cluster, waiting)} "
         f"instead{download}. That command also protects the configuration, so "
-        f"that {format_nodes(cluster, lost)} can return at any time"
+        f"that {format_nodes_of(cluster, lost)} can return at any time"
     )
 
 
@@ -321,7 +321,9 @@ def advise_after_release(cluster: Cluster, released: Collection[int]) -> str:
     ]
     if not stale:
         return ""
-    return _warn_after_release(format_nodes(cluster, stale), format_surviving_node(cluster, stale))
+    return _warn_after_release(
+        format_nodes_of(cluster, stale), format_surviving_node(cluster, stale)
+    )
 
 
 def _warn_after_release(released: str, survivor: str) -> str:
@@ -333,9 +335,9 @@ def _warn_after_release(released: str, survivor: str) -> str:
 
 def _advise_starting(cluster: Cluster, lost: Collection[int]) -> Steps:
     """Return how to bring back the awaited nodes."""
-    newest = format_nodes(cluster, lost)
+    newest = format_nodes_of(cluster, lost)
     waiting_nodes = _find_waiting_nodes(cluster)
-    waiting = format_nodes(cluster, waiting_nodes)
+    waiting = format_nodes_of(cluster, waiting_nodes)
     were_stopped = set(lost) <= find_shut_down_nodes(cluster)
     start = f"start {newest}" if were_stopped else f"start {newest}, or repair {_its(lost)} network"
 
@@ -379,26 +381,26 @@ def _advise_starting(cluster: Cluster, lost: Collection[int]) -> Steps:
 
 def _advise_on_waiting_nodes(cluster: Cluster, lost: Collection[int]) -> str:
     """Return when the waiting nodes may start again, after they were shut down."""
-    waiting = format_nodes(cluster, _find_waiting_nodes(cluster))
+    waiting = format_nodes_of(cluster, _find_waiting_nodes(cluster))
     if _is_any_connected(cluster, find_unmarked_stale_nodes(cluster)):
-        survivor = format_nodes(cluster, [min(lost)])
+        survivor = format_nodes_of(cluster, [min(lost)])
         return f"leave {waiting} off until you have run `{TAKE_OVER_COMMAND}` on {survivor}"
-    return f"start {waiting} again when {format_nodes(cluster, lost)} {has_or_have(lost)} quorum"
+    return f"start {waiting} again when {format_nodes_of(cluster, lost)} {has_or_have(lost)} quorum"
 
 
 def _advise_taking_over(cluster: Cluster, lost: Collection[int]) -> Steps:
     """Return the last resort, which abandons the copy of the awaited nodes."""
     # Both commands confirm that all lost holders are off, not only the awaited ones.
     released = [holder.node for holder in cluster.holders if not holder.connected]
-    released_names = format_nodes(cluster, released)
+    released_names = format_nodes_of(cluster, released)
     waiting_nodes = _find_waiting_nodes(cluster)
-    waiting = format_nodes(cluster, waiting_nodes)
+    waiting = format_nodes_of(cluster, waiting_nodes)
     # The command refuses if several nodes wait: the others would use their quorum before the mark.
     can_take_over = len(waiting_nodes) == 1
     last_resort = LastResort(
-        case=f"only if {format_nodes(cluster, lost)} cannot start",
+        case=f"only if {format_nodes_of(cluster, lost)} cannot start",
         warning=TAKEOVER_WARNING if can_take_over else RELEASE_WARNING,
-        loss=LOST_CHANGES_WARNING.format(old=format_nodes(cluster, lost)),
+        loss=LOST_CHANGES_WARNING.format(old=format_nodes_of(cluster, lost)),
     )
 
     title = f"unplug the power {'cable' if len(released) == 1 else 'cables'} of {released_names}"
@@ -443,13 +445,13 @@ def _advise_taking_over(cluster: Cluster, lost: Collection[int]) -> Steps:
 def _mark_step(cluster: Cluster | Absent, stale: Collection[int]) -> Step:
     text = "use a root shell"
     if isinstance(cluster, Absent):
-        survivor = format_nodes(cluster, cluster.last[:1])
+        survivor = format_nodes_of(cluster, cluster.last[:1])
     else:
         survivor = format_surviving_node(cluster, stale)
     if isinstance(cluster, Absent) or not has_take_over_command(cluster):
         text += f". {capitalize(MISSING_COMMAND_TEXT)}"
     return Step(
-        title=f"finish the takeover before you start {format_nodes(cluster, stale)}",
+        title=f"finish the takeover before you start {format_nodes_of(cluster, stale)}",
         text=text,
         host=survivor,
         command=TAKE_OVER_COMMAND,
@@ -534,7 +536,7 @@ def format_surviving_node(cluster: Cluster, stale: Collection[int]) -> str:
     if not survivors:
         return "the node that had quorum last"
     survivor = min(survivors, key=lambda node: (not node.has_vote, node.node))
-    return format_nodes(cluster, [survivor.node])
+    return format_nodes_of(cluster, [survivor.node])
 
 
 def _find_awaited_lost_nodes(cluster: Cluster) -> list[int]:

@@ -24,8 +24,8 @@ from thirdvote.explain.failover_estimates import (
     failover_time_suffix,
 )
 from thirdvote.explain.node_commands import NO_HELPER_FILES_TEXT, describe_tuning
-from thirdvote.explain.node_lists import format_nodes
 from thirdvote.explain.plan.failures import find_indispensable_nodes, needs_arbitrator
+from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.plan.quorum import model_cluster
 from thirdvote.explain.pmxcfs_divergence import (
     has_boot_guard,
@@ -198,18 +198,18 @@ def _list_fatal_failures(view: ClusterView, cluster: Cluster) -> Iterator[Check]
     setup, state = model_cluster(cluster)
     running = view.condition.partitions[0].nodes
     if needs_arbitrator(setup, state):
-        node = format_nodes(view, running) if len(running) == 1 else "each node"
+        node = format_nodes_of(view, running) if len(running) == 1 else "each node"
         fencing = f"with HA guests, {node} fences itself after about a minute"
         note = fencing if is_proxmox(cluster) else ""
         yield Check("If the arbitrator fails", Mark.NOTE, "Quorum is lost", note=note)
 
-    needed = format_nodes(view, find_indispensable_nodes(setup, state), "or")
+    needed = format_nodes_of(view, find_indispensable_nodes(setup, state), "or")
     if len(running) > 2:
         needed = "another node"
     note = ""
     runs_alone = len(running) == 1 and bool(view.condition.lost)
     if runs_alone and cluster.ha_guests != "none":
-        lost = format_nodes(view, view.condition.lost)
+        lost = format_nodes_of(view, view.condition.lost)
         note = f"{lost} can take over only after you confirm that {needed} is off"
     yield Check(f"If {needed} fails", Mark.NOTE, "Quorum is lost", note=note)
 

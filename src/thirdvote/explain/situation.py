@@ -9,7 +9,7 @@ from thirdvote.explain.cluster_health import (
     describe_online_nodes,
     is_failing_over,
 )
-from thirdvote.explain.node_lists import format_nodes
+from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.readiness import has_quorum
 from thirdvote.types import NodeId
 
@@ -37,11 +37,11 @@ def describe_situation(view: ClusterView) -> str:
         return _describe_complete_cluster(view, cluster)
     if has_quorum(view):
         verb = "keeps" if len(nodes) == 1 else "keep"
-        return f"{', and '.join(failures)}; {format_nodes(view, nodes)} {verb} running"
+        return f"{', and '.join(failures)}; {format_nodes_of(view, nodes)} {verb} running"
     if is_taking_over(view):
-        return f"failing over to {format_nodes(view, nodes)}"
+        return f"failing over to {format_nodes_of(view, nodes)}"
     if len(condition.partitions) == 1:
-        failures.append(f"and {format_nodes(view, nodes)} {is_or_are(nodes)} waiting")
+        failures.append(f"and {format_nodes_of(view, nodes)} {is_or_are(nodes)} waiting")
     return f"no quorum: {', '.join(failures)}"
 
 
@@ -60,7 +60,7 @@ def _describe_complete_cluster(view: ClusterView, cluster: Cluster) -> str:
     if not has_quorum(view):
         return f"no quorum, although {online}"
     if cluster.missing:
-        nodes_are = f"{format_nodes(view, cluster.missing)} {is_or_are(cluster.missing)}"
+        nodes_are = f"{format_nodes_of(view, cluster.missing)} {is_or_are(cluster.missing)}"
         is_healthy = view.condition.health is Health.GOOD and not view.condition.warning
         if is_healthy and view.condition.problems:
             return f"{nodes_are} shutting down, starting or without a daemon"
@@ -73,7 +73,7 @@ def _describe_complete_cluster(view: ClusterView, cluster: Cluster) -> str:
 def _describe_weakness(view: ClusterView, cluster: Cluster) -> str:
     """Say why a cluster has a warning although all its nodes are connected, and it has quorum."""
     if denied := [node.node for node in cluster.nodes if not node.has_vote]:
-        return f"{format_nodes(view, denied)} {has_or_have(denied)} no vote from the arbitrator"
+        return f"{format_nodes_of(view, denied)} {has_or_have(denied)} no vote from the arbitrator"
     if cluster.refused:
         return "a node is refused"
     return "a single failure can stop the cluster"

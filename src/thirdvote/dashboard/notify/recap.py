@@ -14,8 +14,8 @@ from thirdvote.explain.history import incidents
 from thirdvote.explain.history.incidents import IncidentKind, TimelineEntry
 from thirdvote.explain.history.states import SETTLE_TIME_S
 from thirdvote.explain.history.texts import IMMEDIATE_THRESHOLD_S, format_length, format_title
-from thirdvote.explain.node_lists import format_nodes
 from thirdvote.explain.offline_texts import was_or_were
+from thirdvote.explain.plan.plans import format_nodes_of
 
 Timeline = Sequence[TimelineEntry]
 
@@ -60,7 +60,7 @@ def describe_entry(view: ClusterView, entry: TimelineEntry, format_time: TimeFor
     if entry.kind is IncidentKind.QUORATE:
         return text
     if entry.kind in _TEXTS:
-        text = _TEXTS[entry.kind].format(format_nodes(view, entry.nodes))
+        text = _TEXTS[entry.kind].format(format_nodes_of(view, entry.nodes))
     comma = "," if "," in text else ""
     return f"{text}{comma} at {format_time(entry.at)}{'' if entry.is_dated else ' or later'}"
 
@@ -70,7 +70,7 @@ def format_past_title(name: str, view: ClusterView, entry: TimelineEntry) -> str
     if entry.kind in incidents.QUORUM_LOSSES:
         verb = "may have had" if entry.kind is IncidentKind.QUORUM_UNKNOWN else "had"
         return f"{name} {verb} no quorum for {format_length(entry)}"
-    title = f"{name}: {format_nodes(view, entry.nodes)} {was_or_were(entry.nodes)} offline"
+    title = f"{name}: {format_nodes_of(view, entry.nodes)} {was_or_were(entry.nodes)} offline"
     # A shared entry has the length of its first node, and an unseen failure has no known start.
     if len(entry.nodes) == 1 and entry.kind is not IncidentKind.UNSEEN:
         title += f" for {format_length(entry)}"
@@ -93,12 +93,12 @@ def explain_past_entry(
     certain = [other for other in earlier if cause.is_dated or other.is_exact]
     absent = {node for other in certain if other.kind in absences for node in other.nodes}
     if absent := absent.difference(cause.nodes):
-        text += f", while {format_nodes(view, absent)} {was_or_were(absent)} offline"
+        text += f", while {format_nodes_of(view, absent)} {was_or_were(absent)} offline"
 
     if view.cluster is None or view.cluster.ha_guests == "none" or entry.seconds < WATCHDOG_S:
         return [text]
     running = list_nodes_by_id(view).keys() - absent
     if entry.is_exact and len(running) == 1 and cause.kind in incidents.ARBITRATOR_ABSENCES:
-        node = format_nodes(view, running)
+        node = format_nodes_of(view, running)
         return [text, f"if {node} has HA guests, it has probably restarted itself"]
     return [text, "nodes with HA guests may have restarted themselves"]

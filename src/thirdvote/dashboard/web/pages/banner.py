@@ -9,7 +9,7 @@ from enum import StrEnum
 
 from thirdvote.api.shapes import Cluster, ClusterView, Health
 from thirdvote.explain.failover_estimates import describe_next_failure
-from thirdvote.explain.node_lists import format_nodes
+from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.pmxcfs_divergence import find_awaited_holders
 from thirdvote.explain.situation import (
     describe_situation,
@@ -69,6 +69,6 @@ def _explain_wait(view: ClusterView, cluster: Cluster) -> str:
     awaited = find_awaited_holders(cluster)
     # If an awaited node is connected, the arbitrator does not know which one had quorum last.
     if awaited and not any(holder.connected for holder in awaited):
-        nodes = format_nodes(view, (holder.node for holder in awaited))
+        nodes = format_nodes_of(view, (holder.node for holder in awaited))
         return f"no guest can start without {nodes}, which may have a newer configuration"
     return f"the vote waits {cluster.waiting}" if cluster.waiting else ""
