@@ -105,9 +105,9 @@ def test_demo_runs_outside_the_checkout(program, tmp_path, monkeypatch):
     assert FIRST_SUGGESTION in subprocess.check_output(command, cwd=tmp_path, text=True)
 
 
-@pytest.mark.parametrize("program", ["pipx"], indirect=True)
+@pytest.mark.parametrize("program", ["pipx", "git"], indirect=True)
 def test_installed_arbitrator_provides_third_vote(program, real_nodes, tmp_path):
-    """The other installers unpack the same files."""
+    """pip and uv unpack the same wheel as pipx."""
     with joining_lab(tmp_path, suite="bookworm") as lab:
         lab.arbitrator.stop_server()
         lab.arbitrator.program = (str(program),)
