@@ -10,7 +10,7 @@ import pytest
 from tests.support.samples.ledgers import WEB, create_ledger_file, make_record
 from tests.support.servers.arbitrator_process import arbitrator_process
 from thirdvote.arbitrator.ledger_file import LedgerFile
-from thirdvote.common.system import storage
+from thirdvote.common.system import mounts
 from thirdvote.common.system.storage import MEMORY_OVERLAY, detect_memory_storage
 from thirdvote.explain.arbitrator_health import find_problems
 
@@ -80,8 +80,10 @@ def test_zram_is_detected(sd_card, tmp_path, monkeypatch):
         ["findmnt", "-nvo", "SOURCE", "-T", sd_card], text=True
     ).strip()
     fake_mountinfo = tmp_path / "mountinfo"
-    fake_mountinfo.write_text(storage.MOUNTINFO.read_text().replace(f" {device} ", " /dev/zram1 "))
-    monkeypatch.setattr(storage, "MOUNTINFO", fake_mountinfo)
+    fake_mountinfo.write_text(
+        mounts.MOUNTINFO_PATH.read_text().replace(f" {device} ", " /dev/zram1 ")
+    )
+    monkeypatch.setattr(mounts, "MOUNTINFO_PATH", fake_mountinfo)
 
     assert detect_memory_storage(sd_card) == "zram"
 

@@ -19,12 +19,16 @@ CONTAINER_ID_IN_PATH_RE = re.compile(r"/([0-9a-f]{12})[0-9a-f]{52}/")
 VOLUME_IN_PATH_RE = re.compile(r"/volumes/([\w.-]+)/_data$")
 
 
-class _Mount(NamedTuple):
+class Mount(NamedTuple):
+    """A line of the mount table."""
+
     mount_id: str
     # The mounted directory's path within its own file system.
     root: str
     mount_point: str
     fs_type: str
+    source: str
+    fs_options: str
 
 
 def find_container_id() -> str | None:
@@ -60,7 +64,16 @@ def find_volume_mount_point(directory: Path) -> str | None:
     return None
 
 
-def find_mount_id(path: Path) -> str | None:
+def find_mount(path: Path) -> Mount | None:
+    """Return the mount that contains `path`, or None if the path cannot be examined."""
+    try:
+        mount_id = _find_mount_id(path)
+    except OSError:
+        return None
+    return next((mount for mount in _iter_mounts() if mount.mount_id == mount_id), None)
+
+
+def _find_mount_id(path: Path) -> str | None:
     """Return the ID of the mount that contains `path`. Raise OSError if it cannot be opened."""
     # Ask the kernel first: comparing paths also matches mounts that are covered.
     if match := re.search(r"^mnt_id:\s*(\d+)", _read_fd_info(path), re.MULTILINE):
@@ -79,19 +92,21 @@ def _read_fd_info(path: Path) -> str:
         os.close(descriptor)
 
 
-def _iter_mounts() -> Iterator[_Mount]:
+def _iter_mounts() -> Iterator[Mount]:
     """Yield this process's mounts, or none if they cannot be read. proc(5) has the format."""
     with suppress(OSError):
         for line in MOUNTINFO_PATH.read_text(encoding="utf-8", errors="replace").splitlines():
             # For example: "36 35 98:0 /srv/data /var/lib/thirdvote rw - ext4 /dev/sda1 rw"
             mount_info, _, fs_info = line.partition(" - ")
-            match mount_info.split(" "):
-                case [mount_id, _parent_id, _device, root, mount_point, *_]:
-                    yield _Mount(
+            match mount_info.split(" "), fs_info.split(" ", 2):
+                case [mount_id, _, _, root, mount_point, *_], [fs_type, source, fs_options]:
+                    yield Mount(
                         mount_id=mount_id,
                         root=_unescape_mount_field(root),
                         mount_point=_unescape_mount_field(mount_point),
-                        fs_type=fs_info.partition(" ")[0],
+                        fs_type=fs_type,
+                        source=source,
+                        fs_options=fs_options,
                     )
 
 
