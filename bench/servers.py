@@ -109,10 +109,10 @@ class Server:
 
 
 @asynccontextmanager
-async def running(server: Server, timeout_s: float = START_TIMEOUT_S) -> AsyncIterator[Server]:
+async def running(server: Server) -> AsyncIterator[Server]:
     """Start a server, and stop it at the end of the block."""
     try:
-        await server.start(timeout_s)
+        await server.start()
         yield server
     finally:
         await server.stop()
