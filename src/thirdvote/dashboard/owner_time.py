@@ -56,8 +56,8 @@ def _choose_zone(data: Path) -> tuple[tzinfo | None, bool]:
     if zone := _read_zone(data):
         # Browsers that resist fingerprinting claim to be in one of these.
         return zone, zone.key in ("UTC", "Etc/UTC", "Atlantic/Reykjavik")
-    # With an invalid TZ, the C library would show UTC under that name.
-    return (UTC if configured else None), True
+    # With an invalid or empty TZ, the C library can show UTC under that name, or as "Universal".
+    return (None if configured is None else UTC), True
 
 
 def _read_zone(data: Path) -> ZoneInfo | None:
