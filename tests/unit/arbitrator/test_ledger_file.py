@@ -183,7 +183,9 @@ def test_restored_backup_is_incomplete(path):
     )
 
 
-def test_copied_ledger_is_loaded_as_stale(path):
+def test_copied_ledger_is_loaded_as_stale(path, monkeypatch):
+    # Only a ledger on a disk counts as moved, but /tmp may be in memory.
+    monkeypatch.setattr(ledger_file, "detect_memory_storage", lambda directory: None)
     create_ledger_file(path)
     replace_with_copy(path)
     assert load(path) == LedgerLoadResult(
