@@ -25,7 +25,6 @@ from bench.handover_table import (
     format_markdown,
     power_cuts_title,
 )
-from bench.machine import split_invocation
 from bench.performance_tables import (
     COMPARED_SERVERS,
     FORMATTERS,
@@ -114,17 +113,9 @@ def _format_all_faults() -> str:
 
 
 def _format_handover_runs() -> str:
-    """List the runs behind the failover figures, grouping those of one date and machine."""
+    """List the runs behind the failover figures."""
     runs = dict.fromkeys(chain.from_iterable(_load_json(HANDOVER_PATH)["runs"].values()))
-    commands_by_environment: dict[str, list[str]] = {}
-    for run in runs:
-        command, environment = split_invocation(run)
-        commands_by_environment.setdefault(environment, []).append(command)
-    lines = []
-    for environment, commands in commands_by_environment.items():
-        label = commands[0] if len(commands) == 1 else f"{len(commands)} runs"
-        lines.append(f"- {label}: {environment}")
-    return "\n".join(lines)
+    return "\n".join(f"- {run}" for run in runs)
 
 
 def _format_mean_failover(setup_label: str) -> str:

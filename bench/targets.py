@@ -44,6 +44,7 @@ VOTE_CAUSE_BY_SERVER = {
         "A ring change takes about 1,800 Python calls, and the safety rules use half of the time."
     ),
 }
+RECOVERY_CAUSE_TEXT = "Each node's TLS handshake and join take a few milliseconds of one core."
 IDLE_MEMORY_CAUSE_TEXT = (
     "Python and the libraries take about 23 MiB, and thirdvote's modules another 7 MiB."
 )
@@ -101,6 +102,7 @@ def _comparison_targets(results: Results) -> Iterator[Target]:
         causes = {
             f"{decision}, {MEDIAN}": VOTE_CAUSE_BY_SERVER[server],
             f"{decision}, {P99}": _explain_slowest_votes(results, server, decision),
+            restart.TOTAL_RECOVERY: RECOVERY_CAUSE_TEXT,
         }
         for metric, limit in limits.items():
             time_ratio = ratio(
@@ -138,7 +140,18 @@ def _scaling_targets(results: Results) -> Iterator[Target]:
                 f"{metric}, with {LARGE_LOAD_CLUSTERS:,} clusters "
                 f"compared with {SMALL_LOAD_CLUSTERS}"
             )
-            yield Target(description, server, MAX_SLOWDOWN, slowdown)
+            cause = _explain_slowdown(results, server, metric)
+            yield Target(description, server, MAX_SLOWDOWN, slowdown, cause)
+
+
+def _explain_slowdown(results: Results, server: str, metric: str) -> str:
+    growth = ratio(
+        results.get(server, metric, LARGE_LOAD_CLUSTERS),
+        results.get(server, metric, COMPARISON_CLUSTERS),
+    )
+    if growth is not None and growth < 1:
+        return f"This is probably noise: {COMPARISON_CLUSTERS:,} clusters were slower still."
+    return UNKNOWN_CAUSE_TEXT
 
 
 def _idle_targets(results: Results) -> Iterator[Target]:
