@@ -44,7 +44,7 @@ MAX_TIMEOUT_MS = 120_000
 # How to apply a setting that Corosync reads only at startup.
 ROLLING_RESTART_HINT = (
     "on all nodes, one after the other: systemctl restart corosync. A cluster of two nodes has "
-    "no quorum meanwhile, so with Pacemaker, stop the whole cluster first"
+    "no quorum meanwhile, so with Pacemaker, stop the whole cluster first, and start it afterwards"
 )
 
 # Corosync does not start with a device and one of these options, and they cannot be changed while

@@ -14,7 +14,7 @@ ON_ARBITRATOR_COMMENT = "   # on the arbitrator"
 RELOAD_STEP = "corosync-cfgtool -R"
 RESTART_COROSYNC_STEP = (
     "systemctl restart corosync   "
-    "# one node at a time. With Pacemaker, stop the whole cluster first"
+    "# one node at a time. With Pacemaker, stop the whole cluster first, and start it afterwards"
 )
 
 
