@@ -393,7 +393,9 @@ class Cluster:
         has_proxy = any(node.through_proxy and not node.is_direct for node in reporters)
         if not has_proxy and loss.kind not in (LossKind.SILENT, LossKind.DROPPED):
             return False
-        detection_s = max(self.holders.get_node_timing(node).detection_time for node in reporters)
+        # The node may have failed as late as one heartbeat after its last sign of life.
+        timings = [self.holders.get_node_timing(node) for node in reporters]
+        detection_s = max(timing.heartbeat + timing.detection_time for timing in timings)
         detected_by = (loss.last_alive_at or 0.0) + detection_s
         return not any(node.session.last_message_at > detected_by for node in reporters)
 

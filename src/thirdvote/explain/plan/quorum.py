@@ -525,11 +525,11 @@ def _build_observed_state(setup: QuorumSetup, nodes: Sequence[Node], unsure: Nod
     partitions = []
     assigned: set[NodeId] = set()
     vote_states: dict[NodeId, VoteState] = {}
-    for node in nodes:
+    for node in sorted(nodes, key=lambda node: -_parse_ring_id(node.ring_id).sequence):
         vote_states[NodeId(node.node)] = VoteState.ACK if node.has_vote else VoteState.NACK
         reported = frozenset(NodeId(peer.node) for peer in node.membership_list)
         members = reported & (setup.all_nodes - unsure)
-        # Reports overlap while some node still reports an old ring. The first one is used.
+        # Reports overlap while a node still reports an old ring, perhaps because it has failed.
         if members and members.isdisjoint(assigned):
             ring_id = _parse_ring_id(node.ring_id)
             partitions.append(

@@ -317,9 +317,12 @@ def test_close_shows_host_is_up_if_path_is_direct(direct, unsure, is_reported_fi
     assert world.snapshot().unsure == unsure
 
 
-@pytest.mark.parametrize(("seconds", "unsure"), [(9.6068, (3,)), (9.607, ())])
+@pytest.mark.parametrize(("seconds", "unsure"), [(17.6068, (3,)), (17.607, ())])
 def test_lost_node_is_up_if_listed_after_detection_time(seconds, unsure):
-    """Corosync notices a loss within 2.25 + 2 * 0.191 token timeouts, of 3.65 s for three nodes."""
+    """Corosync notices a loss within 2.25 + 2 * 0.191 token timeouts, of 3.65 s for three nodes.
+
+    The node may have failed up to one heartbeat of 8 s after its last message.
+    """
     world = VotingWorld()
     node1, _, node3 = world.connect_cluster(1, 2, 3)
     world.now += seconds

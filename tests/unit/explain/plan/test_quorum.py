@@ -187,11 +187,11 @@ def test_split_is_derived_from_snapshot():
     assert loser.ring_id.sequence == 0xE  # from the sample's ring "2.e"
 
 
-def test_node_with_an_old_membership_is_in_one_partition_only():
+def test_newer_ring_overrides_an_old_membership():
     _, state = model_cluster(
         build_cluster(build_node(1), build_node(2, [2], "2.e", has_vote=False), algorithm="lms")
     )
-    assert [partition.nodes for partition in state.partitions] == [ids(1, 2)]
+    assert [partition.nodes for partition in state.partitions] == [ids(2)]
 
 
 def test_algorithm_test_has_no_plan():
