@@ -5,9 +5,8 @@ import sys
 
 import pytest
 
-from tests.compat.archives import unpack
+from tests.compat.archives import export_source, unpack
 from tests.compat.releases import COMPAT_DIR, RELEASES_SINCE_0_6
-from tests.style.tree import ROOT
 from tests.support.servers.arbitrator_process import arbitrator_process, ring
 from thirdvote.control_client import ControlClient
 
@@ -53,15 +52,7 @@ def test_switch_survives_upgrade(release, tmp_path):
 
 
 def test_release_opens_the_data(directory, tmp_path, monkeypatch):
-    result = subprocess.run(
-        ["git", "archive", "--format=tgz", RELEASE, "src"], cwd=ROOT, capture_output=True
-    )
-    if result.returncode:
-        pytest.skip("this checkout lacks the commit of the release")
-    (tmp_path / "release").mkdir()
-    unpack(result.stdout, tmp_path / "release")
-
-    monkeypatch.setenv("PYTHONPATH", str(tmp_path / "release" / "src"))
+    monkeypatch.setenv("PYTHONPATH", str(export_source(RELEASE, tmp_path / "release")))
     with arbitrator_process(directory) as arbitrator:
         (offline,) = request(arbitrator, "snapshot")["snapshot"]["absent"]
         assert "may_be_off" not in offline

@@ -4,13 +4,11 @@ That release must open a ledger with a takeover mark, and a names file with `boo
 """
 
 import asyncio
-import subprocess
 from contextlib import ExitStack
 
 import pytest
 
-from tests.compat.archives import unpack
-from tests.style.tree import ROOT
+from tests.compat.archives import export_source
 from tests.support.ports import free_port
 from tests.support.servers.arbitrator_process import arbitrator_process
 from tests.support.servers.etcd import needs_etcd, run_etcd
@@ -25,14 +23,7 @@ RELEASE = "7306fce0"
 
 @pytest.fixture(scope="module")
 def released_source(tmp_path_factory):
-    result = subprocess.run(
-        ["git", "archive", "--format=tgz", RELEASE, "src"], cwd=ROOT, capture_output=True
-    )
-    if result.returncode:
-        pytest.skip("this checkout lacks the commit of the release")
-    directory = tmp_path_factory.mktemp("release")
-    unpack(result.stdout, directory)
-    return directory / "src"
+    return export_source(RELEASE, tmp_path_factory.mktemp("release"))
 
 
 @pytest.mark.parametrize("ledger", ["sqlite", pytest.param("etcd", marks=needs_etcd)])
@@ -60,9 +51,10 @@ def test_release_opens_a_ledger_with_a_mark(released_source, ledger, tmp_path, m
             if ledger == "etcd":
                 # Records are signed only once the group has its key.
                 wait_for_group((arbitrator.data / GROUP_KEY_FILE).exists)
-            asyncio.run(take_over(arbitrator, port))
+            asyncio.run(take_over(arbitrator, port, has_replication=False))
         stored = run_and_reconnect()
         assert stored["marked"]
+        assert stored["has_replication"] is False
         assert stored["times"]["boot_guard"]
 
         monkeypatch.setenv("PYTHONPATH", str(released_source))

@@ -16,7 +16,9 @@ from tests.e2e.lab.proxmox_boot import (
     wait_for_guests,
     wait_until,
 )
+from tests.support.doc_commands import read_doc_commands
 from tests.support.openssh_client import needs_openssh
+from thirdvote.explain.pmxcfs_divergence import HA_SERVICE_COMMAND
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_200), needs_openssh]
 
@@ -74,14 +76,23 @@ def assert_guest_runs_only_on_pve2(lab):
     assert is_running_guest(lab.pve2)
 
 
+def has_passed_guard(node):
+    """Return the result of the check that the manual and the dashboard advise."""
+    (command,) = read_doc_commands("passed-guard")
+    assert command == HA_SERVICE_COMMAND
+    return node.run_unchecked(*command.split()).stdout == "active\n"
+
+
 @on_both_systems
 @with_and_without_ha
 def test_guest_starts_only_on_its_owner_with_the_guard(lab, has_ha):
     lab.boot_stale(has_ha=has_ha)
+    assert not has_passed_guard(lab.pve1)
 
     boot_pve2_with_late_pmxcfs(lab)
 
     assert_guest_runs_only_on_pve2(lab)
+    assert has_passed_guard(lab.pve1) == has_ha
 
 
 @on_one_system

@@ -42,9 +42,9 @@ def post(port, certificate, body, path="/take-over"):
         return response.status, response.read().decode()
 
 
-def build_body(step, node=2, began_s=5):
+def build_body(step, node=2, began_s=5, **fields):
     """Return the JSON body for one step of POST /take-over."""
-    return json.dumps({"step": step, "node": node, "began_s": began_s}).encode()
+    return json.dumps({"step": step, "node": node, "began_s": began_s, **fields}).encode()
 
 
 def write_settings(directory):
@@ -63,8 +63,8 @@ def create_node(arbitrator, node_id):
     return FakeNode(ClusterName(CLUSTER.encode()), node_id, NODE_IDS, address, HEARTBEAT_MS)
 
 
-async def take_over(arbitrator, https_port):
-    """Fail over from node 1 to node 2 after a split, and report the take-over over HTTPS."""
+async def take_over(arbitrator, https_port, **fields):
+    """Fail over from node 1 to node 2 after a split, and report the take-over with `fields`."""
     certificate = arbitrator.authority().issue(CLUSTER)
     status, text = await asyncio.to_thread(
         post, https_port, certificate, json.dumps(REPORTED_TIMEOUTS), "/times"
@@ -85,7 +85,8 @@ async def take_over(arbitrator, https_port):
         await node2.wait_for(Vote.ACK, WAIT_TIMEOUT_S)
 
         for step in ("check", "done"):
-            status, text = await asyncio.to_thread(post, https_port, certificate, build_body(step))
+            body = build_body(step, **fields)
+            status, text = await asyncio.to_thread(post, https_port, certificate, body)
             assert status == 200, text
     finally:
         for node in nodes:

@@ -31,6 +31,7 @@ times
     algorithms                     By node ID, the holders' algorithms that differ from `algorithm`.
     old_copies                     The IDs of the nodes with a stale copy of /etc/pve.
     marked                         True if the current copy is marked as the newest.
+    has_replication                Whether the last takeover found replication jobs, if known.
     rejoined                       The IDs of the nodes with a stale copy that rejoined recently.
     may_run_twice                  True if a node rejoined recently without that mark.
     stale                          True if the record may lack its cluster's latest grants.
@@ -134,7 +135,10 @@ def _build_times_field(record: ClusterRecord) -> dict[str, Any] | None:
         "may_run_twice": record.may_run_twice,
         "stale": record.is_stale,
     }
-    if policy == RecordedPolicy() and not algorithms and not any(optional_fields.values()):
+    set_fields = {key: value for key, value in optional_fields.items() if value}
+    if record.has_replication is not None:
+        set_fields["has_replication"] = record.has_replication
+    if policy == RecordedPolicy() and not algorithms and not set_fields:
         return None
 
     times: dict[str, Any] = {
@@ -146,7 +150,7 @@ def _build_times_field(record: ClusterRecord) -> dict[str, Any] | None:
     if policy.told_token_ms is not None:
         times["told_token"] = policy.told_token_ms
     times["algorithms"] = algorithms
-    return times | {key: value for key, value in optional_fields.items() if value}
+    return times | set_fields
 
 
 def _holder_to_list(holder: HolderRecord) -> list[object]:
@@ -171,6 +175,7 @@ def _record_from_dict(fields: Mapping[str, Any]) -> ClusterRecord:
         }
         holders = (_parse_holder(*values) for values in fields["holders"])
         own_digests, foreign_digests = map(_parse_digests, fields["certificates"])
+        has_replication = times.get("has_replication")
         return ClusterRecord(
             algorithm=Algorithm(fields["algorithm"]),
             partition=_parse_node_ids(fields["partition"]),
@@ -183,6 +188,7 @@ def _record_from_dict(fields: Mapping[str, Any]) -> ClusterRecord:
             policy=_parse_policy(times) if times else RecordedPolicy(),
             old_copies=_parse_node_ids(times.get("old_copies", ())),
             is_marked=times.get("marked") is True,
+            has_replication=has_replication if isinstance(has_replication, bool) else None,
             rejoined=_parse_node_ids(times.get("rejoined", ())),
             may_run_twice=times.get("may_run_twice") is True,
             is_stale=times.get("stale") is True,

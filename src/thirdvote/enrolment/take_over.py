@@ -12,6 +12,9 @@ person started the command. The steps are:
     confirm    confirm that the awaited nodes are off, as `thirdvote release` does
     done       report that the node's copy of /etc/pve is marked as the newest
 
+With `done`, `"has_replication": BOOL` says whether the cluster has replication jobs. Older commands
+omit it.
+
 Status 200 agrees and 409 refuses, both with plain text that the command shows. The command treats
 any other status as no answer, and can then still mark the copy of a node that has quorum. So 409
 is only for decisions about the cluster's state, never for a failure to find out that state.
@@ -69,6 +72,7 @@ class _TakeoverRequest:
     step: str
     node_id: int
     began_s: int
+    has_replication: bool | None
 
 
 def handle_request(
@@ -116,7 +120,10 @@ def _parse_request(body: bytes) -> _TakeoverRequest:
     began_s = fields.get("began_s")
     if type(began_s) is not int or not 0 <= began_s <= MAX_BEGAN_S:
         raise HttpError("began_s must be the whole seconds since the command was started")
-    return _TakeoverRequest(step, node_id, began_s)
+    has_replication = fields.get("has_replication")
+    if not isinstance(has_replication, bool | None):
+        raise HttpError("has_replication must be true, false or null")
+    return _TakeoverRequest(step, node_id, began_s, has_replication)
 
 
 def _fetch_cluster(client: ControlClient, name: str) -> Cluster:
@@ -147,7 +154,8 @@ class _Takeover:
     def run_step(self) -> list[str]:
         """Return the lines for the node's terminal, or raise `_RefusalError`."""
         if self._request.step == "done":
-            self._send({"command": "marked", "node": self._node.node})
+            mark = {"command": "marked", "node": self._node.node}
+            self._send(mark | {"has_replication": self._request.has_replication})
             return []
 
         stale = find_stale_nodes(self._cluster)
@@ -199,16 +207,15 @@ class _Takeover:
             )
 
     def _describe_marking(self, stale: list[int]) -> list[str]:
-        stale_nodes = self._format_nodes(stale)
         if self._cluster.marked:
             # Marking twice does no harm. A refusal would, if the flag was ever wrong.
             return [
-                "The takeover is already complete, so you need not repeat it. You can start "
-                f"{stale_nodes} at any time."
+                "The takeover is already complete, so you need not repeat it.",
+                self._next_step_hint,
             ]
         return [
             "This node already has the vote. Its configuration must be marked before you start "
-            f"{stale_nodes}."
+            f"{self._format_nodes(stale)}."
         ]
 
     def _describe_lost_nodes(self, awaited: list[Holder]) -> list[str]:

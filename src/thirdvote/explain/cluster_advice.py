@@ -60,7 +60,13 @@ SELF_RECOVERY_STEP = Step(title="wait until the cluster recovers by itself")
 RETRY_STEP = Step(title="wait a few seconds, then check again", text="nodes connect by themselves")
 
 
-def advise(cluster: Cluster, setup: QuorumSetup, problems: Sequence[ClusterProblem]) -> Steps:
+def advise(
+    cluster: Cluster,
+    setup: QuorumSetup,
+    problems: Sequence[ClusterProblem],
+    *,
+    is_failing_over: bool,
+) -> Steps:
     """Return the steps for the most important thing to do about a cluster, if any.
 
     `problems` has the worst one first.
@@ -70,8 +76,11 @@ def advise(cluster: Cluster, setup: QuorumSetup, problems: Sequence[ClusterProbl
         cluster, is_split=worst is ProblemKind.SPLIT
     ):
         return next_step
+    if is_failing_over or cluster.unsure:
+        # The outcome is known within seconds, and any steps would change while someone reads them.
+        return ()
     if worst is ProblemKind.SPLIT and (steps := _advise_on_proxmox_split(cluster, problems)):
-        return steps
+        return *pmxcfs_divergence.advise_on_newer_disks(cluster), *steps
     if cluster.waiting_until is not None:
         return (SELF_RECOVERY_STEP,)
 
@@ -191,7 +200,7 @@ def _advise_on_proxmox_split(cluster: Cluster, problems: Sequence[ClusterProblem
 
 
 def _advise_on_proxmox_failover(cluster: Cluster, problems: Sequence[ClusterProblem]) -> Steps:
-    """Return the steps for all failed nodes together, because each may have unreplicated data."""
+    """Return the steps for all failed nodes together."""
     lost = _find_lost_nodes(problems)
     causes = {node: find_cause_in_cluster(cluster, node, is_reachable=False) for node in lost}
     failed = [node for node in lost if causes[node] is not OutageCause.SHUT_DOWN]
@@ -201,7 +210,6 @@ def _advise_on_proxmox_failover(cluster: Cluster, problems: Sequence[ClusterProb
         cause=causes[failed[0]] if len(failed) == 1 else OutageCause.LOST,
         failed=format_nodes_of(cluster, failed),
         survivor=pmxcfs_divergence.format_surviving_node(cluster, lost),
-        is_plural=len(failed) > 1,
     )
 
 
@@ -238,7 +246,8 @@ def _advise_on_problem(problem: ClusterProblem, cluster: Cluster) -> Steps:
     if is_reachable:
         return node_advice.advise_on_running_node(cause, node_name)
     if cause is OutageCause.SHUT_DOWN and cluster.ha_guests != "none":
-        return node_advice.advise_on_stopped_proxmox_node(node_name)
+        survivor = pmxcfs_divergence.format_surviving_node(cluster, [node_id])
+        return node_advice.advise_on_stopped_proxmox_node(node_name, survivor)
     return node_advice.advise_on_unreachable_node(cause, node_name)
 
 

@@ -170,7 +170,12 @@ def _assess_quorum(cluster: Cluster) -> Condition:
         health = Health.GOOD
     health, sentence = _append_warnings(cluster, health, sentence)
 
-    advice = cluster_advice.advise(cluster, setup, () if is_as_planned else problems)
+    advice = cluster_advice.advise(
+        cluster,
+        setup,
+        () if is_as_planned else problems,
+        is_failing_over=is_failing_over(cluster, partitions, lost),
+    )
     if not advice and depends_on_arbitrator:
         advice = cluster_advice.advise_on_device_votes(setup)
     is_small = len(setup.votes) <= MAX_NODES_FOR_TOLERANCE and len(partitions) <= 2

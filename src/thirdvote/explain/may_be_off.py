@@ -40,6 +40,8 @@ def describe_consequences(
         failure = f"if the other nodes fail meanwhile, {node} cannot take over by itself"
     return [
         failed_reboot,
+        f"a shutdown does not replicate, so HA guests that are still on {node}, or that a rule has "
+        "moved back, lose what they wrote after their last replication",
         f"while {node} is off, {dependency} itself when the arbitrator's host restarts",
         f"{failure}, because its configuration is stale",
     ]

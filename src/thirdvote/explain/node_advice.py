@@ -46,41 +46,31 @@ def advise_on_unreachable_node(cause: OutageCause, node: str) -> Steps:
     return _first_check_step(cause, node), _corosync_step(cause, node)
 
 
-def advise_on_stopped_proxmox_node(node: str) -> Steps:
-    """Return the steps for a Proxmox VE node that was shut down.
+def advise_on_stopped_proxmox_node(node: str, survivor: str) -> Steps:
+    """Return the steps for a Proxmox VE node that was shut down, while `survivor` has quorum.
 
-    We cannot tell a shutdown from a reboot, and by default HA does not move the guests of a node
-    that reboots, even if it never returns.
+    We cannot tell a shutdown from a reboot. By default, HA does not move the guests of a node that
+    reboots, even if it never returns. After a shutdown, it moves them without replicating first.
     """
-    start, check_corosync = advise_on_unreachable_node(OutageCause.SHUT_DOWN, node)
-    caution = f"if {node} was rebooted and does not come back, its HA guests stay down"
-    return replace(start, caution=caution, manual=manual.FROZEN_GUESTS), check_corosync
-
-
-def advise_on_failover(cause: OutageCause, failed: str, survivor: str, *, is_plural: bool) -> Steps:
-    """Return the steps for failed Proxmox VE nodes, while `survivor` has quorum."""
-    caution = (
-        f"if you use ZFS replication, disable it before you bring {failed} back, or newer data "
-        "there can be overwritten"
+    check_guests = replace(
+        _check_guests_step(node, survivor),
+        caution=f"if {node} was rebooted and does not come back, its HA guests stay down",
+        text="",
+        manual=manual.FROZEN_GUESTS,
     )
-    # A node that has only lost its network may still be running guests.
-    if is_plural:
-        unplug = f"unplug the power cables of {failed}, unless they are still running"
-    else:
-        unplug = f"unplug {failed}'s power cable, unless the node is still running"
+    start, check_corosync = advise_on_unreachable_node(OutageCause.SHUT_DOWN, node)
+    return check_guests, _with_replication_caution(start), check_corosync
+
+
+def advise_on_failover(cause: OutageCause, failed: str, survivor: str) -> Steps:
+    """Return the steps for failed Proxmox VE nodes, while `survivor` has quorum."""
+    start = Step(title=f"start {failed}, or repair the network")
+    if cause is OutageCause.NO_COROSYNC:
+        start = _corosync_step(cause, failed)
     return (
-        replace(
-            _first_check_step(cause, failed),
-            caution=caution,
-            text=f"until then, {unplug}",
-            manual=manual.FAILED_NODE,
-        ),
-        *_advise_on_guests(failed, survivor),
-        replace(
-            _corosync_step(cause, failed),
-            title=f"start {failed}, or repair the network",
-            text="a node rejoins automatically. If it stays offline, its Corosync may have stopped",
-        ),
+        replace(_first_check_step(cause, failed), manual=manual.FAILED_NODE),
+        _check_guests_step(failed, survivor),
+        _with_replication_caution(start),
     )
 
 
@@ -92,37 +82,37 @@ def advise_on_proxmox_split(quorate: str, cut_off: str, survivor: str, *, is_plu
     itself = "themselves" if is_plural else "itself"
     check_network = Step(
         title="check the network between the nodes",
-        caution=f"do not restart {quorate}. With HA guests, {cut_off} will restart {itself}. With "
-        f"ZFS replication, disable it before any repair, or newer data on {cut_off} can be lost",
+        caution=f"do not restart {quorate}. With HA guests, {cut_off} will restart {itself}",
         text=f"without {quorate}, {cut_off} cannot take over automatically",
         host=survivor,
         command="corosync-cfgtool -s",
         manual=manual.SPLIT,
     )
-    return check_network, *_advise_on_guests(cut_off, survivor), REPAIR_NETWORK_STEP
+    repair = _with_replication_caution(REPAIR_NETWORK_STEP)
+    return check_network, _check_guests_step(cut_off, survivor), repair
 
 
-def _advise_on_guests(absent: str, survivor: str) -> Steps:
-    # HA guests restart from their last replication, so any newer data is only on the absent nodes.
-    return (
-        Step(
-            title="check the guests",
-            text="HA guests usually fail over after two to three minutes. Other guests do not. "
-            f"Before you move one, disconnect {absent} from power, or the guest could run twice",
-            host=survivor,
-            command="ha-manager status",
-            manual=manual.NON_HA_GUESTS,
-        ),
-        Step(
-            title="protect data that was not replicated",
-            text=f"replication or a migration back will overwrite the newer disks on {absent}. To "
-            "keep them, list the jobs, and disable those of the moved guests with `pvesr disable "
-            "JOB`",
-            host=survivor,
-            command="pvesr list",
-            manual=manual.BEFORE_REJOIN,
-        ),
+def _check_guests_step(absent: str, survivor: str) -> Step:
+    return Step(
+        title="check the guests",
+        text="HA guests usually fail over within three minutes. Before you move another guest, "
+        f"disconnect {absent} from power, or the guest could run twice",
+        host=survivor,
+        command="ha-manager status",
+        manual=manual.NON_HA_GUESTS,
     )
+
+
+def _with_replication_caution(step: Step) -> Step:
+    """Add the caution for a step that brings back a node whose guests may have moved.
+
+    Usually only minutes of data are at stake, so the step does not say to disable replication.
+    """
+    caution = (
+        "with ZFS replication, this overwrites what moved guests wrote after their last "
+        "replication. To keep that, read the manual first"
+    )
+    return replace(step, caution=caution, manual=manual.BEFORE_REJOIN)
 
 
 def _first_check_step(cause: OutageCause, node: str) -> Step:

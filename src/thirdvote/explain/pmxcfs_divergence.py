@@ -11,7 +11,7 @@ Each stage has one next step:
     the awaited nodes are lost, and the others wait    start them, or take over
     an administrator has confirmed that they are off   leave them off
     the vote has moved, so their copy is stale         run `thirdvote-take-over`
-    the current copy is marked as the newest           start them at any time
+    the current copy is marked as the newest           protect their replicated disks, start them
     they have rejoined although it was not marked      look for guests that run twice
 
 The stage is not stored, but read from the cluster's status. In the first two, the nodes are among
@@ -41,14 +41,17 @@ from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.steps import StepAction, Steps, capitalize
 
 TAKE_OVER_COMMAND = "thirdvote-take-over"
+TAKE_OVER_LOG = "/var/log/thirdvote-take-over.log"
 
 # Unlike `qm list` and `pct list`, this also shows a guest whose configuration is on another node.
 LIST_GUESTS_COMMAND = "systemctl list-units '[0-9]*.scope' 'pve-container*'"
 
+HA_SERVICE_COMMAND = "systemctl is-active pve-ha-lrm"
+
 # Shown before an administrator confirms that the nodes with the newest copy are off.
 LOST_CHANGES_WARNING = (
     "you lose all changes to the cluster's configuration that were made only on {old}. Replicated "
-    "guests (ZFS) start with their disks from the last replication"
+    "guests (ZFS) start with their disks from the last replication, which can be weeks old"
 )
 
 RELEASE_WARNING = "a release cannot be undone"
@@ -67,12 +70,18 @@ GUEST_RUNS_TWICE_STEP = Step(
 
 REJOINED_TEXT = "a node has rejoined after a takeover"
 
+_FIND_LAST_NODE_STEP = Step(
+    title="find out which node had quorum last",
+    text="it is the node that kept running when the other one went offline",
+    command="thirdvote history",
+)
+
 # An outdated ledger may predate another takeover, after which the nodes have swapped their roles.
 DOUBTFUL_TAKEOVER_STEPS = (
-    Step(
-        title="find out which node had quorum last",
-        caution="run only that node, and keep the others off until you have taken over on it",
-        text="the ledger is outdated, and a takeover may be unfinished",
+    replace(
+        _FIND_LAST_NODE_STEP,
+        caution="a takeover may be unfinished, so keep the others off until you have taken over on "
+        "that node",
         manual=manual.TAKEOVER,
     ),
     Step(
@@ -194,6 +203,8 @@ def _advise_choosing(cluster: Cluster) -> Steps:
         Step(
             title="choose the node to give up, and make sure that no HA guest is running on it",
             caution="such a guest would run on two nodes and corrupt its disk",
+            host="that node",
+            command=LIST_GUESTS_COMMAND,
             last_resort=last_resort,
         ),
         Step(
@@ -212,36 +223,64 @@ def _advise_after_takeover(cluster: Cluster) -> Steps:
     if not all(node.has_vote for node in cluster.nodes):
         return ()
     stale = find_stale_nodes(cluster)
-    if stale and not _have_met(cluster, stale):
-        start = Step(
-            title=f"you can now start {format_nodes_of(cluster, stale)}",
-            caution=f"first save {_its(stale)} configuration if you still need it, because "
-            "rejoining replaces it",
-            manual=manual.BEFORE_REJOIN,
-        )
-        return (start,)
-    return remind_of_replication(cluster)
+    if not stale or _have_met(cluster, stale):
+        return remind_of_replication(cluster)
+    protect_disks = advise_on_newer_disks(cluster)
+    start = f"start {format_nodes_of(cluster, stale)}"
+    start_step = Step(
+        title=start if protect_disks else f"you can now {start}",
+        caution=f"rejoining replaces {_its(stale)} configuration, so save it beforehand if you "
+        "still need it",
+        manual=manual.SAVE_CONFIGURATION,
+    )
+    return *protect_disks, start_step
+
+
+def advise_on_newer_disks(cluster: Cluster | Absent) -> Steps:
+    """Return the step that has to precede the return of a node after a takeover, if any.
+
+    The takeover has disabled replication, but a migration runs even a disabled job.
+    """
+    stale = find_stale_nodes(cluster) if isinstance(cluster, Cluster) else cluster.released
+    if not stale or not cluster.marked or cluster.has_replication is False:
+        return ()
+    nodes = format_nodes_of(cluster, stale)
+    step = Step(
+        title=f"protect the disks on {nodes} before {_its(stale)} return",
+        caution="they may have the newest data, which HA can then overwrite within seconds",
+    )
+    return (_add_replication_details(step, cluster, stale),)
 
 
 def remind_of_replication(cluster: Cluster) -> Steps:
-    """Return the steps that remain when the nodes are together again after a takeover, if any."""
+    """Return the step that remains when the nodes have just met again after a takeover, if any."""
     if not cluster.rejoined or cluster.missing or cluster.may_run_twice:
         return ()
-    rejoined = format_nodes_of(cluster, cluster.rejoined)
-    return (
-        Step(
-            title=f"if you use replication, copy the data that you need from {rejoined}",
-            text="the takeover has disabled replication, because the guests' disks there may hold "
-            "newer data",
-            manual=manual.SAVE_DATA,
-        ),
-        Step(
-            title="enable replication again",
-            caution=f"replication will overwrite the disks on {rejoined}",
-            text="list the jobs, and enable each one with `pvesr enable JOB`",
-            host=format_surviving_node(cluster, cluster.rejoined),
-            command="pvesr list",
-        ),
+    return advise_on_resuming_replication(cluster, cluster.rejoined)
+
+
+def advise_on_resuming_replication(cluster: Cluster, returned: Collection[int]) -> Steps:
+    """Return the last step of a takeover, unless the cluster has no replication jobs."""
+    if cluster.has_replication is False:
+        return ()
+    step = Step(
+        title="save the disks that you need, then turn replication and HA on again",
+        caution="replication or a migration overwrites them",
+    )
+    return (_add_replication_details(step, cluster, returned),)
+
+
+def _add_replication_details(step: Step, cluster: Cluster | Absent, stale: Collection[int]) -> Step:
+    """Add where to find the commands for a step, or else how to find out whether it applies."""
+    step = replace(step, host=format_surviving_node(cluster, stale), manual=manual.BEFORE_REJOIN)
+    if cluster.has_replication:
+        text = "the takeover's log ends with the commands for your guests"
+        return replace(step, text=text, command=f"cat {TAKE_OVER_LOG}")
+    return replace(
+        step,
+        title=f"if you use replication, {step.title}",
+        text="skip this step if the command lists no job",
+        command="pvesr list",
     )
 
 
@@ -266,13 +305,13 @@ def advise_start_order(cluster: Absent) -> Steps:
     # After a restart without a history, only the nodes in the ledger are known.
     others = format_nodes_of(cluster, other_nodes) if other_nodes else "the rest of the cluster"
     first_step = Step(
-        title=f"first start only {newest}, which had quorum last", manual=manual.START_ORDER
+        title=f"start only {newest}, which had quorum last", manual=manual.START_ORDER
     )
     if stale := find_unmarked_stale_nodes(cluster):
         second_step = _mark_step(cluster, stale)
     else:
         second_step = Step(title=f"start {others} when {newest} {has_or_have(cluster.last)} quorum")
-    return first_step, second_step, fallback_step(newest, others)
+    return first_step, *advise_on_newer_disks(cluster), second_step, fallback_step(newest, others)
 
 
 def advise_on_unfinished_takeover(cluster: Cluster | Absent) -> Steps:
@@ -304,8 +343,8 @@ def recommend_take_over(cluster: Cluster) -> str:
         download = f" ({MISSING_COMMAND_TEXT}: see '{manual.TAKEOVER.heading}')"
     return (
         f"it is safer to run `{TAKE_OVER_COMMAND}` on {format_nodes_of(cluster, waiting)} "
-        f"instead{download}. That command also protects the configuration, so "
-        f"that {format_nodes_of(cluster, lost)} can return at any time"
+        f"instead{download}. That command also protects the configuration, and "
+        f"disables any replication to {format_nodes_of(cluster, lost)}"
     )
 
 
@@ -356,8 +395,8 @@ def _advise_starting(cluster: Cluster, lost: Collection[int]) -> Steps:
         # The newest copy is unknown. The waiting node may be the stale one, and would start its
         # guests when the other joins.
         return (
-            Step(
-                title="find out which node had quorum last",
+            replace(
+                _FIND_LAST_NODE_STEP,
                 caution=f"do this before you start {newest}, or a guest could start twice",
                 manual=manual.WAITING_NODE,
             ),
@@ -370,13 +409,16 @@ def _advise_starting(cluster: Cluster, lost: Collection[int]) -> Steps:
 
     if were_stopped and not _is_newest_copy_unknown(cluster):
         start += f", which {'was' if len(lost) == 1 else 'were'} shut down last"
-    # HA services that have passed the boot guard are no longer held back by it.
-    caution = (
-        f"if you use HA and {waiting} {has_or_have(waiting_nodes)} had quorum since booting, "
-        f"reboot {waiting} first, or a guest could start twice"
+    # The HA service becomes active when it passes the boot guard, which cannot hold it back again.
+    check_guard = Step(
+        title=f"before you start {newest}, check whether {waiting} must be rebooted",
+        caution="otherwise, an HA guest could start twice",
+        text=f"reboot {waiting} if you use HA and this command prints `active`",
+        host=waiting,
+        command=HA_SERVICE_COMMAND,
+        manual=manual.WAITING_NODE,
     )
-    text = f"{wait}. The cluster then recovers automatically"
-    return (Step(title=start, caution=caution, text=text, manual=manual.WAITING_NODE),)
+    return check_guard, Step(title=start, text=f"{wait}. The cluster then recovers automatically")
 
 
 def _advise_on_waiting_nodes(cluster: Cluster, lost: Collection[int]) -> str:
@@ -444,16 +486,12 @@ def _advise_taking_over(cluster: Cluster, lost: Collection[int]) -> Steps:
 
 def _mark_step(cluster: Cluster | Absent, stale: Collection[int]) -> Step:
     text = "use a root shell"
-    if isinstance(cluster, Absent):
-        survivor = format_nodes_of(cluster, cluster.last[:1])
-    else:
-        survivor = format_surviving_node(cluster, stale)
     if isinstance(cluster, Absent) or not has_take_over_command(cluster):
         text += f". {capitalize(MISSING_COMMAND_TEXT)}"
     return Step(
         title=f"finish the takeover before you start {format_nodes_of(cluster, stale)}",
         text=text,
-        host=survivor,
+        host=format_surviving_node(cluster, stale),
         command=TAKE_OVER_COMMAND,
         action=StepAction.TAKE_OVER,
         manual=manual.TAKEOVER,
@@ -530,8 +568,10 @@ def _find_confirmed_nodes(cluster: Cluster) -> list[int]:
     ]
 
 
-def format_surviving_node(cluster: Cluster, stale: Collection[int]) -> str:
+def format_surviving_node(cluster: Cluster | Absent, stale: Collection[int]) -> str:
     """Name the node on which to run a command. One with the vote is preferred."""
+    if isinstance(cluster, Absent):
+        return format_nodes_of(cluster, cluster.last[:1])
     survivors = [node for node in cluster.nodes if node.node not in stale]
     if not survivors:
         return "the node that had quorum last"

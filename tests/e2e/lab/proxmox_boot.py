@@ -1,8 +1,8 @@
 """A Proxmox VE lab whose nodes boot and lose power, for the boot guard and `thirdvote-take-over`.
 
-systemd, Corosync, the node daemon, curl, sqlite3 and the arbitrator are real. pmxcfs, `pvesr` and
-Proxmox VE's services are stand-ins. There is one guest. Both HA and "Start at boot" start it on
-the node that believes it is the owner.
+systemd, Corosync, the node daemon, curl, sqlite3 and the arbitrator are real. pmxcfs, ZFS, and
+Proxmox VE's commands and services are stand-ins. There is one guest. Both HA and "Start at boot"
+start it on the node that believes it is the owner.
 """
 
 import json
@@ -73,10 +73,35 @@ PVESR_SCRIPT = """\
 case $1 in
     list)
         echo 'JobID    Target        Schedule   Rate  Enabled'
+        [ ! -e /run/has-no-jobs ] || exit 0
         echo '100-0    local/pve2    mon 21:00     -      yes'
-        echo '101-0    local/pve2    */15          -       no' ;;
+        echo '101-0    local/pve2    */15          -       no'
+        echo '102-1    local/pve2    */15          -      yes'
+        echo '103-0    local/pve2    */15          -      yes' ;;
     disable) echo "$2" >> /run/disabled-jobs ;;
 esac
+"""
+
+# Guest 102 is no HA guest, and guest 1000 has no replication job.
+HA_MANAGER_SCRIPT = """\
+#!/bin/sh
+[ "$1" = config ] || exit 255
+printf 'ct:101\\n\\tcomment state of the art\\n\\n\\tstate stopped\\n\\n'
+printf 'vm:100\\n\\n'
+printf 'vm:1000\\n\\tstate started\\n\\n'
+printf 'vm:103\\n\\tstate ignored\\n\\n'
+"""
+
+# Guest 100 was last replicated completely on 2026-03-01, at 12:00 UTC.
+ZFS_SCRIPT = """\
+#!/bin/sh
+echo rpool/data/rescued-vm-100-disk-0@__replicate_100-0_999999999__
+echo rpool/data/vm-100-disk-0@__replicate_100-0_1772366400__
+echo rpool/data/vm-100-disk-0@__replicate_100-0_1775000000__
+echo rpool/data/vm-100-disk-1@__replicate_100-0_1770000000__
+echo rpool/data/vm-100-disk-1@__replicate_100-0_1772366400__
+echo rpool/data/vm-100-disk-1@before-update
+echo rpool/data/vm-1100-disk-0@__replicate_1100-0_1780000000__
 """
 
 # This comes first in the guard's PATH, so that tests can count its tries and need not sleep.
@@ -96,7 +121,7 @@ mkdir -p /var/lib/pve-cluster
     CREATE TABLE tree (inode INTEGER PRIMARY KEY, version INTEGER, data TEXT);
     INSERT INTO tree VALUES (0, 1, 'pve1');"
 # The takeover command does not search /usr/local, and /usr/bin does not survive a reboot.
-for program in pvesr sqlite3; do
+for program in pvesr ha-manager zfs sqlite3; do
     echo "L /usr/bin/$program - - - - $1/$program" >> /etc/tmpfiles.d/lab.conf
 done
 """
@@ -308,6 +333,8 @@ def _write_stand_ins(directory, exchange):
         "start-guest": START_GUEST_SCRIPT,
         "startall": STARTALL_SCRIPT,
         "pvesr": PVESR_SCRIPT,
+        "ha-manager": HA_MANAGER_SCRIPT,
+        "zfs": ZFS_SCRIPT,
         "corosync-quorumtool": COUNTING_QUORUMTOOL_SCRIPT,
         "sqlite3": _copy_sqlite3(directory / "lib"),
     }

@@ -7,6 +7,7 @@ output: each notification when it is sent, and the dashboard, `thirdvote status`
     office: pve1 pve2                 declare a cluster and its nodes, at the top of the file
     three arbitrators                 use a group that shares one vote
     the nodes have the boot guard     the node setup has reported the boot guard
+    the guests are (not) replicated   a takeover reports this
     03:18 pve2 loses its power        an action at this time of day
     03:30 somebody looks
 
@@ -185,6 +186,8 @@ class IncidentPlayer:
         self._polled_at = 0.0
         self._rejections = RejectionTracker()
         self._arbitrator_count = 1
+        # What a takeover reports. Older versions of its command do not say.
+        self._has_replication: bool | None = None
         self._leader: int | None = None
         self._group_status: dict[str, Any] = {}
         self._notifications: NotificationService | None = None
@@ -593,6 +596,9 @@ class IncidentPlayer:
             patch("thirdvote.sim.arbitrator.get_reported_timeouts", with_guard)
         )
 
+    def set_replication(self, *, has_jobs: bool) -> None:
+        self._has_replication = has_jobs
+
     def take_over(self, node: str, *, needs_vote: bool) -> None:
         """Act like `thirdvote-take-over`: confirm that nodes are off, await quorum, and mark."""
         site = next(site for site in self._sites if node in site.nodes)
@@ -606,7 +612,7 @@ class IncidentPlayer:
             self.run_until(site.clock_reading.wall_time + timedelta(seconds=STEP_S))
         self.run_until(site.clock_reading.wall_time + timedelta(seconds=MARK_DELAY_S))
         self._current_site = site
-        site.world.arbitrator._feed(Marked(SIMULATED_CLUSTER, node_id))
+        site.world.arbitrator._feed(Marked(SIMULATED_CLUSTER, node_id, self._has_replication))
         self._log_action(event_details.OperatorAction.TAKE_OVER, site.name, node_id)
 
     def release_lost_nodes(self) -> None:
@@ -817,6 +823,9 @@ def _play_line(player: IncidentPlayer, line: str) -> Iterable[str]:
         return ()
     if line == "the nodes have the boot guard":
         player.install_boot_guard()
+        return ()
+    if line in ("the guests are replicated", "the guests are not replicated"):
+        player.set_replication(has_jobs=" not " not in line)
         return ()
     if line == "messages are shown in full":
         # They always are, but older stories still ask for it.

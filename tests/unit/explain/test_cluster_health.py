@@ -33,7 +33,6 @@ from thirdvote.explain import ProblemText
 from thirdvote.explain.cluster_advice import (
     REPAIR_LEDGER_STEP,
     RETRY_STEP,
-    SELF_RECOVERY_STEP,
 )
 from thirdvote.explain.cluster_health import (
     OTHER_ARBITRATOR_SUSPICION_S,
@@ -505,7 +504,7 @@ def test_node_may_report_quorum_without_the_vote():
     result = assess_cluster(cluster)
 
     assert result.sentence == "node 2 is offline; node 1 keeps running"
-    assert result.steps == (SELF_RECOVERY_STEP,)
+    assert result.steps == ()
     assert result.may_fail is None
     assert build_simulation(cluster) is None
 
@@ -524,13 +523,13 @@ def test_no_forecast_while_node_lacks_vote_or_quorum(node_2_fields):
     assert build_simulation(cluster) is None
 
 
-def test_hint_for_possibly_down_node_starts_with_power():
+def test_possibly_down_node_has_no_steps_yet():
     result = assess_cluster(build_cluster(build_node(1), unsure=(2,), names=NAMES))
 
     assert result.health == Health.ODD
     assert result.sentence == "pve2 may be down; pve1 keeps running"
     assert result.lost == (2,)
-    assert result.to_do.startswith("check the power and network of pve2")
+    assert result.steps == ()
 
 
 def test_hint_for_unexplained_loss_starts_with_power():
@@ -545,13 +544,15 @@ def test_hint_for_unexplained_loss_starts_with_power():
 
 @pytest.mark.parametrize(
     ("ha_guests", "stopped", "is_warned"),
-    [("possible", (), True), ("possible", (2,), False), ("none", (), False)],
+    [("possible", (), True), ("possible", (2,), True), ("none", (), False)],
     ids=["failed", "shut down", "no HA guests"],
 )
 def test_replication_warning_for_failed_proxmox_node(ha_guests, stopped, is_warned):
     result = assess_cluster(build_degraded_cluster(ha_guests=ha_guests, stopped=stopped))
 
-    assert ("will overwrite the newer disks on node 2" in result.to_do) == is_warned
+    warned = [step.title for step in result.steps if "replication" in step.caution]
+    assert [title.startswith("start node 2") for title in warned] == ([True] if is_warned else [])
+    assert "disable" not in result.to_do
 
 
 def test_cleanly_stopped_node_gets_shutdown_hint():

@@ -73,7 +73,7 @@ def test_mark_ends_the_warning():
     marked = assess_cluster(replace(build_degraded_cluster(), released=(2,), marked=True))
     assert marked.hazard is None
     assert marked.sentence == assess_cluster(build_degraded_cluster()).sentence
-    assert marked.to_do.startswith("you can now start node 2. ")
+    assert marked.steps[-1].title == "start node 2"
 
 
 @pytest.mark.parametrize(
@@ -99,7 +99,7 @@ def test_marked_rejoin_is_healthy_with_replication_hint():
     rejoined = assess_cluster(build_cluster(released=(2,), rejoined=(2,)))
     assert rejoined.health == Health.GOOD
     assert rejoined.hazard is None
-    assert "`pvesr enable JOB`" in rejoined.to_do
+    assert "turn replication and HA on again" in rejoined.to_do
 
 
 @pytest.mark.parametrize("stopped", [False, True])
@@ -109,8 +109,8 @@ def test_marked_rejoin_is_healthy_with_replication_hint():
 def test_offline_cluster_shows_safe_start_order(stopped, fields):
     offline = assess_offline_cluster(replace(OFFLINE, stopped=stopped, **fields))
     assert offline.hazard is None
-    assert offline.steps[0].title.endswith("first start only node 1, which had quorum last")
-    assert offline.steps[1].title == "start node 2 when node 1 has quorum"
+    assert offline.steps[0].title.endswith("start only node 1, which had quorum last")
+    assert "start node 2 when node 1 has quorum" in [step.title for step in offline.steps[1:]]
 
 
 @pytest.mark.parametrize(
@@ -153,9 +153,9 @@ def test_guarded_cluster_starts_the_lost_node_first(fields, first_step):
 
     assert waiting.sentence.startswith("node 1 ")
     assert waiting.sentence.endswith("and the cluster has no quorum until node 1 is back")
-    start, unplug, take_over = waiting.steps
+    check_guard, start, unplug, take_over = waiting.steps
+    assert (check_guard.host, check_guard.command) == ("node 2", "systemctl is-active pve-ha-lrm")
     assert start.title == first_step
-    assert "reboot node 2 first" in start.caution
     assert unplug.title == "unplug the power cable of node 1"
     assert is_takeover_on(take_over, "node 2")
     assert take_over.last_resort.case == "only if node 1 cannot start"
@@ -218,7 +218,7 @@ def test_confirmation_overrides_an_outdated_takeover():
 
 def test_start_order_needs_only_the_ledger():
     offline = assess_offline_cluster(replace(OFFLINE, nodes=(1,)))
-    assert "first start only node 1" in offline.to_do
+    assert "start only node 1" in offline.to_do
 
 
 def test_second_takeover_is_not_hidden_by_the_first_warning():
@@ -311,7 +311,7 @@ def test_released_node_stays_off_until_the_vote_has_moved():
 def test_split_hint_depends_on_ha_guests(ha_guests, expected):
     hint = assess_cluster(replace(build_split_cluster(), ha_guests=ha_guests)).to_do
     assert expected in hint
-    assert ("`pvesr disable JOB`" in hint) is (ha_guests == "possible")
+    assert ("ZFS replication" in hint) is (ha_guests == "possible")
 
 
 def test_split_hint_warns_before_it_says_to_repair():
@@ -319,7 +319,6 @@ def test_split_hint_warns_before_it_says_to_repair():
     hint = assess_cluster(replace(build_split_cluster(), ha_guests="possible")).to_do
     before_repair, _ = hint.lower().split("repair the network")
     assert "do not restart" in before_repair
-    assert "`pvesr disable job`" in before_repair
 
 
 @pytest.mark.parametrize("has_command", [True, False])

@@ -14,7 +14,7 @@ from tests.support.samples.clusters import (
     build_split_cluster,
     build_stale_waiting_cluster,
 )
-from thirdvote.api.shapes import Absent
+from thirdvote.api.shapes import Absent, KnownNode
 from thirdvote.cli.doctor.remedies import advice_to_remedy
 from thirdvote.explain.cluster_health import assess_cluster, assess_offline_cluster
 from thirdvote.explain.pmxcfs_divergence import DOUBTFUL_TAKEOVER_STEPS
@@ -41,6 +41,11 @@ CLUSTERS = PACEMAKER_CLUSTERS | {
     "guard": replace(WAITING, times=BOOT_GUARD_TIMEOUTS),
     "released": build_degraded_cluster(released=(2,)),
     "marked": build_degraded_cluster(released=(2,), marked=True),
+    "marked and split": replace(
+        build_split_cluster(), ha_guests="possible", released=(2,), marked=True
+    ),
+    "marked and off": replace(OFFLINE, stopped=True, released=(2,), marked=True),
+    "unreachable with guests": replace(OFFLINE, unconnected=(KnownNode(node=1, ending="silent"),)),
     "rejoined": build_cluster(released=(2,), rejoined=(2,)),
     "off after a release": replace(OFFLINE, stopped=True, released=(2,)),
     "doubtful takeover": replace(OFFLINE, last=(), needed_vote=False, released=(2,)),
@@ -90,7 +95,8 @@ def test_one_last_resort_follows_the_safe_steps(steps):
 
 def test_pasted_remedy_does_nothing_irreversible(steps):
     commands = [line for line in advice_to_remedy(steps) if not line.startswith("#")]
-    safe = [step for step in steps if not step.last_resort and step not in DOUBTFUL_TAKEOVER_STEPS]
+    *_, doubtful_takeover = DOUBTFUL_TAKEOVER_STEPS
+    safe = [step for step in steps if not step.last_resort and step != doubtful_takeover]
     assert commands == [step.command for step in safe if step.command]
 
 
@@ -102,8 +108,27 @@ def test_pacemaker_advice_has_nothing_of_proxmox(name):
 
 def test_replication_warning_names_every_failed_node():
     nodes = [build_node(node, [4, 5, 6], configured=range(1, 7)) for node in (4, 5, 6)]
-    first, *_ = assess(build_cluster(*nodes, stopped=(1,), ha_guests="possible")).steps
-    assert "before you bring node 2 and node 3 back" in first.caution
+    *_, start = assess(build_cluster(*nodes, stopped=(1,), ha_guests="possible")).steps
+    assert start.title.startswith("start node 2 and node 3")
+    assert "ZFS replication" in start.caution
+
+
+def test_only_the_first_step_may_begin_with_first(steps):
+    assert not any(step.title.startswith("first") for step in steps[1:])
+
+
+@pytest.mark.parametrize("has_replication", [True, None, False])
+@pytest.mark.parametrize("name", ["marked", "marked and split", "marked and off", "rejoined"])
+def test_disks_come_before_the_node_after_a_takeover(name, has_replication):
+    steps = assess(replace(CLUSTERS[name], has_replication=has_replication)).steps
+
+    about_disks = [step for step in steps if "disks" in step.title]
+    assert len(about_disks) == (has_replication is not False)
+    for step in about_disks:
+        assert step.title.startswith("if you use") == (has_replication is None)
+        assert step.host == "node 1"
+        earlier_titles = [other.title for other in steps[: steps.index(step)]]
+        assert not any("node 2" in title or "repair" in title for title in earlier_titles)
 
 
 def test_every_node_that_is_released_is_unplugged_first():

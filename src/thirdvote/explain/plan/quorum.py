@@ -529,7 +529,7 @@ def _build_observed_state(setup: QuorumSetup, nodes: Sequence[Node], unsure: Nod
         vote_states[NodeId(node.node)] = VoteState.ACK if node.has_vote else VoteState.NACK
         reported = frozenset(NodeId(peer.node) for peer in node.membership_list)
         members = reported & (setup.all_nodes - unsure)
-        # Reports overlap while a node still reports an old ring, perhaps because it has failed.
+        # A node that has just failed still reports its old ring, so the newest report is used.
         if members and members.isdisjoint(assigned):
             ring_id = _parse_ring_id(node.ring_id)
             partitions.append(

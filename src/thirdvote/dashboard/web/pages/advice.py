@@ -17,7 +17,7 @@ from thirdvote.dashboard.web.pages.timeline import Lane, LaneState
 from thirdvote.errors import UserError
 from thirdvote.explain.cluster_advice import advise_early_release, has_releasable_holder
 from thirdvote.explain.history.incidents import IncidentKind
-from thirdvote.explain.pmxcfs_divergence import is_proxmox
+from thirdvote.explain.pmxcfs_divergence import advise_on_resuming_replication, is_proxmox
 from thirdvote.explain.readiness import Link
 from thirdvote.explain.steps import StepAction, Steps
 
@@ -52,19 +52,16 @@ class Advice:
 
     cluster: str
     steps: Steps
+    # The section about the whole situation, to which the card's heading links.
+    manual: ManualSection | None = None
     # The irreversible steps that follow `steps`.
-    last_resort: Steps
+    last_resort: Steps = ()
     # Whether the last resort only shortens a wait. The card then folds it away.
-    is_optional: bool
+    is_optional: bool = False
     # Whether a release step has forms for an administrator who has logged in.
-    can_release: bool
+    can_release: bool = False
     # These replace the command of the release step.
-    forms: tuple[ReleaseForm, ...]
-
-    @property
-    def manual(self) -> ManualSection | None:
-        """The section about the whole situation, to which the card's heading links."""
-        return next((step.manual for step in self.steps if step.manual), None)
+    forms: tuple[ReleaseForm, ...] = ()
 
     def get_link(self, step: Step) -> Link | None:
         return LINKS_BY_ACTION.get(step.action)
@@ -87,9 +84,11 @@ async def load_advice(
 
     has_lost_nodes = view.cluster is not None and has_releasable_holder(view.cluster)
     can_release = has_lost_nodes and any(step.action == StepAction.RELEASE for step in steps)
+    ordinary_steps = tuple(step for step in steps if step.last_resort is None)
     return Advice(
         cluster=view.name,
-        steps=tuple(step for step in steps if step.last_resort is None),
+        steps=ordinary_steps,
+        manual=next((step.manual for step in ordinary_steps if step.manual), None),
         last_resort=tuple(step for step in steps if step.last_resort is not None),
         is_optional=bool(optional),
         can_release=can_release,
@@ -122,25 +121,29 @@ async def _load_release_forms(
     )
 
 
-def needs_takeover_reminder(history: ClusterHistory) -> bool:
-    """Return whether a released Proxmox VE node has returned recently.
+def build_takeover_reminder(history: ClusterHistory) -> Advice | None:
+    """Return the steps that remain if a released Proxmox VE node has returned recently.
 
     The arbitrator's own advice about that expires after ten minutes, whether or not anyone has
     followed it. A notification may be read much later, and its link must still lead to the steps.
     """
     cluster = history.view.cluster
     if cluster is None or not is_proxmox(cluster):
-        return False
+        return None
     # Until that advice expires, "What to do now" has the steps.
     if cluster.released or history.view.condition.warning:
-        return False
+        return None
     entries = (entry for incident in history.timeline.incidents for entry in incident.timeline)
     releases = (entry for entry in entries if entry.kind is IncidentKind.RELEASED)
-    return any(
-        history.now < _find_return_time(history, node, release.at) + TAKEOVER_REMINDER_S
+    returned = {
+        node
         for release in releases
         for node in release.nodes
-    )
+        if history.now < _find_return_time(history, node, release.at) + TAKEOVER_REMINDER_S
+    }
+    if not returned:
+        return None
+    return Advice(cluster.name, advise_on_resuming_replication(cluster, returned))
 
 
 def _find_return_time(history: ClusterHistory, node: int, released_at: float) -> float:

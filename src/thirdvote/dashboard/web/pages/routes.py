@@ -20,7 +20,7 @@ from thirdvote.dashboard.names import (
     resolve_cluster_key,
 )
 from thirdvote.dashboard.web.pages import banner, cluster, lists, readiness, rendering
-from thirdvote.dashboard.web.pages.advice import load_advice, needs_takeover_reminder
+from thirdvote.dashboard.web.pages.advice import build_takeover_reminder, load_advice
 from thirdvote.dashboard.web.pages.enrolment_pages import EnrolmentPages
 from thirdvote.dashboard.web.pages.history import HistoryLoader
 from thirdvote.dashboard.web.pages.history_pages import HistoryPages, redirect_to_history
@@ -115,7 +115,7 @@ class Pages:
             second_line=banner.second_line(view),
             has_targets=bool(targets),
             advice=await load_advice(self._context, request, view),
-            needs_takeover_reminder=needs_takeover_reminder(history),
+            takeover_reminder=build_takeover_reminder(history),
             readiness=assess_readiness(view, status, checks),
             failures=failures,
             may_tune=is_safe_to_disturb(view.condition, status),

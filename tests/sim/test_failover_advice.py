@@ -1,0 +1,60 @@
+"""Tests for the steps that an owner sees during and after an ordinary failover."""
+
+from itertools import groupby
+
+import pytest
+
+from thirdvote.explain.cluster_health import assess_cluster
+from thirdvote.explain.steps import format_blocks
+from thirdvote.sim.daemon import CLUSTER
+from thirdvote.sim.faults import apply
+from thirdvote.sim.schedule import PowerCut, Schedule, Setup, Split
+from thirdvote.sim.world import World
+
+FAULT_AT = 30.0
+WATCH_S = 45.0
+LOOK_INTERVAL_S = 0.1
+
+SETUPS = {
+    "tuned": Setup(token_ms=3_000, timeout_ms=2_500, tells_times=True, ha_guests=True),
+    "default timeout": Setup(token_ms=3_000, ha_guests=True),
+    "thirdvote node": Setup(token_ms=3_000, own_daemons=(1, 2), ha_guests=True),
+}
+
+
+def watch_steps(setup, fault, seed):
+    """Return each different list of steps that is shown after the fault, in order."""
+    world = World(Schedule(seed, setup, (), 0.0))
+    world.engine.run(FAULT_AT)
+    world.applied.append(fault)
+    apply(world, fault)
+    shown = []
+    for look in range(round(WATCH_S / LOOK_INTERVAL_S)):
+        world.engine.run(FAULT_AT + look * LOOK_INTERVAL_S)
+        cluster = world.arbitrator.state_machine.snapshot(CLUSTER, world.arbitrator.clock.now())
+        shown.append(assess_cluster(cluster).steps)
+    return [steps for steps, _ in groupby(shown)]
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("name", SETUPS)
+def test_three_steps_appear_once_after_a_power_cut(name, seed):
+    before, after = watch_steps(SETUPS[name], PowerCut(FAULT_AT, 1), seed)
+
+    assert before == ()
+    assert [bool(step.caution) for step in after] == [False, False, True]
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("name", SETUPS)
+def test_steps_appear_once_after_a_split(name, seed):
+    before, after = watch_steps(SETUPS[name], Split(FAULT_AT, ((1,), (2,))), seed)
+
+    assert before == ()
+    assert "ZFS replication" in after[-1].caution
+
+
+def test_steps_after_a_power_cut_have_at_most_90_words():
+    *_, steps = watch_steps(SETUPS["tuned"], PowerCut(FAULT_AT, 1), 0)
+    text = " ".join(format_blocks(steps, "")).replace("node 1", "pve1").replace("node 2", "pve2")
+    assert len(text.split()) <= 90
