@@ -8,7 +8,8 @@ Opening a stale ledger flags each record, which is then distrusted until its clu
 Checksums cannot reveal the following cases, so they are detected separately:
 
 * The file was removed.
-* The file is a copy. Its inode differs from the one stored in it.
+* The file is a copy. Its inode differs from the one stored in it. A restored file often gets the
+  number of the one that it replaces, so the inode's version is compared too, where there is one.
 * The file is in memory and was last opened before this boot, so later records were lost.
 * An older version of the file was put back. Its *generation*, a counter that increases whenever the
   ledger is opened or closed, is lower than the one in `ledger.generation` next to it.
@@ -54,6 +55,7 @@ from thirdvote.common.system.deployment import (
     format_host_command,
     read_only_hint,
 )
+from thirdvote.common.system.inode_version import InodeVersion, read_inode_version
 from thirdvote.common.system.storage import detect_memory_storage, is_btrfs
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.voting.interface import ClusterRecord, HolderRecord, RecoveredState
@@ -90,8 +92,13 @@ _INCOMPLETE = 2
 # The statements at index N upgrade the schema from version N (`PRAGMA user_version`) to N + 1. An
 # empty file has version 0.
 #
-# The table `about` has one row, which describes the file itself: its identity, its generation, and
-# one of the three values above. `cluster` has the records, as described in `ledger_records.py`.
+# The first row of `about` describes the file itself: its identity, its generation, and one of the
+# three values above. `cluster` has the records, as described in `ledger_records.py`.
+#
+# An optional second row of `about` has the inode's version in place of the identity, such as
+# "ext4:1234". Releases up to 0.7.0 read only the first row, and delete or overwrite the second when
+# they open the ledger. In a table of its own, the version would outlast a move under such a
+# release, and the ledger would pass for a copy after the next update.
 MIGRATIONS: tuple[tuple[str, ...], ...] = (
     (
         "CREATE TABLE about (inode TEXT NOT NULL, generation INTEGER NOT NULL,"
@@ -110,6 +117,8 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
 _NO_SPACE_ERRNOS = (errno.ENOSPC, errno.EDQUOT)
 
 _GENERATION_RE = re.compile(rb"([0-9]{1,18}) (open|closed)\n?")
+
+_INODE_VERSION_RE = re.compile(r"(\w+):([0-9]{1,10})")
 
 # Records to write together. None deletes the cluster's record.
 Batch = Mapping[ClusterName, ClusterRecord | None]
@@ -208,6 +217,7 @@ class LedgerFile:
         self._wal_path = self._path.with_name(f"{self._path.name}-wal")
         self._database: sqlite3.Connection | None = None
         self._inode = 0
+        self._inode_version: InodeVersion | None = None
         # The suffix from `_identify_memory_storage`, which is empty for a ledger on a disk.
         self._memory_id = ""
         self._generation = 0
@@ -318,6 +328,8 @@ class LedgerFile:
     def _open(self) -> LedgerLoadResult:
         self._memory_id = _identify_memory_storage(self._path.parent)
         self._create_file()
+        # This must precede `_connect`, because it would release SQLite's locks.
+        self._inode_version = read_inode_version(self._path)
         self._had_wal = self._had_wal or self._has_wal_data()
         database = self._connect(str(self._path))
         self._database = database
@@ -347,6 +359,8 @@ class LedgerFile:
         uri = sqlite_uri(self._path)
         with suppress(sqlite3.Error, OSError, LedgerError):
             self._inode, _, _ = stat_signature(self._path)
+            # No connection is open at this point, so there are no locks to lose.
+            self._inode_version = read_inode_version(self._path)
             if not self._has_wal_data():
                 # Otherwise SQLite creates auxiliary files, for which there may be no space.
                 uri += "&immutable=1"
@@ -427,9 +441,11 @@ class LedgerFile:
     ) -> LedgerLoadResult:
         """Determine whether votes may be missing. The result contains no records yet."""
         identity, stored_generation, completeness = database.execute(
-            "SELECT inode, generation, doubtful FROM about"
+            "SELECT inode, generation, doubtful FROM about ORDER BY rowid"
         ).fetchone()
-        stale_reason = self._explain_staleness(identity, stored_generation, generation)
+        stale_reason = self._explain_staleness(
+            identity, _load_inode_version(database), stored_generation, generation
+        )
         if stale_reason:
             was_closed_cleanly = generation == Generation(stored_generation, closed=True)
             # A ledger in memory reverts at each boot, usually to a cleanly closed copy.
@@ -449,14 +465,18 @@ class LedgerFile:
         )
 
     def _explain_staleness(
-        self, identity: str, stored_generation: int, generation: Generation | None
+        self,
+        identity: str,
+        inode_version: InodeVersion | None,
+        stored_generation: int,
+        generation: Generation | None,
     ) -> str | None:
         """Return why the file may lack what the previous run wrote, or None if it does not."""
         # An overlay file system reverts the ledger together with its inode and its generation file,
         # so the checks below would pass.
         if not identity.endswith(self._memory_id):
             return "the ledger is in memory, so records from before this boot may be missing"
-        if identity != self._identity:
+        if identity != self._identity or _is_inode_reused(inode_version, self._inode_version):
             return "the ledger is a copy or was restored, so its latest records may be missing"
         if generation is None:
             return (
@@ -507,14 +527,16 @@ class LedgerFile:
         else:
             number = max(stored_generation, generation.number if generation else 0) + 1
 
+        rows = [(self._identity, number, completeness)]
+        if version := self._inode_version:
+            rows.append((f"{version.fs_type}:{version.number}", number, completeness))
+
         # Update the database first. A crash between the two writes leaves it one generation ahead,
         # which is harmless because it cannot have received a record since.
         with self._transaction():
             # SQLite would skip an UPDATE that changes nothing, and leave the WAL empty.
             database.execute("DELETE FROM about")
-            database.execute(
-                "INSERT INTO about VALUES (?, ?, ?)", (self._identity, number, completeness)
-            )
+            database.executemany("INSERT INTO about VALUES (?, ?, ?)", rows)
         write_generation(self._generation_path, Generation(number, closed=False))
         self._generation = number
 
@@ -749,6 +771,21 @@ def _identify_memory_storage(directory: Path) -> str:
     if detect_memory_storage(directory) is None:
         return ""
     return f"@{os.statvfs(directory).f_fsid:x}"
+
+
+def _load_inode_version(database: sqlite3.Connection) -> InodeVersion | None:
+    """Return the version that the file had when it was last opened, or None if that is unknown."""
+    row = database.execute("SELECT inode FROM about ORDER BY rowid LIMIT 1 OFFSET 1").fetchone()
+    if row and (match := _INODE_VERSION_RE.fullmatch(str(row[0]))):
+        return InodeVersion(match[1], int(match[2]))
+    return None
+
+
+def _is_inode_reused(stored: InodeVersion | None, current: InodeVersion | None) -> bool:
+    """Return whether the versions prove that these are two files. In doubt, they do not."""
+    if stored is None or current is None:
+        return False
+    return stored.fs_type == current.fs_type and stored.number != current.number
 
 
 def _read_pragma(database: sqlite3.Connection, name: str) -> int:

@@ -12,6 +12,8 @@ import os
 import shutil
 import sqlite3
 import stat
+import subprocess
+import sys
 from contextlib import closing, contextmanager
 from dataclasses import asdict, replace
 from unittest.mock import Mock
@@ -42,6 +44,7 @@ from thirdvote.arbitrator.ledger_file import (
     write_generation,
 )
 from thirdvote.backup.archive import LOST_LEDGER_GENERATION
+from thirdvote.common.system.inode_version import InodeVersion
 from thirdvote.core.voting.interface import ClusterRecord, HolderRecord, RecordedPolicy
 from thirdvote.types import Algorithm, ClusterName, Lease, NodeId
 
@@ -191,6 +194,70 @@ def test_copied_ledger_is_loaded_as_stale(path, monkeypatch):
     assert load(path) == LedgerLoadResult(
         {WEB: make_record(1, 2)}, incomplete_reason=COPIED_REASON, is_stale=True, is_moved=True
     )
+
+
+def fake_inode_version(monkeypatch, version):
+    monkeypatch.setattr(ledger_file, "read_inode_version", lambda path: version)
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "is_stale"),
+    [
+        (InodeVersion("ext4", 1), InodeVersion("ext4", 2), True),
+        (InodeVersion("ext4", 0), InodeVersion("ext4", 2**32 - 1), True),
+        (InodeVersion("ext4", 2**32 - 1), InodeVersion("ext4", 0), True),
+        (InodeVersion("ext4", 1), InodeVersion("ext4", 1), False),
+        (InodeVersion("ext4", 1), InodeVersion("btrfs", 2), False),
+        (None, InodeVersion("ext4", 1), False),
+        (InodeVersion("ext4", 1), None, False),
+    ],
+)
+def test_inode_version_reveals_a_reused_number(path, monkeypatch, before, after, is_stale):
+    fake_inode_version(monkeypatch, before)
+    create_ledger_file(path)
+    fake_inode_version(monkeypatch, after)
+
+    assert fail_to_open(path).is_stale is is_stale
+    assert load(path).is_stale is is_stale
+    assert not load(path).is_stale
+
+
+@pytest.mark.parametrize("was_killed", [False, True])
+def test_reused_inode_is_treated_like_any_other_copy(path, monkeypatch, was_killed):
+    """A move to a new disk often yields the old number too."""
+    monkeypatch.setattr(ledger_file, "detect_memory_storage", lambda directory: None)
+    fake_inode_version(monkeypatch, InodeVersion("ext4", 1))
+    create_ledger_file(path)
+    if was_killed:
+        generation = read_generation(path.with_suffix(".generation"))
+        write_generation(path.with_suffix(".generation"), replace(generation, closed=False))
+    fake_inode_version(monkeypatch, InodeVersion("ext4", 2))
+
+    assert load(path) == LedgerLoadResult(
+        {WEB: make_record(1, 2)}, COPIED_REASON, is_stale=True, is_moved=not was_killed
+    )
+
+
+def test_version_is_compared_if_the_file_is_read_only(path, monkeypatch):
+    fake_inode_version(monkeypatch, InodeVersion("ext4", 1))
+    create_ledger_file(path)
+    fake_inode_version(monkeypatch, InodeVersion("ext4", 2))
+    error = OSError(errno.EROFS, "Read-only file system")
+    monkeypatch.setattr(ledger_file, "open_private", Mock(side_effect=error))
+
+    with pytest.raises(LedgerError) as caught:
+        LedgerFile(path).open()
+
+    assert caught.value.recovered.is_stale
+
+
+def test_open_ledger_keeps_its_posix_lock(path):
+    """Closing any descriptor of the file would release the lock."""
+    program = "import fcntl as f, sys; f.lockf(open(sys.argv[1], 'r+'), f.LOCK_EX | f.LOCK_NB)"
+    with open_ledger(path):
+        result = subprocess.run([sys.executable, "-c", program, path], capture_output=True)
+
+    assert b"BlockingIOError" in result.stderr
 
 
 def mark_stale_as_earlier_releases_did(path):

@@ -1,0 +1,91 @@
+"""Tests that an update, or its rollback, does not make the ledger look like a copy.
+
+The recorded data directories cannot show this, because unpacking them makes a copy.
+"""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.compat.archives import export_source
+from tests.compat.releases import RELEASES
+from tests.support import ledger_probe
+from tests.support.samples.ledgers import create_ledger_file, move_to_another_disk, run_and_crash
+from thirdvote.arbitrator import ledger_file
+from thirdvote.arbitrator.ledger_file import LedgerFile
+from thirdvote.common.system.inode_version import InodeVersion, read_inode_version
+
+pytestmark = pytest.mark.slow
+
+# The last two releases that do not know the inode's version. They rewrite `about` differently.
+RELEASE_0_6 = "68f69ac2"
+RELEASE_0_7 = "12f4095c"
+
+COMMITS = sorted({release.partition("-")[2] for release in RELEASES} | {RELEASE_0_7})
+
+
+@pytest.fixture
+def path(tmp_path):
+    (tmp_path / "data").mkdir()
+    return tmp_path / "data" / "ledger.db"
+
+
+@pytest.fixture(scope="module", params=[RELEASE_0_6, RELEASE_0_7])
+def rollback_source(request, tmp_path_factory):
+    return export_source(request.param, tmp_path_factory.mktemp("release"))
+
+
+def open_with_release(source, path, ending="close"):
+    command = [sys.executable, "-P", ledger_probe.__file__, path, ending]
+    environment = os.environ | {"PYTHONPATH": str(source)}
+    return subprocess.check_output(command, env=environment, text=True).strip()
+
+
+def open_with_this_version(path):
+    ledger = LedgerFile(path)
+    verdict = ledger_probe.describe(ledger.open())
+    ledger.close()
+    return verdict
+
+
+@pytest.mark.parametrize("commit", COMMITS)
+def test_ledger_of_a_release_is_trusted(commit, tmp_path):
+    source = export_source(commit, tmp_path / "release")
+    for ending in ("close", "kill"):
+        path = tmp_path / f"{ending}.db"
+        open_with_release(source, path, ending)
+
+        # The first start stores the inode's version, and the second one compares it.
+        assert [open_with_this_version(path) for _ in range(2)] == ["trusted", "trusted"]
+
+
+@pytest.mark.parametrize("ending", ["close", "kill"])
+def test_ledger_is_trusted_across_a_rollback(rollback_source, path, ending):
+    create_ledger_file(path)
+    if read_inode_version(path) is None:
+        pytest.skip("the temporary directory has no inode versions")
+    if ending == "kill":
+        run_and_crash(path, "pass")
+
+    assert open_with_release(rollback_source, path, ending) == "trusted"
+    assert open_with_this_version(path) == "trusted"
+
+
+def test_move_during_a_rollback_is_not_reported_again(rollback_source, path):
+    create_ledger_file(path)
+    move_to_another_disk(path.parent)
+
+    assert open_with_release(rollback_source, path) == "stale"
+    assert open_with_this_version(path) == "trusted"
+
+
+def test_release_erases_the_inode_version(rollback_source, path, monkeypatch):
+    """The release cannot tell that the file was restored with its old inode number."""
+    monkeypatch.setattr(ledger_file, "read_inode_version", lambda path: InodeVersion("ext4", 1))
+    create_ledger_file(path)
+    monkeypatch.setattr(ledger_file, "read_inode_version", lambda path: InodeVersion("ext4", 2))
+
+    assert open_with_release(rollback_source, path) == "trusted"
+    assert open_with_this_version(path) == "trusted"
