@@ -260,6 +260,23 @@ def test_open_ledger_keeps_its_posix_lock(path):
     assert b"BlockingIOError" in result.stderr
 
 
+def test_copy_stays_stale_after_a_kill_during_the_start(path):
+    """Storing the new identity before the records are flagged would make them look current."""
+    create_ledger_file(path)
+    replace_with_copy(path)
+    killed = LedgerFile(path)
+    killed._replace_records = Mock(side_effect=SystemExit)
+    with pytest.raises(SystemExit):
+        killed.open()
+
+    # A kill leaves the WAL behind. Closing the connection first would remove it, which alone makes
+    # the ledger stale.
+    try:
+        assert load(path).incomplete_reason == COPIED_REASON
+    finally:
+        killed._close_connection()
+
+
 def mark_stale_as_earlier_releases_did(path):
     with closing(sqlite3.connect(path, isolation_level=None)) as database:
         database.execute("UPDATE about SET doubtful = 1")
