@@ -10,6 +10,7 @@ from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from thirdvote.arbitrator.ledger_file import LedgerError, LedgerLoadResult
 from thirdvote.arbitrator.ledger_link import open_ledger
 from thirdvote.core.settings import Settings
+from thirdvote.core.voting.failover_bounds import recovery_period_s
 from thirdvote.core.voting.interface import Persist, RecoveredState
 from thirdvote.types import LogLevel
 
@@ -74,3 +75,25 @@ async def test_server_learns_of_a_failed_write():
     server.on_persisted.assert_called_once_with((7,), "it is full")
     (event,) = server.emit.call_args.args
     assert event.level is LogLevel.ERROR
+
+
+async def test_writer_waits_for_the_whole_recovery_period():
+    """With a shorter one, a restart could trust a ledger that lacks a vote which still counts."""
+    link = (await open_ledger(make_fake_store(LedgerLoadResult()), Settings())).link
+    await link.close()
+
+    assert link.writer.recovery_period_s == recovery_period_s(Settings())
+
+
+async def test_close_writes_pending_records_but_grants_nothing():
+    store = make_fake_store(LedgerLoadResult())
+    server = Mock()
+    link = (await open_ledger(store, Settings())).link
+    link.connect(server)
+
+    link.persist(Persist(ticket=7, cluster=WEB, record=NODE_1_RECORD))
+    await link.close()
+
+    store.write.assert_called_once_with(RECORDS)
+    store.close.assert_called_once_with()
+    server.on_persisted.assert_not_called()

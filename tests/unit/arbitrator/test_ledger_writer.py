@@ -8,6 +8,7 @@ import os
 import queue
 import threading
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -23,6 +24,8 @@ DISK_FULL = LedgerError("it is full", "make room", needs_reopen=False)
 CORRUPT = LedgerError("it is damaged", "move it away")
 
 RECOVERY_PERIOD_S = 300.0
+# Longer than any test runs.
+NEVER_S = 10**6
 # The writer reports success as an empty error message.
 SUCCESS = ""
 
@@ -344,6 +347,18 @@ def test_failed_restore_is_part_of_the_next_write():
     ]
 
 
+def test_records_are_rewritten_if_a_reopen_has_flagged_them():
+    """Otherwise, a lone node would need a confirmation after the next start."""
+    harness = Harness(FakeLedgerStore(LedgerLoadResult({DB: make_record(4)})))
+    harness.store.contents = LedgerLoadResult({DB: make_record(4)}, "a copy", is_stale=True)
+    harness.store.write_errors = [CORRUPT]
+
+    assert harness.write(ticket=1) == SUCCESS
+
+    harness.writer.close()
+    assert harness.store.batches == [{WEB: make_record(1), DB: make_record(4)}]
+
+
 def test_thread_survives_unexpected_exception():
     harness = Harness(FakeLedgerStore(write_errors=[ZeroDivisionError("by zero")]))
 
@@ -501,3 +516,70 @@ def test_close_makes_a_last_attempt_to_write():
     harness.writer.close()
 
     assert harness.store.batches == [{WEB: make_record(1)}]
+
+
+@pytest.mark.parametrize("record", [make_record(2), None], ids=["new holder", "deletion"])
+def test_newer_record_replaces_an_unwritten_one(record):
+    harness = Harness(FakeLedgerStore(write_errors=[DISK_FULL]))
+    assert harness.write(ticket=1) == "it is full"
+
+    harness.writer.submit(2, WEB, record)
+    assert harness.wait_for_result() == ((2,), SUCCESS)
+    harness.writer.close()
+
+    assert harness.store.batches == [{WEB: record}]
+
+
+def test_unwritten_record_is_retried_while_idle(monkeypatch):
+    monkeypatch.setattr(ledger_writer, "HEALTH_CHECK_INTERVAL_S", NEVER_S)
+    monkeypatch.setattr(ledger_writer, "RETRY_INTERVAL_S", 0.01)
+    harness = Harness(FakeLedgerStore(write_errors=[DISK_FULL]))
+    assert harness.write(ticket=1) == "it is full"
+
+    poll_until(lambda: harness.writer.error is None, "the error clears", interval_s=0.01)
+
+    assert harness.store.batches == [{WEB: make_record(1)}]
+    harness.writer.close()
+
+
+def test_ledger_with_unwritten_records_stays_incomplete():
+    """Otherwise, the next start would trust a ledger that lacks a grant."""
+    contents = LedgerLoadResult(incomplete_reason="it was removed")
+    harness = Harness(FakeLedgerStore(contents, write_errors=[DISK_FULL] * 10))
+    harness.store.write_allowed.clear()
+    harness.submit(ticket=1)
+    assert harness.store.write_started.wait(WAIT_TIMEOUT_S)
+
+    harness.now += RECOVERY_PERIOD_S
+    harness.store.write_allowed.set()
+    harness.writer.close()
+
+    assert "mark_complete" not in harness.store.calls
+    assert harness.error_changes == ["it is full"]
+
+
+def test_failed_mark_complete_is_retried(monkeypatch):
+    monkeypatch.setattr(ledger_writer, "HEALTH_CHECK_INTERVAL_S", NEVER_S)
+    monkeypatch.setattr(ledger_writer, "RETRY_INTERVAL_S", 0.0)
+    store = FakeLedgerStore(LedgerLoadResult({DB: make_record(4)}, "it is new"))
+    store.mark_complete = Mock(side_effect=[DISK_FULL, None])
+    harness = Harness(store, recovery_period_s=0.0)
+
+    poll_until(lambda: store.mark_complete.call_count == 2, "it is retried", interval_s=0.01)
+    harness.writer.close()
+
+    assert harness.error_changes == ["it is full", None]
+
+
+@pytest.mark.parametrize("already_reported", [True, False])
+def test_incomplete_ledger_is_reported_only_once(already_reported):
+    contents = LedgerLoadResult(
+        {DB: make_record(4)}, "it is new", already_reported=already_reported
+    )
+    harness = Harness(FakeLedgerStore(contents), recovery_period_s=0.0)
+
+    assert harness.write(ticket=1) == SUCCESS
+    harness.writer.close()
+
+    assert harness.writer.status()["past_complete"] is already_reported
+    assert "mark_complete" in harness.store.calls
