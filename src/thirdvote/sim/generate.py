@@ -14,7 +14,13 @@ from typing import TypeVar
 
 from thirdvote.core.portable.quorum_device import DEFAULT_SYNC_TIMEOUT_MS
 from thirdvote.sim import schedule
-from thirdvote.sim.generate_faults import WeightColumn, draw_bursts, draw_duration, draw_fault
+from thirdvote.sim.generate_faults import (
+    WeightColumn,
+    add_slow_links,
+    draw_bursts,
+    draw_duration,
+    draw_fault,
+)
 from thirdvote.sim.invariants import liveness_s, wait_limit_s
 from thirdvote.types import Algorithm, Handover, TieBreakerMode
 
@@ -36,6 +42,9 @@ REENROLL_PROBABILITY = 0.15
 
 RECONFIGURE_PROBABILITY = 0.3
 MAX_CHANGES = 4
+
+# The fraction of schedules with slow links. The others are as fast as a LAN or a good VPN.
+SLOW_LINK_PROBABILITY = 0.4
 
 SYNC_TIMEOUTS_MS = (30_000, 12_000, 5_000)
 
@@ -85,8 +94,8 @@ def draw(seed: int, overrides: Overrides) -> schedule.Schedule:
     """Return the schedule for a seed.
 
     The main faults are either independent, or come in *bursts*: quick sequences that are aimed at
-    one node. New certificates, changes of settings and faults of a group of arbitrators may be
-    mixed in. The repair follows the last fault after a random delay.
+    one node. Slow links, new certificates, changes of settings and faults of a group of
+    arbitrators may be mixed in. The repair follows the last fault after a random delay.
     """
     random = Random(seed)
     setup = _add_features(draw_setup(random, overrides), seed, overrides)
@@ -106,6 +115,11 @@ def draw(seed: int, overrides: Overrides) -> schedule.Schedule:
             is_configured = Random(f"settings of {seed}").random() < CONFIGURED_SYNC_PROBABILITY
             setup = replace(setup, tells_sync_timeout=is_configured)
         faults = draw_bursts(burst_rng, setup, faults[0].at)
+        at = faults[-1].at
+
+    link_rng = Random(f"links of {seed}")
+    if link_rng.random() < SLOW_LINK_PROBABILITY:
+        faults = add_slow_links(link_rng, setup, faults)
         at = faults[-1].at
 
     first_at = faults[0].at

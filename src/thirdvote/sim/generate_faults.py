@@ -1,7 +1,8 @@
 """Draw random faults from a weighted table of all fault types.
 
 A fault is drawn on its own, as part of a *burst* (several faults around one node in quick
-succession), or as an extra fault for a group of arbitrators. Each use has its own weights.
+succession), as an extra fault for a group of arbitrators, or for a node behind a slow link. Each
+use has its own weights.
 """
 
 from __future__ import annotations
@@ -25,15 +26,25 @@ DETECTION_TOKENS = 2.1
 LEADER_FAULT_PROBABILITY = 0.6
 
 MAX_DELAY_S = 0.2
+
+# The limits of a slow link's one-way delay, in heartbeats. A daemon needs four round trips within
+# one heartbeat to connect, and loses its connection if a single one takes that long.
+SLOW_LINK_HEARTBEATS = (0.1, 0.2, 0.2, 0.3, 0.5, 1.0)
+MAX_LINK_CHANGES = 3
+
+# The fraction of schedules with slow links in which the other faults are aimed at a slow node.
+SLOW_NODE_STORY_PROBABILITY = 0.5
+
 CLOCK_JUMP_S = 86_400.0
 
 
 class _Weights(NamedTuple):
-    """The relative frequency of a fault type in each of the three uses."""
+    """The relative frequency of a fault type in each use."""
 
     single: int = 0
     burst: int = 0
     group: int = 0
+    slow_node: int = 0
 
 
 class WeightColumn(IntEnum):
@@ -42,6 +53,7 @@ class WeightColumn(IntEnum):
     SINGLE = 0
     BURST = 1
     GROUP = 2
+    SLOW_NODE = 3
 
 
 def draw_fault(
@@ -81,6 +93,43 @@ def _draw_burst(random: Random, setup: schedule.Setup, at: float) -> list[schedu
         faults.append(draw_fault(random, setup, at, node, WeightColumn.BURST))
         at += pace_s * random.random()
     return faults
+
+
+def add_slow_links(
+    random: Random, setup: schedule.Setup, faults: list[schedule.Fault]
+) -> list[schedule.Fault]:
+    """Return the faults with some changes of delay, or else a story about one slow node."""
+    node = random.randint(1, setup.nodes)
+    if random.random() < SLOW_NODE_STORY_PROBABILITY:
+        faults = _draw_slow_node_story(random, setup, node, faults[0].at)
+    links = []
+    for _ in range(random.randint(1, MAX_LINK_CHANGES)):
+        # A link is often slow from the start, or at least before the first fault.
+        at = random.choice((0.0, faults[0].at, faults[-1].at)) * random.random()
+        links.append(_draw_slow_link(random, setup, node, round(at, 3)))
+        node = random.choice((node, random.randint(1, setup.nodes)))
+    return sorted([*faults, *links], key=lambda fault: fault.at)
+
+
+def _draw_slow_node_story(
+    random: Random, setup: schedule.Setup, node: int, at: float
+) -> list[schedule.Fault]:
+    """Slow down a node's link, disturb its daemon or its connection, and split the cluster."""
+    # The arbitrator first gets to know the link as it was.
+    at += random.choice((0.0, 3.0, 10.0)) * setup.heartbeat_s * random.random()
+    faults = [_draw_slow_link(random, setup, node, round(at, 3))]
+    at += random.choice((0.0, 0.3, 2.0)) * setup.heartbeat_s * random.random()
+    faults.append(draw_fault(random, setup, at, node, WeightColumn.SLOW_NODE))
+    at += random.choice((0.3, 2.0, 6.0)) * setup.heartbeat_s * random.random()
+    others = tuple(other for other in range(1, setup.nodes + 1) if other != node)
+    return [*faults, schedule.Split(round(at, 3), ((node,), others))]
+
+
+def _draw_slow_link(random: Random, setup: schedule.Setup, node: int, at: float) -> schedule.Fault:
+    limit_s = random.choice(SLOW_LINK_HEARTBEATS) * setup.heartbeat_s
+    up_s = draw_duration(random, limit_s)
+    down_s = random.choice((up_s, draw_duration(random, limit_s)))
+    return schedule.SlowLink(at, node, up_s, down_s, wander=random.choice((0.0, 0.0, 0.3, 0.9)))
 
 
 def _draw_split(random: Random, setup: schedule.Setup, node: int, at: float) -> schedule.Fault:
@@ -160,7 +209,11 @@ _DrawFault = Callable[[Random, schedule.Setup, int, float], schedule.Fault]
 _FAULTS: tuple[tuple[_Weights, _DrawFault], ...] = (
     (_Weights(single=22), _draw_split),
     (_Weights(burst=3), _draw_cut_off),
-    (_Weights(single=9, burst=1), lambda random, setup, node, at: _isolate(setup, node, at)),
+    (
+        _Weights(single=9, burst=1, slow_node=1),
+        lambda random, setup, node, at: _isolate(setup, node, at),
+    ),
+    (_Weights(slow_node=2), _draw_slow_link),
     (
         _Weights(single=5, group=3),
         lambda random, setup, node, at: _isolate(setup, _draw_arbitrator(random, setup), at),
@@ -190,27 +243,27 @@ _FAULTS: tuple[tuple[_Weights, _DrawFault], ...] = (
     ),
     (_Weights(single=4, burst=1), lambda random, setup, node, at: schedule.Shutdown(at, node)),
     (
-        _Weights(single=10, burst=6),
+        _Weights(single=10, burst=6, slow_node=2),
         lambda random, setup, node, at: schedule.KillDaemon(
             at, node, _draw_restart_delay(random, 0.0, 0.1, 2.0)
         ),
     ),
     (
-        _Weights(single=3, burst=6),
+        _Weights(single=3, burst=6, slow_node=4),
         lambda random, setup, node, at: schedule.StopDaemon(
             at, node, _draw_restart_delay(random, 0.0, 0.1, 2.0)
         ),
     ),
     (
-        _Weights(single=7, burst=4),
+        _Weights(single=7, burst=4, slow_node=4),
         lambda random, setup, node, at: schedule.HangDaemon(
             at, node, draw_duration(random, 0.1, 2.0, 10.0, 40.0)
         ),
     ),
     (_Weights(single=3, burst=1), lambda random, setup, node, at: schedule.KillCorosync(at, node)),
-    (_Weights(single=8, burst=1, group=4), _draw_arbitrator_kill),
+    (_Weights(single=8, burst=1, group=4, slow_node=2), _draw_arbitrator_kill),
     (
-        _Weights(single=5, group=6),
+        _Weights(single=5, group=6, slow_node=1),
         lambda random, setup, node, at: schedule.HangArbitrator(
             at, draw_duration(random, 1.0, 5.0, 25.0), _draw_arbitrator(random, setup)
         ),

@@ -177,7 +177,8 @@ class KnownLimitations:
     def _update_reachability(self, node: int) -> None:
         arbitrator = self.get_leader()
         is_working = arbitrator.running and not arbitrator.hung
-        if is_working and self.network.can_communicate(node, arbitrator.host):
+        is_reachable = self.network.can_communicate(node, arbitrator.host)
+        if is_working and is_reachable and not self._is_too_slow(node):
             self._unreachable_since.pop(node, None)
         else:
             self._last_unreachable_at[node] = self.engine.now
@@ -185,7 +186,13 @@ class KnownLimitations:
 
     def _is_hidden(self, node: int) -> bool:
         """Return whether TCP ACKs cannot show the arbitrator that the node's host is running."""
-        return self._looks_proxied or not self.nodes[node].daemon.has_working_connection
+        is_connected = self.nodes[node].daemon.has_working_connection
+        return self._looks_proxied or not is_connected or self._is_too_slow(node)
+
+    def _is_too_slow(self, node: int) -> bool:
+        """Return whether the node's link counts as no working connection."""
+        round_trip_s = self.network.max_round_trip_s(node, self.get_leader().host)
+        return round_trip_s > self.setup.timeout_s / 2
 
     @property
     def _looks_proxied(self) -> bool:
@@ -300,4 +307,7 @@ class KnownLimitations:
         ring = self.nodes[node].corosync.ring
         is_waiting_for_token = not ring.settled and not ring.waiting
         faults = self.applied[self._first_active_fault :]
-        return is_waiting_for_token and sum(fault.at <= ring.since for fault in faults) > 1
+        has_second_fault = sum(fault.at <= ring.since for fault in faults) > 1
+        # A daemon that keeps failing to connect hides the token timeout just as a fault does.
+        is_slow = self.network.max_round_trip_s(node, self.get_leader().host) > setup.timeout_s / 5
+        return is_waiting_for_token and (has_second_fault or is_slow)

@@ -12,18 +12,22 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from enum import Enum, auto
+from math import cos, inf, tau
 from random import Random
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from thirdvote.sim.engine import Engine
 from thirdvote.sim.schedule import ARBITRATOR
 
-# Linux's minimum retransmission timeout. It doubles with each attempt.
+# Linux's minimum retransmission timeout. It doubles with each attempt, up to the maximum.
 RETRANSMIT_S = 0.2
+MAX_RETRANSMIT_S = 120.0
 
 # When Linux sends an unanswered SYN, relative to the first one.
 SYN_RETRY_TIMES_S = (0.0, 1.0, 3.0, 7.0)
 
+# The shortest and longest time in which a wandering delay falls and rises again.
+WANDER_PERIODS_S = (3.0, 40.0)
 
 # The fingerprint of the certificate that all nodes share at the start.
 INITIAL_FINGERPRINT = b"the cluster's"
@@ -58,6 +62,18 @@ class Listener(Protocol):
     def accept(self, connection: Connection) -> Endpoint: ...
 
 
+class _Delay(NamedTuple):
+    """The extra latency of one link."""
+
+    max_s: float
+    wander: float
+    period_s: float
+
+    def seconds_at(self, now: float) -> float:
+        dip = (1 - cos(tau * now / self.period_s)) / 2
+        return self.max_s * (1 - self.wander * dip)
+
+
 class Network:
     """The state of all hosts and links, and the open connections.
 
@@ -75,7 +91,7 @@ class Network:
         self._latency_s = latency_s
         self._split_links: frozenset[tuple[int, int]] = frozenset()
         self._lossy_links: set[tuple[int, int]] = set()
-        self._delays: dict[tuple[int, int], float] = {}
+        self._delays: dict[tuple[int, int], _Delay] = {}
         # Fingerprints of hosts that no longer use the shared certificate.
         self.certificates: dict[int, bytes] = {}
         self._connection_count = 0
@@ -98,9 +114,13 @@ class Network:
     def latency(self, source: int, target: int) -> float:
         """Draw a random one-way latency, and add any injected delay."""
         base = self._latency_s * (0.2 + 0.8 * self._random.random())
-        if not self._delays:
-            return base
-        return base + self._delays.get((source, target), 0.0)
+        delay = self._delays.get((source, target))
+        return base if delay is None else base + delay.seconds_at(self.engine.now)
+
+    def max_round_trip_s(self, host: int, other: int) -> float:
+        """Return the longest round trip that the current delays allow."""
+        delays = (self._delays.get(link) for link in ((host, other), (other, host)))
+        return 2 * self._latency_s + sum(delay.max_s for delay in delays if delay is not None)
 
     def split(self, sides: Iterable[Iterable[int]]) -> None:
         """Break all links between hosts on different sides. This replaces any earlier split."""
@@ -118,8 +138,10 @@ class Network:
         self._lossy_links.add((source, target))
         self.on_change()
 
-    def delay(self, host: int, other: int, seconds: float) -> None:
-        self._delays[host, other] = self._delays[other, host] = seconds
+    def delay(self, source: int, target: int, seconds: float, wander: float = 0.0) -> None:
+        """Delay packets from `source` to `target` until `heal` is called. See `SlowLink`."""
+        period_s = self._random.uniform(*WANDER_PERIODS_S) if wander else inf
+        self._delays[source, target] = _Delay(seconds, wander, period_s)
 
     def heal(self) -> None:
         self._lossy_links.clear()
@@ -233,15 +255,24 @@ class ConnectAttempt:
             self._on_result(None)
 
 
+class _Segment(NamedTuple):
+    """A message, with the number of messages that its sender had received."""
+
+    kind: Payload
+    data: bytes
+    acknowledges: int
+
+
 class Stream:
     """One direction of a connection.
 
     Attributes:
         last_arrival: When the latest message is due at the target, if the link is up.
         sent: The number of messages sent.
-        received: The number of messages delivered.
-        acknowledged_at: When the TCP ACK for the last delivered message reaches the sender, or
-            infinity if the return link was down.
+        received: The number of messages delivered. The last one arrived at `received_at`.
+        acknowledged: The number of messages that data in the other direction has acknowledged.
+        acknowledged_at: When the TCP ACK for the last delivered message reaches the
+            sender, or infinity if the return link was down.
         blocked: The messages that are waiting for a retransmission.
     """
 
@@ -252,8 +283,10 @@ class Stream:
         self.last_arrival = 0.0
         self.sent = 0
         self.received = 0
+        self.received_at = -inf
+        self.acknowledged = 0
         self.acknowledged_at = 0.0
-        self.blocked: list[tuple[Payload, bytes]] = []
+        self.blocked: list[_Segment] = []
         self.retry_s = RETRANSMIT_S
 
     def send(self, kind: Payload, data: bytes = b"") -> None:
@@ -262,17 +295,29 @@ class Stream:
         arrival = network.engine.now + network.latency(self.source, self.target)
         # A message must not overtake an earlier one that drew a longer latency.
         self.last_arrival = max(arrival, self.last_arrival)
-        network.engine.at(self.last_arrival, lambda: self._on_arrival(kind, data))
+        reverse = self._reverse
+        if reverse.received_at == network.engine.now and reverse.acknowledged_at < inf:
+            # An immediate reply carries the ACK, so the two share their fate.
+            reverse.acknowledged_at = self.last_arrival
+        segment = _Segment(kind, data, acknowledges=reverse.received)
+        network.engine.at(self.last_arrival, lambda: self._on_arrival(segment))
 
-    def _on_arrival(self, kind: Payload, data: bytes) -> None:
+    @property
+    def _reverse(self) -> Stream:
+        connection = self.connection
+        return connection.down if self is connection.up else connection.up
+
+    def _on_arrival(self, segment: _Segment) -> None:
         if self.connection.dead:
             return
         if self.blocked:
-            self.blocked.append((kind, data))
+            self.blocked.append(segment)
         elif self.connection.network.is_link_up(self.source, self.target):
-            self._deliver(kind, data)
+            self._deliver(segment)
         else:
-            self.blocked.append((kind, data))
+            if self._reverse.acknowledged_at == self.connection.network.engine.now:
+                self._reverse.acknowledged_at = inf
+            self.blocked.append(segment)
             self.retry_s = RETRANSMIT_S
             self.connection.network.engine.after(self.retry_s, self._retry)
 
@@ -281,23 +326,25 @@ class Stream:
         if self.connection.dead:
             return
         if not network.is_link_up(self.source, self.target):
-            self.retry_s *= 2
+            self.retry_s = min(2 * self.retry_s, MAX_RETRANSMIT_S)
             network.engine.after(self.retry_s, self._retry)
             return
         waiting = self.blocked
         self.blocked = []
-        for kind, data in waiting:
-            self._deliver(kind, data)
+        for segment in waiting:
+            self._deliver(segment)
 
-    def _deliver(self, kind: Payload, data: bytes) -> None:
+    def _deliver(self, segment: _Segment) -> None:
         self.received += 1
+        self._reverse.acknowledged = segment.acknowledges
         connection = self.connection
         network = connection.network
+        self.received_at = network.engine.now
         if network.is_link_up(self.target, self.source):
             self.acknowledged_at = network.engine.now + network.latency(self.target, self.source)
         else:
-            self.acknowledged_at = float("inf")
-        connection.deliver(self.target, kind, data)
+            self.acknowledged_at = inf
+        connection.deliver(self.target, segment.kind, segment.data)
 
 
 class Connection:
@@ -349,11 +396,13 @@ class Connection:
 
     def all_acknowledged(self) -> bool:
         """Return whether the arbitrator's kernel has a TCP ACK for everything it has sent."""
-        if self.down.received != self.down.sent:
+        down = self.down
+        if down.received != down.sent:
             return False
-        # As a simplification, the ACK counts as received at once while the return link is up.
-        ack_has_arrived = self.down.acknowledged_at <= self.network.engine.now
-        return ack_has_arrived or self.network.is_link_up(self.host, self.arbitrator)
+        if down.acknowledged == down.sent or down.acknowledged_at <= self.network.engine.now:
+            return True
+        # As a simplification, a lost ACK is repeated as soon as the return link is up again.
+        return down.acknowledged_at == inf and self.network.is_link_up(self.host, self.arbitrator)
 
     def close_client(self, kind: Payload) -> None:
         """Close the node's end with GOODBYE or END. Without TLS, END is sent in either case."""

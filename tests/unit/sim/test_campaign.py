@@ -34,6 +34,7 @@ from thirdvote.sim.schedule import (
     PowerCut,
     Schedule,
     Setup,
+    SlowLink,
     Split,
     StopDaemon,
     is_of_the_arbitrator,
@@ -101,15 +102,17 @@ def test_faults_are_bounded_and_precede_repair(random_schedules):
     max_other_faults = max(MAX_FAULTS, MAX_BURSTS * (MAX_FAULTS_PER_BURST + 1))
     for schedule in random_schedules:
         times = [fault.at for fault in schedule.faults]
+        links = sum(isinstance(fault, SlowLink) for fault in schedule.faults)
         enrolments = sum(isinstance(fault, Enrol) for fault in schedule.faults)
         changes = sum(isinstance(fault, ChangeSettings) for fault in schedule.faults)
-        other_faults = len(schedule.faults) - enrolments - changes
+        other_faults = len(schedule.faults) - enrolments - changes - links
 
         assert enrolments in (0, schedule.setup.nodes)
         assert changes <= MAX_CHANGES
         assert 1 <= other_faults <= max_other_faults
         assert times == sorted(times)
-        assert min(times) >= FIRST_FAULT_S
+        early = [fault for fault in schedule.faults if fault.at < FIRST_FAULT_S]
+        assert all(isinstance(fault, SlowLink) for fault in early)
         assert max(times) < schedule.until
 
 
@@ -146,10 +149,15 @@ def test_changed_settings_never_understate_timeouts(random_schedules):
         assert (fault.sync_timeout_ms or DEFAULT_SYNC_TIMEOUT_MS) >= setup.sync_timeout_ms
 
 
+def test_a_third_to_a_half_of_the_schedules_have_slow_links(random_schedules):
+    slow = [s for s in random_schedules if any(isinstance(fault, SlowLink) for fault in s.faults)]
+    assert 1 / 3 <= len(slow) / len(random_schedules) <= 1 / 2
+
+
 def test_every_kind_of_fault_is_drawn(random_schedules):
     fault_types = {type(fault) for schedule in random_schedules for fault in schedule.faults}
 
-    assert len(fault_types) == 18
+    assert len(fault_types) == 19
 
 
 def test_every_kind_of_cluster_is_drawn(random_schedules):
