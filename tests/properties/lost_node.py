@@ -276,6 +276,9 @@ def _add_new_ring(scenario, daemon, last_poll, alive_until, ring, loss, timing):
         if is_quick:
             return decision, last_poll
         awake = scenario.last(ring, scenario.add_event(last_poll, max_delay=timing.reconnect_delay))
+    # A silent host has not been seen to connect. Other daemons may fail to, and then sleep.
+    if loss.kind not in (LossKind.SILENT, LossKind.DROPPED) and scenario.maybe("an attempt fails"):
+        awake = scenario.add_event(ring, max_delay=timing.reconnect_delay)
     heuristics_done = scenario.add_event(awake, max_delay=timing.heuristics_delay)
     first_poll = scenario.add_event(heuristics_done, max_delay=timing.first_poll_delay)
     poll_noticed = scenario.add_event(first_poll, max_delay=timing.token_hold)

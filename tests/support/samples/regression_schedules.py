@@ -758,4 +758,39 @@ REGRESSION_SCHEDULES = {
         ),
         until=200.0,
     ),
+    "2nodelms: Corosync is killed after a split, and starts again alone": Schedule(
+        seed=104238,
+        setup=Setup(algorithm=Algorithm.TWO_NODE_LMS),
+        faults=(
+            Split(at=2.7, sides=((0, 2), (1,))),
+            KillCorosync(at=13.0, node=2),
+            PowerOn(at=15.6, host=2),
+        ),
+        until=149.241,
+    ),
+    "2nodelms: a node that holds no vote is lost while the settings change": Schedule(
+        seed=1890,
+        setup=Setup(algorithm=Algorithm.TWO_NODE_LMS, own_daemons=(1,)),
+        faults=(
+            KillDaemon(at=17.973, node=1, restart_s=None),
+            Split(at=18.0, sides=((1,), (0, 2))),
+            Enrol(at=18.0, node=2),
+            ChangeSettings(
+                at=24.7,
+                handover=Handover.SAFE,
+                token_ms=3_000,
+                sync_timeout_ms=None,
+                late_answers=True,
+                tls=True,
+                restart_s=2.064,
+            ),
+        ),
+        until=251.623,
+    ),
+    "lms: one of three nodes is shut down, and another is cut off": Schedule(
+        seed=102584,
+        setup=Setup(nodes=3, algorithm=LMS, latency_s=0.15),
+        faults=(Shutdown(at=6.7, node=2), Split(at=8.5, sides=((1,), (0, 2, 3)))),
+        until=179.083,
+    ),
 }

@@ -66,7 +66,7 @@ class NodeLoss:
     # The loss that applies if a proxy sent the TCP acknowledgements, although the cluster reports
     # that it has none. The longer of the two waits counts. None if no proxy is suspected.
     loss_if_proxied: NodeLoss | None = None
-    # How many seconds the last echo may have waited before we read it.
+    # How many seconds the last echo may have spent in transit, or waiting to be read.
     echo_delay: float = 0.0
     # Until when the node may keep voting without echo replies, on a lease that is not on record.
     may_vote_until: float = -inf

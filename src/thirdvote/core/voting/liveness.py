@@ -16,7 +16,7 @@ from thirdvote.core.voting.handover import ClusterContext
 from thirdvote.core.voting.node import Node
 from thirdvote.types import NodeId, RingId, unmap_ipv4
 
-# A node is probed after this many heartbeats of silence, so that we know more about it by the
+# A node is probed after this many heartbeats without an echo, so that we know more about it by the
 # time it has to be treated as lost.
 ECHO_OVERDUE_HEARTBEATS = 1.2
 
@@ -163,7 +163,12 @@ def get_echo_deadline(node: Node) -> float | None:
     """
     if node.unanswered_since is not None or node.membership_list is None:
         return None
-    return node.session.last_message_at + ECHO_OVERDUE_HEARTBEATS * node.session.echo_interval_s
+    overdue_s = ECHO_OVERDUE_HEARTBEATS * node.session.echo_interval_s
+    # The daemon's timeout runs from its last echo. If other messages postponed the probe, the node
+    # could be released before a slow link has returned the probe's TCP ACK.
+    if node.vote_info_sent_at < node.last_echo_at + overdue_s:
+        return node.last_echo_at + overdue_s
+    return node.session.last_message_at + overdue_s
 
 
 def detect_proxy(new_node: Node, others: Iterable[Node]) -> None:

@@ -125,7 +125,7 @@ class Node:
     tcp_ack_check_pending: bool = False
     # The time of the last TCP check that ran after the probe timeout had passed.
     tcp_ack_checked_at: float = -inf
-    # That check showed that the node's own kernel had acknowledged all data.
+    # During its current silence, a check has shown that its own kernel acknowledged all data.
     is_tcp_acknowledged: bool = False
     # The node has been silent for so long that its daemon must have given up. The state machine
     # closes its connection.
@@ -246,6 +246,10 @@ class Node:
         return is_after_timeout and now < self.tcp_ack_checked_at + TCP_ACK_CHECK_TTL_S
 
     def on_config(self, nodes: tuple[NodeInfo, ...], version: int | None) -> None:
+        if self.config_list is None and self.last_echo_at == self.joined_at:
+            # The daemon's echo timer started when our reply to its INIT arrived. On a slow link,
+            # that was well after `joined_at`, but it was before this first report.
+            self.last_echo_at = self.answered_echo_at = self.session.last_message_at
         self.config_list = nodes
         self.config_version = version
         self.view = replace(self.view, config_list=frozenset(node.node_id for node in nodes))
@@ -380,7 +384,8 @@ class Node:
         if now >= self.vote_info_sent_at + self.probe_timeout:
             is_from_node = self.is_direct or not self.through_proxy
             self.tcp_ack_checked_at = now
-            self.is_tcp_acknowledged = acknowledged and is_from_node
+            # On a slow link, a later probe may still be on its way. The daemon hangs all the same.
+            self.is_tcp_acknowledged |= acknowledged and is_from_node
 
     def on_proxy_detected(self) -> None:
         self.through_proxy = True

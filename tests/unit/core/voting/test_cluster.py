@@ -121,8 +121,8 @@ def test_goodbye_after_invalid_list_is_not_a_clean_stop():
     node2.leave()
     node1.membership(ring(1, 14), 1)
 
-    # The daemon sleeps 4.5 s and polls after 5 s. Add 0.57 s for the token, and a margin of 0.2 s.
-    assert world.remaining_wait_s() == pytest.approx(10.27, abs=0.01)
+    # The daemon sleeps 4.5 s and polls after 5 s. Add 0.57 s for the token, and margins of 0.25 s.
+    assert world.remaining_wait_s() == pytest.approx(10.32, abs=0.01)
 
 
 @pytest.mark.parametrize(

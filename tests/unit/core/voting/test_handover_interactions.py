@@ -751,7 +751,7 @@ def test_lone_holder_gets_handshake_priority():
     node2.leave()
     world.pass_time(ECHO_INTERVAL_S, node1)
     node1.membership(ring(1, 14), 1)
-    world.pass_time(5 * ECHO_INTERVAL_S, node1)
+    world.pass_time(6 * ECHO_INTERVAL_S, node1)
     assert is_urgent(world)
     assert world.ledger[CLUSTER] == make_cluster_record(1, ring=14)
 

@@ -30,12 +30,12 @@ class TestLostNode:
         assert scene.rules.find_blocker(2) == Blocker(2, GAVE_UP, until=None)
 
     def test_blocks_longer_while_another_node_is_lost(self):
-        """The two may form an unseen ring: detection time + skew + C + D + margin = 19.365 s."""
+        """The two may form an unseen ring: detection + skew + 1.9 C + D + margin = 23.865 s."""
         scene = make_survivor_scene(3)
         scene.lose_holder(2)
-        assert scene.rules.find_blocker(2).until == pytest.approx(1019.365)
+        assert scene.rules.find_blocker(2).until == pytest.approx(1023.865)
         with scene.rules.reusing_lost_nodes():
-            assert scene.rules.find_blocker(2).until == pytest.approx(1019.365)
+            assert scene.rules.find_blocker(2).until == pytest.approx(1023.865)
 
         scene.connect(3)
         assert scene.rules.find_blocker(2).until == pytest.approx(1000.2)

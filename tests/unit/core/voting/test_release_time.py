@@ -225,8 +225,8 @@ class TestSettled:
         assert quorum_expiry(node, other) == pytest.approx(140.315)  # See TestWorstCase.
 
     # Node 3's device times out at 103 + H + T + 7.896 = 128.896. Before that, the worst case
-    # applies: 128.89 + T + S + 7.896 + 0.2. From then on, it is 128.896 + 13.519 + 0.2.
-    @pytest.mark.parametrize(("lost_at", "expiry"), [(128.89, 176.986), (121 + 7.896, 142.615)])
+    # applies: 128.89 + T + S + 7.896 + 0.2. From then on, it is 128.896 + 18.019 + 0.2.
+    @pytest.mark.parametrize(("lost_at", "expiry"), [(128.89, 176.986), (121 + 7.896, 147.115)])
     def test_ring_may_wait_for_dead_daemon_of_other_node(self, lost_at, expiry):
         node = lost_node(replace(GAVE_UP, at=lost_at))
         assert quorum_expiry(node, lost_node(KILLED, node_id=3)) == pytest.approx(expiry)
@@ -247,8 +247,8 @@ class TestSettled:
     @pytest.mark.parametrize(
         ("loss", "changes", "expiry"),
         [
-            (GAVE_UP, (140, 109), 145.823),  # The latest change counts: 140 + 5.623 + 0.2
-            (GAVE_UP, (), 135.823),  # It has not polled in its ring of 130: 130 + 5.623 + 0.2
+            (GAVE_UP, (140, 109), 150.323),  # The latest change counts: 140 + 10.123 + 0.2
+            (GAVE_UP, (), 140.323),  # It has not polled in its ring of 130: 130 + 10.123 + 0.2
             (KILLED, (), 160.25),  # That ring may predate the timeout: 130 + S + 0.25
         ],
     )
@@ -262,14 +262,14 @@ class TestSettled:
     def test_last_change_is_the_one_that_may_be_latest(self):
         changes = [ring_change(109), ring_change(140, earliest=-inf)]
         node = lost_node(GAVE_UP, *changes, had_no_vote=True, has_polled=False)
-        assert quorum_expiry(node) == pytest.approx(145.823)  # 140 + 5.623 + 0.2
+        assert quorum_expiry(node) == pytest.approx(150.323)  # 140 + 10.123 + 0.2
 
     @pytest.mark.parametrize(
         ("changed_at", "others", "expiry"),
         [
             (109, (), 139.25),  # Hung: R + S + 0.25
             (109, (lost_node(POWER_CUT, node_id=3),), 169.25),  # One more S
-            (140.6, (), 149.67),  # Silent, with a token of 40.6 / 2.03 = 20: R + C + 3.82 + 0.25
+            (160.9, (), 171.88),  # Silent, with a token of 60.9 / 2.03 = 30: R + C + 5.73 + 0.25
         ],
     )
     def test_later_expiry_applies_behind_possible_proxy(self, changed_at, others, expiry):
@@ -441,24 +441,24 @@ class TestFormulas:
             (HANGS, None, 118.2),  # e + H + T + 0.2
             (replace(HANGS, may_vote_until=120), None, 120.2),
             (HANGS, 109, 139.25),  # R + S + 0.25
-            (HANGS, 160, 165.823),  # It may have resumed: R + 5.623 + 0.2
+            (HANGS, 160, 170.323),  # It may have resumed, and be asleep: R + 10.123 + 0.2
             (KILLED, None, 113.2),  # c + T + 0.2
             (KILLED, 102, 132.25),  # R + S + 0.25
             # Its ring may change 3.05 s before the survivor's, and so before c + T = 113.
             (KILLED, 116.04, 146.29),
-            (KILLED, 116.05, 121.873),  # It may have been restarted: R + 5.623 + 0.2
+            (KILLED, 116.05, 126.373),  # It may have been restarted: R + 10.123 + 0.2
             (KILLED, ring_change(130, earliest=116), 160.25),
             # The survivor's sync wait shows S to be shorter, but T still applies.
             (KILLED, RingChange(104, 104, waited_until=116), 116.25),
-            (KILLED, RingChange(104, 104, waited_until=106), 113.2),
+            (KILLED, RingChange(102, 102, waited_until=106), 113.2),
             (KILLED, RingChange(104, 104, waited_until=140), 134.25),
             (GAVE_UP, None, 116.2),
-            (GAVE_UP, 117, 126.273),  # 116 + 10.073 + 0.2
-            (GAVE_UP, 130, 135.823),  # R + 5.623 + 0.2
+            (GAVE_UP, 115, 126.273),  # 116 + 10.073 + 0.2
+            (GAVE_UP, 130, 140.323),  # It may be asleep after a later attempt: R + 10.123 + 0.2
             (STOPPED, None, 103.3),  # Corosync may be shutting down: c + 0.3
             (STOPPED, 102, 103.3),
             (STOPPED, 104.99, 105.613),  # R + 0.05 + D
-            (STOPPED, 105, 110.623),  # After 2 s, it may have been restarted: R + 5.623
+            (STOPPED, 105, 115.123),  # After 2 s, it may have been restarted: R + 10.123
             # We closed the connection at 112, so it gives up between then and g.
             (DROPPED, None, 118.2),
             (DROPPED, 111.95, 116.2),
@@ -480,16 +480,16 @@ class TestFormulas:
         [
             # Heuristics delay the first poll and the survivor's report by 2 s.
             (POWER_CUT, 117, HEURISTICS, 128.273),
-            (GAVE_UP, 130, HEURISTICS, 137.823),
+            (GAVE_UP, 130, HEURISTICS, 142.323),
             (KILLED, 118.04, HEURISTICS, 148.29),
-            (KILLED, 118.05, HEURISTICS, 125.873),
+            (KILLED, 118.05, HEURISTICS, 130.373),
             (KILLED, 104, replace(STOCK, sync_timeout=60), 164.25),
             # A node that cannot send forms its ring 3 s later.
             (KILLED, 104, ONE_WAY, 137.25),
             (POWER_CUT, 113, ONE_WAY, 126.273),
             (DROPPED, 109, ONE_WAY, 122.323),
             (STOPPED, 104, ONE_WAY, 107.623),
-            (GAVE_UP, 130, ONE_WAY, 138.823),  # R + 3 + 5.623 + 0.2
+            (GAVE_UP, 130, ONE_WAY, 143.323),  # R + 3 + 10.123 + 0.2
             # Giving up at 108 leads to a poll before g, but it may not have given up then.
             (
                 replace(POWER_CUT, echo_reply_unconfirmed=True),
@@ -503,8 +503,8 @@ class TestFormulas:
             (replace(DROPPED, at=121), 120.3, GUESSED_TOKEN, 127.61),
             (replace(POWER_CUT, last_alive_at=95), 115.3, GUESSED_TOKEN, 117.46),  # R + 1.91 + 0.25
             # Nothing is inferred if another fault broke the ring, and never a shorter token.
-            (KILLED, 130, GUESSED_TOKEN, 135.823),
-            (KILLED, 116.05, GUESSED_TOKEN, 121.873),
+            (KILLED, 130, GUESSED_TOKEN, 140.323),
+            (KILLED, 116.05, GUESSED_TOKEN, 126.373),
             (assume_lost(100), 130, GUESSED_TOKEN, 135.823),
             (replace(POWER_CUT, last_alive_at=127), 130, GUESSED_TOKEN, 135.823),
         ],
@@ -517,7 +517,7 @@ class TestFormulas:
         [
             (POWER_CUT, 130, STOCK, 135.823),  # R + 5.623 + 0.2
             (STOPPED, 104, STOCK, 104.623),  # R + 0.05 + D
-            (STOPPED, 105, STOCK, 110.623),  # R + 5.623
+            (STOPPED, 105, STOCK, 115.123),  # R + 10.123
             (DROPPED, 113, STOCK, 123.323),  # R + 0.05 + 10.073 + 0.2
             # 20.3 s of silence suggest D = 1.91: R + 0.05 + 4.5 + C + 1.91 + 0.2
             (replace(DROPPED, last_alive_at=95), 115.3, GUESSED_TOKEN, 126.96),
@@ -533,19 +533,20 @@ class TestFormulas:
             # An unseen ring adds 13.519 s for a running daemon.
             (POWER_CUT, None, STOCK, 129.719, 129.719),
             (POWER_CUT, 109, STOCK, 129.719, 129.719),
-            (GAVE_UP, None, STOCK, 129.719, 129.719),
             (DROPPED, None, STOCK, 129.719, 129.719),
             (DROPPED, 113, STOCK, 136.842, 136.842),
-            (HANGS, 160, STOCK, 179.342, 179.342),
-            (KILLED, 160, STOCK, 179.342, 179.342),
-            (STOPPED, 105, STOCK, 124.142, 124.142),
+            # It adds 4.5 s more if the daemon may be asleep after a failed attempt to connect.
+            (GAVE_UP, None, STOCK, 134.219, 134.219),
+            (HANGS, 160, STOCK, 188.342, 188.342),
+            (KILLED, 160, STOCK, 188.342, 188.342),
+            (STOPPED, 105, STOCK, 133.142, 133.142),
             # With C = 10, it is still asleep when that ring forms: 116 + 9 + 10 + D + 0.2
-            (GAVE_UP, None, replace(STOCK, timeout=20), 135.773, 135.773),
+            (POWER_CUT, 109, replace(STOCK, timeout=20), 135.773, 135.773),
             # For a dead daemon, it adds S or 7.896 s, whichever is longer.
             (HANGS, None, STOCK, 148.2, 148.2),
             (KILLED, None, STOCK, 143.2, 143.2),
             (KILLED, 109, STOCK, 169.25, 169.25),
-            (KILLED, None, replace(STOCK, sync_timeout=5), 121.096, 121.096),
+            (KILLED, None, replace(STOCK, sync_timeout=5), 121.219, 121.219),
             # A stopped node loses its members within 7.896 s. New members poll within P + C + D.
             (STOPPED, None, STOCK, 110.896, 108.573),
             (STOPPED, None, replace(STOCK, heuristics=15), 123.573, 123.573),
@@ -662,6 +663,9 @@ class TestClassification:
             echo_reply_unconfirmed=was_unconfirmed, answered_echo_at=answered_echo_at
         )
         assert classify_silence(node).echo_reply_unconfirmed is is_unconfirmed
+
+    def test_round_trip_counts_as_echo_delay(self):
+        assert classify_silence(self.make_node(round_trip=1.5)).echo_delay == 4 + 1.5
 
     def test_timer_drift_does_not_accumulate_as_echo_delay(self):
         node = connected(1)

@@ -233,13 +233,13 @@ class TestLostNode:
     ):
         """The device has timed out since the kill, so the sync timeout does not apply.
 
-        The daemon may have restarted, so the wait lasts until it would have polled.
+        The daemon may have restarted, so the wait lasts until it would have slept and polled.
         """
         world, node1, node2 = make_settled_pair()
         node2.leave(ConnectionEnd.CLOSED)
         world.pass_time(20.0, node1)
         node1.membership(ring(1, 14), 1)
-        world.pass_time(5.0, node1)
+        world.pass_time(9.5, node1)
         assert world.votes() == {1: WAIT}
 
         world.pass_time(2.0, node1)

@@ -1,0 +1,56 @@
+"""Tests for a lost node whose daemon tries to connect. `scene` lists the timeouts."""
+
+import pytest
+
+from tests.support.fakes.world import make_settled_pair, ring
+from tests.unit.core.voting.scene import make_survivor_scene
+from thirdvote.core.protocol.messages import Preinit
+from thirdvote.core.voting.evidence import RingChange
+from thirdvote.types import RingId
+
+
+@pytest.mark.parametrize("had_no_vote", [False, True])
+def test_only_sync_timeout_ends_the_quorum_of_a_retrying_node(had_no_vote):
+    scene = make_survivor_scene()
+    change = {RingId(1, 14): RingChange(at=1000.0, earliest=999.0)}
+    scene.lose_holder(2, ring_changes=change, is_retrying=True, had_no_vote=had_no_vote)
+
+    assert scene.rules.find_blocker(2).until == pytest.approx(1030.25)
+
+
+def wait_after_shutdown(world, node1, node2):
+    node2.leave()
+    node1.membership(ring(1, 14), 1)
+    return world.remaining_wait_s()
+
+
+class TestAttemptWithoutNodeId:
+    def test_lengthens_the_wait_while_it_is_open(self):
+        world, *nodes = make_settled_pair()
+        world.connect().preinit()
+        assert wait_after_shutdown(world, *nodes) > wait_after_shutdown(*make_settled_pair()) + 9
+
+    @pytest.mark.parametrize("last_name", [b"c", b"another"])
+    def test_is_forgotten_once_the_node_has_been_heard_again(self, last_name):
+        world, *nodes = make_settled_pair()
+        stranger = world.connect()
+        stranger.preinit()
+        stranger.send(Preinit(sequence_number=2, cluster_name=last_name))
+        stranger.leave()
+        world.pass_time(9.0, *nodes)
+
+        usual_world, *usual_nodes = make_settled_pair()
+        usual_world.pass_time(9.0, *usual_nodes)
+        assert wait_after_shutdown(world, *nodes) == wait_after_shutdown(usual_world, *usual_nodes)
+
+
+def test_slower_daemon_is_recorded_before_it_reports_a_ring():
+    world, _, node2 = make_settled_pair()
+    node2.leave()
+
+    client = world.connect()
+    client.preinit()
+    client.init(2, heartbeat_ms=20_000)
+
+    heartbeats = {holder.node_id: holder.heartbeat_ms for holder in world.ledger[b"c"].holders}
+    assert heartbeats[2] == 20_000
