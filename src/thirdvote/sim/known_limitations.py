@@ -141,7 +141,7 @@ class KnownLimitations:
     def _find_excuses(self, node: int, dropped: int) -> set[Excuse]:
         pair = (node, dropped)
         conditions = {
-            Excuse.MAJORITY: self._has_majority(node) and self._reports_old_ring(dropped),
+            Excuse.MAJORITY: self._outvotes(node, dropped) or self._outvotes(dropped, node),
             Excuse.ONE_WAY_LOSS: self._lags_after_one_way_loss(dropped, behind=node),
             Excuse.DELAYED_VOTE: any(map(self._counts_delayed_vote, pair)),
             Excuse.UNSEEN_FAILURE: (
@@ -199,8 +199,10 @@ class KnownLimitations:
         is_indirect = self.setup.through_proxy or self.setup.behind_nat
         return is_indirect and not self.setup.tells_direct
 
-    def _has_majority(self, node: int) -> bool:
-        return len(self.nodes[node].corosync.report.members) >= quorum_threshold(self.setup)
+    def _outvotes(self, node: int, other: int) -> bool:
+        """Return whether the node needs no vote from us, while the other reports an old ring."""
+        has_majority = len(self.nodes[node].corosync.report.members) >= quorum_threshold(self.setup)
+        return has_majority and self._reports_old_ring(other)
 
     def _reports_old_ring(self, node: int) -> bool:
         ring = self.nodes[node].corosync.ring
