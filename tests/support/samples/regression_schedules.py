@@ -787,6 +787,18 @@ REGRESSION_SCHEDULES = {
         ),
         until=251.623,
     ),
+    "2nodelms: the only node with a lease wins a split, and is then cut off": Schedule(
+        seed=204303,
+        setup=Setup(algorithm=Algorithm.TWO_NODE_LMS, own_daemons=(1,)),
+        faults=(Split(at=8.6, sides=((1,), (2,))), Split(at=19.9, sides=((1,), (0, 2)))),
+        until=150.517,
+    ),
+    "three of four nodes have quorum, and one of them changes places with the fourth": Schedule(
+        seed=201709,
+        setup=Setup(nodes=4, heuristics_s=0.3, own_daemons=(1, 2, 3, 4)),
+        faults=(Split(at=2.8, sides=((1, 2, 3), (0, 4))), Split(at=9.5, sides=((1, 3, 4), (0, 2)))),
+        until=31.205,
+    ),
     "lms: one of three nodes is shut down, and another is cut off": Schedule(
         seed=102584,
         setup=Setup(nodes=3, algorithm=LMS, latency_s=0.15),

@@ -29,6 +29,13 @@ class TestLostNode:
         scene.lose_holder(2)
         assert scene.rules.find_blocker(2) == Blocker(2, GAVE_UP, until=None)
 
+    def test_blocks_for_a_sync_wait_if_it_has_no_vote_to_keep(self):
+        """Its daemon may never poll again: S + skew + margin + detection time = 43.41 s."""
+        scene = Scene(algorithm=Algorithm.TWO_NODE_LMS)
+        scene.connect(1)
+        scene.update_evidence(2, last_activity_at=1000.0, loss=assume_lost(1000.0))
+        assert scene.rules.find_blocker(2).until == pytest.approx(1043.41)
+
     def test_blocks_longer_while_another_node_is_lost(self):
         """The two may form an unseen ring: detection + skew + 1.9 C + D + margin = 23.865 s."""
         scene = make_survivor_scene(3)
