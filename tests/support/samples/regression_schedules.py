@@ -21,6 +21,7 @@ from thirdvote.sim.schedule import (
     Schedule,
     Setup,
     Shutdown,
+    SlowLink,
     Split,
     StopDaemon,
 )
@@ -798,6 +799,18 @@ REGRESSION_SCHEDULES = {
         setup=Setup(nodes=4, heuristics_s=0.3, own_daemons=(1, 2, 3, 4)),
         faults=(Split(at=2.8, sides=((1, 2, 3), (0, 4))), Split(at=9.5, sides=((1, 3, 4), (0, 2)))),
         until=31.205,
+    ),
+    "lms: a slow node confirms its NACK in a ring that the other member has left": Schedule(
+        seed=304287,
+        setup=Setup(nodes=4, algorithm=LMS, token_ms=3_000, own_daemons=(3, 4)),
+        faults=(
+            Split(at=2.0, sides=((0, 2, 4), (1, 3))),
+            SlowLink(at=7.1, node=4, up_s=0.845, down_s=0.258),
+            Split(at=11.5, sides=((2,), (1, 3, 4))),
+            PowerCut(at=12.2, host=2),
+            PowerOn(at=13.1, host=2),
+        ),
+        until=141.452,
     ),
     "lms: one of three nodes is shut down, and another is cut off": Schedule(
         seed=102584,

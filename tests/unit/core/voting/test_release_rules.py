@@ -31,8 +31,8 @@ class TestLostNode:
 
     def test_blocks_for_a_sync_wait_if_it_has_no_vote_to_keep(self):
         """Its daemon may never poll again: S + skew + margin + detection time = 43.41 s."""
-        scene = Scene(algorithm=Algorithm.TWO_NODE_LMS)
-        scene.connect(1)
+        scene = Scene(algorithm=Algorithm.TWO_NODE_LMS, timeout_ms=2_500)
+        scene.connect(1, heartbeat_ms=2_000)
         scene.update_evidence(2, last_activity_at=1000.0, loss=assume_lost(1000.0))
         assert scene.rules.find_blocker(2).until == pytest.approx(1043.41)
 
