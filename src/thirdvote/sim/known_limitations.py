@@ -178,7 +178,7 @@ class KnownLimitations:
         arbitrator = self.get_leader()
         is_working = arbitrator.running and not arbitrator.hung
         is_reachable = self.network.can_communicate(node, arbitrator.host)
-        if is_working and is_reachable and not self.is_too_slow(node):
+        if is_working and is_reachable and not self._is_too_slow(node):
             self._unreachable_since.pop(node, None)
         else:
             self._last_unreachable_at[node] = self.engine.now
@@ -187,9 +187,9 @@ class KnownLimitations:
     def _is_hidden(self, node: int) -> bool:
         """Return whether TCP ACKs cannot show the arbitrator that the node's host is running."""
         is_connected = self.nodes[node].daemon.has_working_connection
-        return self._looks_proxied or not is_connected or self.is_too_slow(node)
+        return self._looks_proxied or not is_connected or self._is_too_slow(node)
 
-    def is_too_slow(self, node: int) -> bool:
+    def _is_too_slow(self, node: int) -> bool:
         """Return whether the node's link counts as no working connection."""
         round_trip_s = self.network.max_round_trip_s(node, self.get_leader().host)
         return round_trip_s > self.setup.timeout_s / 2
