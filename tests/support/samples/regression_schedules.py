@@ -812,6 +812,27 @@ REGRESSION_SCHEDULES = {
         ),
         until=141.452,
     ),
+    "lms: a node that was told to wait is cut off, and its ring changes again": Schedule(
+        seed=166,
+        setup=Setup(
+            nodes=3,
+            algorithm=LMS,
+            wait_for_all=True,
+            timeout_ms=2_500,
+            token_ms=1_000,
+            tells_times=True,
+        ),
+        faults=(
+            Split(at=5.0, sides=((1,), (2,), (3,))),
+            Split(at=15.0, sides=((1, 2, 3), (0,))),
+            Split(at=46.324, sides=((1,), (2, 3), (0,))),
+            Split(at=50.045, sides=((1,), (0, 2, 3))),
+            StopDaemon(at=51.032, node=3, restart_s=None),
+            Split(at=51.082, sides=((0, 1), (2, 3))),
+            Split(at=73.248, sides=((0, 1), (2,), (3,))),
+        ),
+        until=140.0,
+    ),
     "lms: one of three nodes is shut down, and another is cut off": Schedule(
         seed=102584,
         setup=Setup(nodes=3, algorithm=LMS, latency_s=0.15),

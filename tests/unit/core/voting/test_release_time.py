@@ -134,13 +134,22 @@ class TestResponsiveNode:
         assert blocker == self.blocker(ReasonCode.REVOKED_TWICE, 101.146)
 
     # 100 + S, plus 7.896 unless the node is known to be alone in its ring.
-    @pytest.mark.parametrize(("members", "until"), [((1, 2), 137.896), ((), 137.896), ((2,), 130)])
-    def test_missing_quorum_report_gets_longest_wait(self, members, until):
-        blocker = self.find_blocker(with_nack(connected(2), answered_at=A), members=members)
+    @pytest.mark.parametrize(
+        ("reported", "members", "until"),
+        [
+            ((1, 2), (1, 2), 137.896),
+            ((2,), (), 137.896),
+            ((1, 2), (2,), 137.896),
+            ((2,), (2,), 130),
+        ],
+    )
+    def test_missing_quorum_report_gets_longest_wait(self, reported, members, until):
+        node = with_nack(connected(2, members=reported), answered_at=A)
+        blocker = self.find_blocker(node, members=members)
         assert blocker == self.blocker(ReasonCode.COROSYNC_AWAITED, until)
 
     def test_node_must_send_a_message_after_the_wait(self):
-        node = with_nack(connected(2), answered_at=0.0)
+        node = with_nack(connected(2, members=(2,)), answered_at=0.0)
         setup = {"members": (2,), "timing": replace(STOCK, sync_timeout=0.5)}
         awaited = self.blocker(ReasonCode.COROSYNC_AWAITED, 0.5)
         unconfirmed = self.blocker(ReasonCode.RING_UNCONFIRMED)
