@@ -1,6 +1,7 @@
 """Tests for detecting changes to the certificate files, and for preloading them."""
 
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -9,6 +10,7 @@ from thirdvote.arbitrator.certificate_watch import LoadedCertificates
 from thirdvote.arbitrator.certificates import CertificatePreloader, read_file_state
 from thirdvote.certificates import inventory, paths, revocation_list
 from thirdvote.core.settings import Settings
+from thirdvote.errors import UserError
 
 
 def test_file_state_tracks_corrupt_revocation_list(tmp_path):
@@ -33,6 +35,13 @@ def test_file_state_tracks_inventory_loss_but_not_edits(tmp_path, lose):
 
     lose(path)
     assert read_file_state(tmp_path) != before
+
+
+def test_reload_explains_an_inaccessible_ca(tmp_path):
+    # A name that is too long fails even for root, like a directory on a failed disk.
+    settings = Settings(str(tmp_path / ("x" * 300)))
+    with pytest.raises(UserError):
+        certificates.reload(settings, Mock())
 
 
 @pytest.fixture
