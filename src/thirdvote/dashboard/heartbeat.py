@@ -82,6 +82,8 @@ async def send(context: DashboardContext, url: str) -> str:
 def load_saved_url(settings: Settings) -> str:
     """Return the heartbeat URL from the Settings page, or "" if there is none.
 
+    Unlike a target, the URL is not remembered: if its disk fails, the silence alerts the owner.
+
     Raises:
         UserError: If its file is unreadable or invalid.
     """

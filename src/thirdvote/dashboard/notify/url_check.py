@@ -65,5 +65,5 @@ async def _check_urls(context: DashboardContext, targets: tuple[Target, ...]) ->
         await asyncio.to_thread(Outbox(context.data).save_target_names, targets)
     if not targets:
         return []
-    results = await run_sender(context.settings, "check_urls")
+    results = await run_sender(context.settings, "check_urls", targets)
     return [f"{result.target}: {result.error}" for result in results if result.error]

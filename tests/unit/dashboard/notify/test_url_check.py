@@ -12,6 +12,7 @@ from thirdvote.core.settings import Settings
 from thirdvote.dashboard.notify import url_check
 from thirdvote.dashboard.notify.delivery import check_urls
 from thirdvote.dashboard.notify.outbox import Outbox
+from thirdvote.dashboard.notify.targets import Target
 from thirdvote.dashboard.notify.url_hints import URL_HINTS, suggest_url_format
 
 # Example values for the upper-case placeholders.
@@ -63,18 +64,22 @@ def test_apprise_accepts_every_hinted_format(form):
             assert apprise.Apprise().add(url), url
 
 
+def check_url(url):
+    return check_urls(Settings(), [Target("Email", url)])
+
+
 def test_hint_for_mail_server_ip_address_works():
-    (result,) = check_urls(Settings(notify="mailtos://me:secret@192.0.2.9?to=you@example.com"))
+    (result,) = check_url("mailtos://me:secret@192.0.2.9?to=you@example.com")
     form = result.error.partition(". Write ")[2]
     url = form.replace("HOST", "192.0.2.9").replace("ADDRESS", "you@example.com")
-    assert [result.error for result in check_urls(Settings(notify=url))] == [None]
+    assert [result.error for result in check_url(url)] == [None]
 
 
 @pytest.mark.parametrize("userinfo", ["me:p@ss", "me@example.com:secret"])
 @pytest.mark.parametrize("slash", ["", "/"])
 def test_at_sign_in_password_is_reported_without_leak(userinfo, slash):
     url = f"mailto://{userinfo}@127.0.0.1{slash}?to=you@example.com&from=me@example.com"
-    (result,) = check_urls(Settings(notify=url))
+    (result,) = check_url(url)
     assert "has to be written as %40. Write mailtos://" in result.error
     assert "ss@" not in result.error
     assert "@ss" not in result.error
@@ -86,7 +91,7 @@ def test_at_sign_elsewhere_is_accepted():
         "mailto://me@example.com@127.0.0.1:25",
         "json://a:b@127.0.0.1/@c",
     ):
-        (result,) = check_urls(Settings(notify=url))
+        (result,) = check_url(url)
         assert result.error is None
 
 
