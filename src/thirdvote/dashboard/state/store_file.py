@@ -143,7 +143,7 @@ DELETE FROM events WHERE time < :before AND id < (SELECT max(id) FROM events) AN
     AND node = (SELECT node FROM events AS ring WHERE ring.id = firsts.id)
   GROUP BY cluster, event
   UNION ALL SELECT id FROM events
-  WHERE event IN ('started', 'stopped', 'history') AND id > (SELECT min(id) FROM firsts)
+  WHERE event IN ('started', 'stopped', 'paused', 'history') AND id > (SELECT min(id) FROM firsts)
 )
 """
 

@@ -26,6 +26,7 @@ from thirdvote.explain.history.states import (
     NOT_ABSENT,
     PLANNED,
     SETTLE_TIME_S,
+    UNDATED_ABSENCES,
     Arbitrator,
     NodeState,
     Presence,
@@ -179,7 +180,7 @@ def _is_certain(blind: Run[bool]) -> bool:
     # The owner of a node that was already waiting may have given up, and shut it down.
     may_have_stopped = blind.before.is_waiting and arbitrator is not Arbitrator.RUNNING
     may_have_met = blind.after.sequence >= blind.before.sequence + TWO_RINGS
-    return arbitrator is not Arbitrator.CRASHED and not may_have_stopped and not may_have_met
+    return arbitrator not in UNDATED_ABSENCES and not may_have_stopped and not may_have_met
 
 
 def _has_kept_vote(before: State, seen_again: Sequence[State]) -> bool:

@@ -21,6 +21,7 @@ from thirdvote.explain.history.states import (
     NOT_ABSENT,
     PLANNED,
     SETTLE_TIME_S,
+    UNDATED_ABSENCES,
     Arbitrator,
     Presence,
     Quorum,
@@ -64,6 +65,7 @@ class IncidentKind(Enum):
     REUNITED = "{nodes} can reach the others again"
     # The arbitrator's absence is listed only if it may have cost quorum.
     ARBITRATOR_STOPPED = "the arbitrator was stopped"
+    ARBITRATOR_PAUSED = "the arbitrator was paused"
     ARBITRATOR_FAILED = "the arbitrator failed"
     NO_QUORUM = "the cluster lost quorum"
     QUORUM_UNKNOWN = "the cluster may have lost quorum"
@@ -96,6 +98,7 @@ INTERVENTIONS = frozenset(_KINDS_BY_ACTION.values())
 
 _KINDS_BY_ARBITRATOR_STATE = {
     Arbitrator.STOPPED: IncidentKind.ARBITRATOR_STOPPED,
+    Arbitrator.PAUSED: IncidentKind.ARBITRATOR_PAUSED,
     Arbitrator.LEADERLESS: IncidentKind.ARBITRATOR_FAILED,
     Arbitrator.CRASHED: IncidentKind.ARBITRATOR_FAILED,
 }
@@ -255,9 +258,7 @@ def _describe_quorum_loss(run: Run[bool], record: Record) -> Iterator[TimelineEn
                 yield TimelineEntry(state.at, cause, until=state.at, is_dated=is_dated)
         # A node that needs the vote loses quorum with its connection. Others may lose it later.
         needed_vote = run.before is not None and run.before.needs_vote
-        is_dated = bool(first.reports) or (
-            needed_vote and first.arbitrator is not Arbitrator.CRASHED
-        )
+        is_dated = bool(first.reports) or (needed_vote and first.arbitrator not in UNDATED_ABSENCES)
         yield TimelineEntry(run.since, kind, (), seconds, run.until, is_exact, is_dated)
 
     quorate = frozenset() if run.after is None else run.after.quorate

@@ -3,6 +3,7 @@
 1. The events are cut into *stretches*, wherever some turn out to be missing, or the cluster was
    removed. Each stretch is replayed by itself.
 2. Each event is dated to when it happened, which for a silence is earlier than it was noticed.
+   A pause of the arbitrator counts as a restart if it has cost a node its connection.
 3. `_Replay` feeds them to `LastKnownCluster`, which also explains the present, and keeps the state
    after each one.
 4. `hindsight` corrects these states. An ongoing incident can therefore still change.
@@ -17,6 +18,7 @@ from itertools import takewhile
 from math import inf
 from operator import itemgetter
 
+from thirdvote.core.model.event_details import DisconnectKind
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.explain.cluster_state import (
     LastKnownCluster,
@@ -43,7 +45,9 @@ _RESTART_EVENTS = frozenset({EventKind.STARTED, EventKind.STOPPED})
 
 # The events from which a record is built.
 RECORD_EVENTS = (
-    _NODE_EVENTS | _RESTART_EVENTS | {EventKind.REMOVED, EventKind.OPERATOR, EventKind.HISTORY}
+    _NODE_EVENTS
+    | _RESTART_EVENTS
+    | {EventKind.PAUSED, EventKind.REMOVED, EventKind.OPERATOR, EventKind.HISTORY}
 )
 
 # An event that is this much older than the one before it shows that the clock was set back, as it
@@ -52,6 +56,9 @@ MIN_BACKWARD_STEP_S = 60.0
 
 # Times are stored in milliseconds. A silence begins this long after the last message.
 RESOLUTION_S = 0.001
+
+# What arrived during a pause is read within this time after it, and is no new sign of life.
+CATCH_UP_S = 2.0
 
 # A node's event or the arbitrator's new state, and when it happened.
 _Change = tuple[float, LogEvent | Arbitrator]
@@ -94,7 +101,8 @@ def build_record(
         replay = _Replay(not_before=states[-1].at if states else -inf)
         is_after_gap = bool(states) and states[-1].at in gaps
         earlier_witnesses = states[-2].reports.keys() if is_after_gap else ()
-        if replayed := replay.run(_date_changes(stretch, alive_at), earlier_witnesses):
+        changes = _date_changes(_treat_pauses_as_restarts(stretch), alive_at)
+        if replayed := replay.run(changes, earlier_witnesses):
             hindsight.correct(replayed, min(until, now))
             states += replayed
             if until < inf:
@@ -186,9 +194,59 @@ def _cut_into_stretches(
         elif event.event in _RESTART_EVENTS and stretch:
             last_known = dict.fromkeys(last_known, (event.at, False))
             stretch.append(event)
+        elif event.event == EventKind.PAUSED and stretch:
+            stretch.append(event)
     for node in connected_now:
         yield from cut_if_contradicted(node, inf, is_connected=True)
     yield stretch, inf
+
+
+def _treat_pauses_as_restarts(events: Sequence[LogEvent]) -> Iterator[LogEvent]:
+    """Yield the events without the pauses that every connection has survived.
+
+    Any other pause ends all connections, so the nodes that kept theirs repeat their reports.
+    """
+    # The latest event of each kind in which a connected node has reported its ring or its quorum.
+    reports: dict[int, dict[str, LogEvent]] = {}
+    dropped: set[int] = set()
+    for index, event in enumerate(events):
+        if event.event == EventKind.PAUSED:
+            if dropped := _find_dropped_nodes(event, events[index + 1 :]):
+                yield event
+                reports = {node: reports[node] for node in reports if node not in dropped}
+                for by_kind in reports.values():
+                    yield from (replace(report, at=event.at) for report in by_kind.values())
+            continue
+
+        if event.node is None:
+            reports.clear()
+        elif event.node in dropped:
+            # These events are from a connection that had already ended.
+            if event.event == EventKind.LEFT:
+                dropped.remove(event.node)
+            continue
+        elif event.event in (EventKind.JOINED, EventKind.LEFT):
+            reports.pop(event.node, None)
+        elif event.event == EventKind.QUORUM or event.details.members:
+            reports.setdefault(event.node, {})[event.event] = event
+        yield event
+
+
+def _find_dropped_nodes(pause: LogEvent, later: Iterable[LogEvent]) -> set[int]:
+    """Return the nodes whose connection did not outlast a pause, except after a clean stop."""
+    first_events: dict[int, LogEvent] = {}
+    for event in later:
+        if event.node is None:
+            break
+        if event.event in (EventKind.JOINED, EventKind.LEFT):
+            first_events.setdefault(event.node, event)
+
+    def is_drop(event: LogEvent) -> bool:
+        is_stop = event.details.disconnect_kind is DisconnectKind.STOPPED
+        was_heard_again = event.at - event.details.silent_s > pause.at + CATCH_UP_S
+        return event.event == EventKind.LEFT and not is_stop and not was_heard_again
+
+    return {node for node, event in first_events.items() if is_drop(event)}
 
 
 def _date_changes(events: Iterable[LogEvent], alive_at: Sequence[float]) -> list[_Change]:
@@ -206,6 +264,8 @@ def _date_changes(events: Iterable[LogEvent], alive_at: Sequence[float]) -> list
             latest_by_node[event.node] = at
         elif event.event == EventKind.STOPPED:
             changes.append((at, Arbitrator.STOPPED))
+        elif event.event == EventKind.PAUSED:
+            changes += [(max(latest_at, silent_since), Arbitrator.PAUSED), (at, Arbitrator.RUNNING)]
         else:
             if not is_stopped and (event.details.silent_s or event.details.arbitrator):
                 changes.append((max(latest_at, silent_since), Arbitrator.LEADERLESS))

@@ -67,12 +67,18 @@ class Arbitrator(StrEnum):
 
     RUNNING = auto()
     STOPPED = auto()
+    # Its process did not run, and a node lost its connection at some time during this state.
+    PAUSED = auto()
     # A group had no leader.
     LEADERLESS = auto()
     # It was killed, or its host failed, at some time during this state.
     CRASHED = auto()
     # Events are missing, or the cluster was removed.
     UNKNOWN = auto()
+
+
+# It is not known when the nodes lost their connections during these states.
+UNDATED_ABSENCES = frozenset({Arbitrator.CRASHED, Arbitrator.PAUSED})
 
 
 class Report(NamedTuple):

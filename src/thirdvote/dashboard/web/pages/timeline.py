@@ -57,7 +57,11 @@ class LaneState(StrEnum):
     DOWN = "down"
 
 
-_ARBITRATOR_STATES = {Arbitrator.RUNNING: LaneState.ONLINE, Arbitrator.STOPPED: LaneState.SHUT_DOWN}
+_ARBITRATOR_STATES = {
+    Arbitrator.RUNNING: LaneState.ONLINE,
+    Arbitrator.STOPPED: LaneState.SHUT_DOWN,
+    Arbitrator.PAUSED: LaneState.FAILED,
+}
 
 
 class Span(NamedTuple):
