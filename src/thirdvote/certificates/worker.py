@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from math import inf
 from pathlib import Path
 
 from thirdvote.certificates import (
@@ -22,7 +21,6 @@ from thirdvote.certificates import (
 )
 from thirdvote.certificates.worker_client import ServerCredentials
 from thirdvote.errors import UserError
-from thirdvote.types import ClusterName, format_cluster_name
 
 
 def prepare_data(data_dir: Path) -> ServerCredentials:
@@ -82,16 +80,8 @@ def _is_ca_unused(pki: paths.PkiLayout) -> bool:
 
 
 def _read_last_uses(pki_dir: Path, now: datetime) -> dict[str, float]:
-    """Return when each cluster last used a valid certificate: a Unix time, or `-inf` for never."""
     try:
-        usable = inventory.filter_usable(inventory.load(pki_dir), now)
+        return inventory.find_last_uses(inventory.load(pki_dir), now)
     except UserError:
         # One of the warnings reports an unreadable inventory.
         return {}
-    uses = []
-    for entry in usable:
-        cluster = format_cluster_name(ClusterName(entry.cluster.encode()))
-        used_at = entry.last_used.timestamp() if entry.last_used else -inf
-        uses.append((cluster, used_at))
-    # After sorting, each cluster's latest use overwrites its earlier ones.
-    return dict(sorted(uses))

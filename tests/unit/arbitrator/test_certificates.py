@@ -1,16 +1,31 @@
 """Tests for detecting changes to the certificate files, and for preloading them."""
 
+import shutil
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
+from tests.support.samples.certificate_requests import make_csr
 from thirdvote.arbitrator import certificates
 from thirdvote.arbitrator.certificate_watch import LoadedCertificates
 from thirdvote.arbitrator.certificates import CertificatePreloader, read_file_state
-from thirdvote.certificates import inventory, paths, revocation_list
+from thirdvote.certificates import (
+    cluster_certificates,
+    inventory,
+    paths,
+    revocation_list,
+    rollover,
+    server_certificates,
+    signing,
+    x509_utils,
+)
 from thirdvote.core.settings import Settings
 from thirdvote.errors import UserError
+
+# A certificate that was signed at this time has expired.
+LONG_AGO = datetime.now(UTC) - signing.VALIDITY - timedelta(days=2)
 
 
 def test_file_state_tracks_corrupt_revocation_list(tmp_path):
@@ -88,3 +103,70 @@ def test_preloader_does_not_create_a_ca(tmp_path, loads):
     assert preloader._loading is None
     preloader.finish()
     assert len(loads) == 1
+
+
+@pytest.fixture
+def pki(tmp_path):
+    """Create a CA that has signed for the clusters "office" and "stolen"."""
+    server_certificates.ensure(tmp_path)
+    for cluster in ("office", "stolen"):
+        cluster_certificates.sign(tmp_path, make_csr(cluster), cluster)
+    return paths.pki_layout(tmp_path)
+
+
+def load_unchecked(pki):
+    return certificates.load_unchecked(Settings(data=str(pki.path.parent)))
+
+
+def revoke_in_inventory(pki):
+    (_, stolen) = inventory.load(pki.path)
+    inventory.revoke(pki.path, [stolen.serial_number], datetime.now(UTC), "stolen")
+
+
+def expire_server_certificate(pki):
+    key = x509_utils.read_key(pki.server_key, "key")
+    # A certificate expires no later than its issuer, so sign with an expired copy of the CA.
+    expired_ca = signing.new_authority(rollover.read_authority(pki).key, LONG_AGO)
+    signed_at = datetime.now(UTC) - timedelta(days=3)
+    certificate = signing.sign_server_certificate(key.public_key(), expired_ca, signed_at)
+    rollover.write_certificates(pki.server_certificate, [certificate], "server")
+
+
+def expire_ca(pki):
+    expired_ca = signing.new_authority(rollover.read_authority(pki).key, LONG_AGO)
+    rollover.write_certificates(pki.ca_certificate, [expired_ca.certificate], "authority")
+
+
+def test_intact_files_are_loaded_without_the_helper(pki):
+    (pki.path / "@eaDir").mkdir()
+    revoke_in_inventory(pki)
+    # This adds the revocation to the list.
+    server_certificates.ensure(pki.path.parent)
+
+    loaded = load_unchecked(pki)
+
+    assert not loaded.is_checked
+    assert loaded.revocations.certificates
+    assert list(loaded.credentials.last_use_by_cluster) == ["office"]
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        pytest.param(lambda pki: shutil.rmtree(pki.path), id="first start"),
+        pytest.param(lambda pki: pki.server_certificate.unlink(), id="missing"),
+        pytest.param(expire_server_certificate, id="expired"),
+        pytest.param(expire_ca, id="CA expired"),
+        pytest.param(revoke_in_inventory, id="list lost"),
+        pytest.param(lambda pki: (pki.path / "revoked").write_text("?"), id="list corrupt"),
+        pytest.param(
+            lambda pki: (pki.path / "revoked.spare").write_text("cluster - stolen"),
+            id="list outdated",
+        ),
+        pytest.param(lambda pki: (pki.path / inventory.FILE).unlink(), id="inventory lost"),
+        pytest.param(lambda pki: rollover.begin(pki, datetime.now(UTC)), id="rollover"),
+    ],
+)
+def test_doubtful_files_go_through_the_helper_first(pki, change):
+    change(pki)
+    assert load_unchecked(pki) is None

@@ -55,7 +55,8 @@ def create_server_context(certificate: Path, key: Path, authority: Path | None) 
     context.num_tickets = 0
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_COMPRESSION
     try:
-        context.load_cert_chain(certificate, key)
+        # Without a password, OpenSSL would prompt on the terminal if the key is encrypted.
+        context.load_cert_chain(certificate, key, password="")
         if authority is not None:
             context.verify_mode = ssl.CERT_REQUIRED
             # Accept certificates that are not valid yet. A host without a real-time clock can boot
@@ -65,7 +66,7 @@ def create_server_context(certificate: Path, key: Path, authority: Path | None) 
             context.verify_flags |= X509_V_FLAG_NO_CHECK_TIME
             context.load_verify_locations(authority)
     except OSError as error:
-        # A child process has just validated the files, but OpenSSL is stricter.
+        # OpenSSL is stricter than the child process that validates the files.
         raise UserError(
             f"the server certificate, {certificate}, cannot be used ({_format_error(error)})",
             "restore it from a backup; or, if the CA key is here, remove server.crt and "
@@ -92,6 +93,24 @@ def create_client_context(
     if certificate is not None:
         context.load_cert_chain(certificate, key)
     return context
+
+
+def is_server_trusted(context: ssl.SSLContext, authority: Path) -> bool:
+    """Return whether a node that trusts `authority` would accept the server's certificate now.
+
+    This performs a handshake in memory, because the ssl module has no other way to verify one.
+    """
+    server = TlsStream(context)
+    client = TlsStream(create_client_context(authority), server_name="localhost")
+    try:
+        client.do_handshake()
+        server.feed(client.data_to_send())
+        server.do_handshake()
+        client.feed(server.data_to_send())
+        # With TLS 1.3, the client's side is complete before the server checks its certificate.
+        return client.do_handshake()
+    except ssl.SSLError:
+        return False
 
 
 def explain_tls_error(error: ssl.SSLError) -> Reason:
