@@ -22,6 +22,7 @@ from thirdvote.common.children.child_process import (
     build_argv,
     build_environment,
     encode_settings,
+    lower_priority,
 )
 from thirdvote.common.system import tracebacks
 from thirdvote.common.system.log import LEVELS
@@ -247,6 +248,7 @@ class ChildSupervisor:
         finally:
             for sock in options.sockets:
                 sock.close()
+        lower_priority(self._process.pid)
         return self._process
 
     async def _read_output(self, stream: asyncio.StreamReader) -> bool:
