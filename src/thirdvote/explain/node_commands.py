@@ -49,12 +49,12 @@ NO_HELPER_FILES_TEXT = (
 # An alias in `~/.ssh/config`, because the stock tool cannot copy files from an IPv6 address.
 SSH_HOST_ALIAS = "thirdvote"
 
-# Without this, a firewall that drops packets would stall the command for minutes. It cannot be much
-# shorter, because a single-board computer may need several seconds to start the enrolment process.
-CONNECT_TIMEOUT_S = 20
+# Without this, a firewall that drops packets would stall the command for minutes. It includes the
+# TLS handshake, for which the slowest boards need half a minute to start the enrolment process.
+CONNECT_TIMEOUT_S = 60
 
 # Limits the whole download, which would never finish on a path that drops large packets.
-DOWNLOAD_TIMEOUT_S = 60
+DOWNLOAD_TIMEOUT_S = 90
 
 # With -I, Python ignores the PYTHON* variables, and imports nothing from the current directory.
 _PYTHON_COMMAND = "python3 -I -c"

@@ -13,8 +13,8 @@ from thirdvote.errors import UserError, describe_error
 from thirdvote.node_setup.network_path import unreachable_hint
 
 # This applies to each socket operation. The arbitrator may first have to start the process that
-# handles the request.
-TIMEOUT_S = 20.0
+# handles the request, which takes half a minute on the slowest boards.
+TIMEOUT_S = 60.0
 
 # A certificate and two CAs take about 5 KB. But an arbitrator that joins a group also receives
 # files for etcd, and one of them may contain all the CAs of a host.
