@@ -120,9 +120,9 @@ class ChildSupervisor:
         self._problem: ChildProblem | None = None
         self._invalid_settings: dict[str, InvalidSetting] = {}
 
-    def start(self) -> None:
-        """Start supervising in a background task."""
-        self._supervise_task = asyncio.get_running_loop().create_task(self._supervise())
+    def start(self, delay_s: float = 0.0) -> None:
+        """Start supervising in a background task, after `delay_s`."""
+        self._supervise_task = asyncio.get_running_loop().create_task(self._supervise(delay_s))
 
     def status(self) -> dict[str, Any]:
         """Return the child's section of the status. "idle" means that it is waiting for demand."""
@@ -155,7 +155,9 @@ class ChildSupervisor:
     def _runs_on_demand(self) -> bool:
         return self._wait_for_demand is not None
 
-    async def _supervise(self) -> None:
+    async def _supervise(self, delay_s: float) -> None:
+        if delay_s:
+            await asyncio.sleep(delay_s)
         while True:
             self._started_at = time.monotonic()
             failure = await self._run_once()
