@@ -12,6 +12,7 @@ from thirdvote.common.children.child_process import EventReporter
 from thirdvote.common.children.dashboard_settings import DashboardSettings
 from thirdvote.core.settings import ENROLMENT_SOCKET
 from thirdvote.dashboard.state.arbitrator_client import (
+    ENROLMENT_TIMEOUT_S,
     ArbitratorClient,
     AsyncControlClient,
     CertificateCache,
@@ -64,7 +65,7 @@ class DashboardContext:
 
     @property
     def enrolment(self) -> AsyncControlClient:
-        return AsyncControlClient(self.data / ENROLMENT_SOCKET)
+        return AsyncControlClient(self.data / ENROLMENT_SOCKET, ENROLMENT_TIMEOUT_S)
 
 
 @dataclass(frozen=True, slots=True)

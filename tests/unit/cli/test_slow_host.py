@@ -8,6 +8,7 @@ import pytest
 from tests.style.tree import ROOT
 from thirdvote.cli import options
 from thirdvote.common.storage.data_lock import lock_data_directory
+from thirdvote.dashboard.context import DashboardContext
 from thirdvote.explain import node_commands
 from thirdvote.node_setup import https_request
 
@@ -45,3 +46,8 @@ def test_nodes_wait_for_a_slow_enrolment_process():
     assert int(take_over_timeout) > SLOW_START_S
     assert node_commands.DOWNLOAD_TIMEOUT_S > node_commands.CONNECT_TIMEOUT_S > SLOW_START_S
     assert https_request.TIMEOUT_S > SLOW_START_S
+
+
+def test_dashboard_waits_for_a_slow_enrolment_process(tmp_path):
+    client = DashboardContext.enrolment.fget(SimpleNamespace(data=tmp_path))
+    assert client._timeout_s > SLOW_START_S

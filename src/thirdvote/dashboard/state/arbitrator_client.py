@@ -24,6 +24,10 @@ from thirdvote.explain.status_response import StatusResponse
 # its nodes in between.
 RESPONSE_TIMEOUT_S = 20.0
 
+# The enrolment process starts on demand. On the slowest boards, that takes most of a minute while
+# the dashboard competes for the processor, as it does after the first login.
+ENROLMENT_TIMEOUT_S = 90.0
+
 # Enough for such a snapshot, at 3 KB per cluster and more for large ones.
 MAX_LINE_BYTES = 1 << 27
 
@@ -45,8 +49,9 @@ class ControlRequestError(UserError):
 class AsyncControlClient:
     """A client with one connection per request, so that a slow response delays no other."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, timeout_s: float = RESPONSE_TIMEOUT_S) -> None:
         self._path = path
+        self._timeout_s = timeout_s
 
     async def request(self, request: Mapping[str, Any]) -> dict[str, Any]:
         """Send a request, and return the complete response.
@@ -55,7 +60,7 @@ class AsyncControlClient:
             ControlRequestError: If the server responds with an error.
             UserError: If the connection fails or times out.
         """
-        async with self._connect() as (reader, writer), asyncio.timeout(RESPONSE_TIMEOUT_S):
+        async with self._connect() as (reader, writer), asyncio.timeout(self._timeout_s):
             return await self._exchange(reader, writer, request)
 
     async def subscribe(
@@ -66,7 +71,7 @@ class AsyncControlClient:
         `on_subscribed` is called when the server has confirmed. No later event is missed.
         """
         async with self._connect() as (reader, writer):
-            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+            async with asyncio.timeout(self._timeout_s):
                 await self._exchange(reader, writer, {**request, "command": "subscribe"})
             on_subscribed()
             while True:
