@@ -56,7 +56,7 @@ from thirdvote.common.system.deployment import (
     read_only_hint,
 )
 from thirdvote.common.system.inode_version import InodeVersion, read_inode_version
-from thirdvote.common.system.storage import detect_memory_storage, is_btrfs
+from thirdvote.common.system.storage import detect_memory_storage, is_mmap_unsafe
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.voting.interface import ClusterRecord, HolderRecord, RecoveredState
 from thirdvote.core.voting.timing import merge_longest_timeouts
@@ -364,7 +364,7 @@ class LedgerFile:
             if not self._has_wal_data():
                 # Otherwise SQLite creates auxiliary files, for which there may be no space.
                 uri += "&immutable=1"
-            elif is_btrfs(self._path.parent):
+            elif is_mmap_unsafe(self._path.parent):
                 # A read-only connection cannot take the exclusive lock, so use no locks.
                 uri += "&vfs=unix-none"
             with closing(self._connect(uri, is_uri=True)) as database:
@@ -406,7 +406,7 @@ class LedgerFile:
             cached_statements=16,
             uri=is_uri,
         )
-        if is_btrfs(self._path.parent):
+        if is_mmap_unsafe(self._path.parent):
             # Keep the WAL's index out of a memory-mapped file. This locks out all other readers.
             database.execute("PRAGMA locking_mode = EXCLUSIVE")
         return database

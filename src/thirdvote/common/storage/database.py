@@ -23,7 +23,7 @@ from urllib.parse import quote
 
 from thirdvote.common.storage.private_file import open_private
 from thirdvote.common.system.deployment import disk_usage_command, format_host_command
-from thirdvote.common.system.storage import is_btrfs
+from thirdvote.common.system.storage import is_mmap_unsafe
 from thirdvote.common.system.tracebacks import report_exception
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.errors import UserError, describe_error
@@ -62,8 +62,8 @@ class DatabaseFile:
     version = 1
 
     def __init__(self, path: Path) -> None:
-        # A WAL has a memory-mapped index, which would kill the process on a full Btrfs.
-        self._journal_mode = "TRUNCATE" if is_btrfs(path.parent) else "WAL"
+        # A WAL has a memory-mapped index, which some file systems cannot be trusted with.
+        self._journal_mode = "TRUNCATE" if is_mmap_unsafe(path.parent) else "WAL"
         # Create the file first, because SQLite would give it a more permissive mode.
         os.close(open_private(path, os.O_RDWR))
         self._database = sqlite3.connect(path, timeout=BUSY_TIMEOUT_S, isolation_level=None)
@@ -74,6 +74,12 @@ class DatabaseFile:
             raise _translate_error(error) from None
 
     def _initialize(self) -> None:
+        if self._journal_mode != "WAL":
+            # A file from another disk may have a WAL. Only an exclusive lock ends it without a map.
+            self._database.executescript(
+                "PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = TRUNCATE;"
+                "PRAGMA locking_mode = NORMAL"
+            )
         (stored_version,) = self._fetch_one("PRAGMA user_version")
         if stored_version > self.version:
             raise NewerSchemaError
