@@ -6,6 +6,7 @@ Each test breaks one thing, checks that the doctor names it, and repairs it.
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import signal
 import sys
@@ -354,7 +355,12 @@ def test_remedies_work_as_printed(doctor):
         (node.etc / "corosync.conf").write_text(
             node.conf.replace("config_version: ", "config_version: 1")
         )
-    (lab.arbitrator.folder / "lib/thirdvote/pki/ca.key").chmod(0o644)
+    # The arbitrator would close its own key, but it leaves a copy that it does not know alone.
+    copied_key = lab.arbitrator.folder / "lib/thirdvote/copy.key"
+    copied_key.touch()
+    copied_key.chmod(0o644)
+    owner = copied_key.parent.stat()
+    os.chown(copied_key, owner.st_uid, owner.st_gid)
     expected_ids = {"device-not-running", "node-database-open", "conf-not-in-force", "key-open"}
 
     remedies = {

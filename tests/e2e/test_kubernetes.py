@@ -9,15 +9,13 @@ import os
 import stat
 import subprocess
 import sys
-from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 import yaml
 
 from tests.style.tree import ROOT
 from tests.support.servers.arbitrator_process import ArbitratorProcess
-from thirdvote.certificates import files, worker_client
+from thirdvote.certificates import worker_client
 from thirdvote.core.settings.options import GLOBAL_OPTIONS_BY_NAME
 from thirdvote.core.settings.sources import resolve
 from thirdvote.errors import UserError
@@ -110,34 +108,8 @@ def test_pod_restarts_repeatedly_on_same_volume(tmp_path):
         assert {get_mode(path) for path in secrets} == {0o600}
         assert get_mode(arbitrator.data) in (0o700, 0o755)
         assert get_mode(arbitrator.data / "pki") in (0o700, 0o755)
+        assert not (arbitrator.data / "exposed").exists()
         assert arbitrator.stop() == 0
-
-
-@pytest.mark.usefixtures("_in_pod")
-def test_key_mode_is_restored_after_another_pod_mounts_it(tmp_path):
-    key = tmp_path / "a.key"
-    key.touch(0o600)
-    apply_fs_group(tmp_path)
-
-    files.check_private(key, "key")
-
-    assert get_mode(key) == 0o600
-
-
-@pytest.mark.usefixtures("_in_pod")
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can make a file of another user")
-def test_foreign_key_is_rejected_with_chown_hint(tmp_path, monkeypatch):
-    key = tmp_path / "a.key"
-    key.touch(0o600)
-    apply_fs_group(tmp_path)
-    monkeypatch.setattr("os.geteuid", lambda: CONTAINER_UID)
-    monkeypatch.setattr(Path, "chmod", Mock(side_effect=PermissionError))
-
-    with pytest.raises(UserError, match="open to other users") as caught:
-        files.check_private(key, "key")
-
-    expected_hint = f"it belongs to root; as root run: chown 5403 {key} && chmod 600 {key}"
-    assert caught.value.hint == expected_hint
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can make files of another user")

@@ -53,10 +53,10 @@ def test_worker_creates_certificates_once(tmp_path):
 
 def test_worker_error_keeps_its_hint(tmp_path):
     key = worker_client.prepare_data(tmp_path).paths.server_key
-    key.chmod(0o644)
-    with pytest.raises(UserError, match="is open to other users") as caught:
+    key.unlink()
+    with pytest.raises(UserError, match="is missing") as caught:
         worker_client.prepare_data(tmp_path)
-    assert f"chmod 600 {key}" in str(caught.value.hint)
+    assert str(caught.value.hint).startswith("restore it")
 
 
 def test_worker_reads_a_stock_database(tmp_path):

@@ -216,6 +216,8 @@ class FileFacts:
     is_directory: bool
     # True if it holds a private key, or is a socket that controls the arbitrator.
     is_secret: bool
+    # True if a symlink in the data directory leads to it.
+    is_linked: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import Any
 
 from thirdvote.common.net.tcp import Acceptor, close_on_error
+from thirdvote.common.storage.private_file import change_mode
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings import MAX_SOCKET_PATH_BYTES, SHORTER_PATH_HINT
 from thirdvote.errors import UserError, describe_error, user_error_from
@@ -321,7 +322,8 @@ def _bind(listener: socket.socket, path: Path, mode: int) -> None:
     os.fchmod(listener.fileno(), mode)
     listener.bind(str(path))
     # Restore any bits that the umask has removed.
-    path.chmod(mode)
+    with suppress(PermissionError):  # An ACL may forbid it.
+        change_mode(path, mode)
 
 
 def _remove_stale_socket(path: Path) -> None:

@@ -16,6 +16,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from thirdvote.common.storage.own_files import is_own_file
 from thirdvote.common.storage.private_file import open_private
 from thirdvote.common.system.deployment import (
     FAILING_DISK_HINT,
@@ -30,25 +31,6 @@ from thirdvote.common.system.deployment import (
 from thirdvote.core.portable.quoting import format_command, quoted
 from thirdvote.core.settings import CONTROL_SOCKET
 from thirdvote.errors import UserError, describe_error, user_error_from
-
-# The names of the arbitrator's files in its data directory, up to the first dot or hyphen.
-_OWN_FILE_PREFIXES = frozenset(
-    [
-        "lock",
-        "control",
-        "enroll",
-        "qnetd",
-        "pki",
-        "names",
-        "ledger",
-        "history",
-        "dashboard",
-        "notify",
-        "thirdvote",
-        "group",
-        "etcd",
-    ]
-)
 
 # The environment variable that passes the lock's file descriptor across `exec`.
 _LOCK_FD_VARIABLE = "_THIRDVOTE_LOCK_FD"
@@ -230,15 +212,9 @@ def _volume_chown_hint(data: Path, owner: str) -> str:
             example = quoted(names[0])
             return f", and it has files of others, such as {example}: mount an empty folder"
         command = format_volume_command(data, "chown", "-R", owner, data)
-        if command is not None and all(map(_is_own_file, names)):
+        if command is not None and all(map(is_own_file, names)):
             return f". On the host run: {command}"
     return volume_owner_hint(data, owner)
-
-
-def _is_own_file(name: str) -> bool:
-    if name.startswith((".new-", "before-restore-")):
-        return True
-    return re.split("[.-]", name)[0] in _OWN_FILE_PREFIXES
 
 
 def find_lock_owner(data: Path) -> int | None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import errno
 import os
+import stat
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import count
@@ -60,6 +61,20 @@ def copy_owner(target: int | Path, reference: Path) -> None:
     # A symbolic link could lead to another user's file, so it is not followed. For a descriptor,
     # `os.chown` accepts only follow_symlinks=True.
     os.chown(target, status.st_uid, status.st_gid, follow_symlinks=isinstance(target, int))
+
+
+def change_mode(path: Path, mode: int, identity: tuple[int, int] | None = None) -> None:
+    """Change a mode, unless `path` is a link or lacks the device and inode in `identity`."""
+    # Closing an ordinary descriptor would release SQLite's locks, and a socket cannot be opened.
+    descriptor = os.open(path, os.O_PATH | os.O_NOFOLLOW)
+    try:
+        status = os.fstat(descriptor)
+        if stat.S_ISLNK(status.st_mode) or identity not in (None, (status.st_dev, status.st_ino)):
+            raise OSError(errno.ELOOP, "the file was replaced", str(path))
+        # This is `fchmod` for an O_PATH descriptor, as the C library implements it.
+        Path(f"/proc/self/fd/{descriptor}").chmod(mode)
+    finally:
+        os.close(descriptor)
 
 
 def write_atomically(path: Path, lines: Iterable[str]) -> None:

@@ -30,6 +30,11 @@ class Mount(NamedTuple):
     source: str
     fs_options: str
 
+    @property
+    def has_fixed_owners(self) -> bool:
+        """Whether mount options usually decide the owners and modes. FUSE calls NTFS `fuseblk`."""
+        return self.fs_type in ("vfat", "exfat", "ntfs", "fuseblk", "cifs", "smb3")
+
 
 def find_container_id() -> str | None:
     """Return the short form of this container's ID, or None if the mounts do not reveal it."""

@@ -375,7 +375,6 @@ class SharedFiles:
             if not may_create_key:
                 raise self._missing_key_error()
             encryption.write(self._key_path, encryption.generate_key())
-        files.check_private(self._key_path, "key of the group")
         try:
             return encryption.load_cipher(self._key_path)
         except ValueError as error:

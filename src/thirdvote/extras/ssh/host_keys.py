@@ -40,7 +40,6 @@ def _load_host_key(path: Path, algorithm: str) -> asyncssh.SSHKey:
     if not files.exists(path):
         new_key = asyncssh.generate_private_key(algorithm)
         files.write(path, new_key.export_private_key(), files.KEY_MODE, HOST_KEY_LABEL)
-    files.check_private(path, HOST_KEY_LABEL)
     try:
         return asyncssh.import_private_key(files.read(path, HOST_KEY_LABEL))
     except asyncssh.KeyImportError:

@@ -1,0 +1,288 @@
+"""Close the arbitrator's files to other users, and report those that were or still are open.
+
+Share tools and inherited ACLs change modes behind the owner's back. Refusing to start would not
+make a key secret again, and would cost a lone node its quorum, so nothing here raises an error.
+
+Closing a file destroys the evidence, so its name is first added to `EXPOSED_FILE`. Another user may
+have planted links, so whatever is reached through a link is examined, but never changed.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from thirdvote.common.storage import own_files
+from thirdvote.common.storage.private_file import change_mode, open_private
+from thirdvote.common.system.deployment import format_host_command, has_managed_volume, repair_hint
+from thirdvote.common.system.mounts import find_mount
+from thirdvote.core.portable.quoting import escape_unprintable, format_command
+from thirdvote.core.settings import Settings
+
+# With `fsGroup`, Kubernetes adds these mode bits to each directory of a volume at every mount. It
+# also lets the group read and write the files.
+FSGROUP_MODE_BITS = stat.S_ISGID | stat.S_IRWXG
+
+# The deepest files are like before-restore-DATE/pki/ca.key. The limit also ends a loop of links.
+MAX_DEPTH = 3
+
+# Enough for the names of all files in a data directory, many times over.
+MAX_RECORD_BYTES = 65_536
+
+# A message names this many files, and counts the rest.
+MAX_NAMED_FILES = 3
+
+_GROUP_AND_OTHERS = stat.S_IRWXG | stat.S_IRWXO
+_WRITE_BITS = stat.S_IWGRP | stat.S_IWOTH
+
+_MOVE_HINT = (
+    "the file system or an ACL overrides the modes: "
+    "move the data directory to a file system such as ext4, or to a named volume"
+)
+_RENEW_HINT = (
+    "someone you do not trust can log in to this host or open its shares, "
+    "replace the keys with `thirdvote ca renew --all`"
+)
+
+
+class Exposure(NamedTuple):
+    """A report for the owner."""
+
+    # Identifies the report in alerts.
+    key: str
+    text: str
+    hint: str
+
+
+class _OpenFile(NamedTuple):
+    """A file, directory or socket that allows other users too much."""
+
+    path: Path
+    device: int
+    inode: int
+    mode: int
+    owner_uid: int
+    is_secret: bool
+    # False if the only extra access is that of a group with which the files are shared on purpose.
+    is_exposed: bool
+    is_linked: bool
+
+
+class ModeGuard:
+    """Examines and closes the files of one arbitrator. `check` blocks."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._data = Path(settings.data)
+        self._control = Path(settings.control) if settings.control else None
+        # With the certificates of corosync-qnetd, its Unix group needs the data directory.
+        self._is_shared_with_group = bool(settings.certificates)
+        self._is_managed = has_managed_volume()
+        self._still_open: list[_OpenFile] = []
+
+    def check(self) -> list[Exposure]:
+        """Close what can be closed, and return what the owner has to know."""
+        open_files = self._scan()
+        is_recorded = self._record(open_files)
+        # Repeating a failed repair would keep a disk awake.
+        if open_files != self._still_open:
+            for file in open_files:
+                # Without a record, the mode of a secret is the only evidence for the next start.
+                if is_recorded or not (file.is_secret and file.is_exposed):
+                    _close(file)
+            open_files = self._scan()
+        self._still_open = open_files if is_recorded else []
+        return self._describe([file for file in open_files if file.is_exposed])
+
+    def _scan(self) -> list[_OpenFile]:
+        open_files: list[_OpenFile] = []
+        with suppress(OSError):
+            # The administrator may have moved the whole directory, and left a link.
+            is_trusted = self._data.lstat().st_uid in (0, os.geteuid())
+            is_linked = self._data.is_symlink() and not is_trusted
+            status = self._data.stat()
+            has_fsgroup = (
+                self._is_managed and status.st_mode & FSGROUP_MODE_BITS == FSGROUP_MODE_BITS
+            )
+            shared_bits = stat.S_IRWXG if has_fsgroup else 0
+            # Kubernetes decides the mode of a volume's top, and lets only this pod reach it.
+            is_pod_volume = self._is_managed and status.st_uid != os.geteuid()
+            forbidden_bits = stat.S_IWOTH if self._is_shared_with_group else _WRITE_BITS
+            if status.st_mode & forbidden_bits and not is_pod_volume:
+                is_exposed = bool(status.st_mode & forbidden_bits & ~shared_bits)
+                open_files.append(_to_open_file(self._data, status, False, is_exposed, is_linked))
+            with _open_directory(self._data) as descriptor:
+                reach = _reach(status.st_mode)
+                open_files += self._walk(descriptor, Path(), reach, shared_bits, is_linked)
+        if self._control is not None and self._control.parent != self._data:
+            with suppress(OSError):
+                status = self._control.lstat()
+                if stat.S_ISSOCK(status.st_mode) and status.st_mode & _WRITE_BITS:
+                    open_files.append(_to_open_file(self._control, status, False, True, False))
+        return open_files
+
+    def _walk(
+        self, parent: int, directory: Path, reach: int, shared_bits: int, is_linked: bool
+    ) -> Iterator[_OpenFile]:
+        """Yield the open files below `directory`, which is relative to the data directory.
+
+        `reach` has the permission bits of the classes of users who can enter that directory.
+        """
+        is_top = not directory.name
+        for name in sorted(os.listdir(parent)):
+            if own_files.is_clutter(name) or (is_top and not own_files.is_own_file(name)):
+                continue
+            path = directory / name
+            with suppress(OSError):
+                status = os.stat(name, dir_fd=parent, follow_symlinks=False)
+                is_link = stat.S_ISLNK(status.st_mode)
+                if is_link:
+                    status = os.stat(name, dir_fd=parent)
+                mode = status.st_mode
+                is_directory = stat.S_ISDIR(mode)
+                if is_top and is_directory and not own_files.is_own_directory(name):
+                    continue
+                if stat.S_ISSOCK(mode) and name not in own_files.PRIVILEGED_SOCKETS:
+                    continue
+                # The target of a link is not protected by the directories above the link.
+                own_reach = _GROUP_AND_OTHERS if is_link else reach
+                is_secret = stat.S_ISREG(mode) and own_files.is_secret(path)
+                # An open secret counts even in a closed directory, which may have been open too.
+                extra_bits = mode & (_GROUP_AND_OTHERS if is_secret else _WRITE_BITS)
+                exposed_bits = extra_bits & ~shared_bits & (mode if is_secret else own_reach)
+                is_behind_link = is_linked or is_link
+                if extra_bits:
+                    yield _to_open_file(
+                        self._data / path, status, is_secret, bool(exposed_bits), is_behind_link
+                    )
+                if is_directory and len(path.parts) < MAX_DEPTH:
+                    with _open_directory(name, parent, follow=is_link) as child:
+                        inner_reach = own_reach & _reach(mode)
+                        yield from self._walk(child, path, inner_reach, shared_bits, is_behind_link)
+
+    def _record(self, open_files: Sequence[_OpenFile]) -> bool:
+        """Add the exposed files to `EXPOSED_FILE`, and return whether all are listed there."""
+        exposed = [file for file in open_files if file.is_exposed]
+        # Before the first start, the directory holds nothing that could have been stolen.
+        if not {file.path for file in exposed} - {self._data, self._data / "lock"}:
+            is_used = any(os.path.lexists(self._data / name) for name in ("pki", "ledger.db"))
+            if not is_used:
+                return True
+        recorded = {*_read_record(self._data), own_files.EXPOSED_FILE}
+        names = [name for name in self._list_names(exposed) if name not in recorded]
+        if not names:
+            return True
+        flags = os.O_WRONLY | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK
+        try:
+            with os.fdopen(open_private(self._data / own_files.EXPOSED_FILE, flags), "wb") as file:
+                file.write("".join(f"{name}\n" for name in names).encode())
+                file.flush()
+                os.fsync(file.fileno())
+        except OSError:
+            return False
+        return True
+
+    def _list_names(self, files: Sequence[_OpenFile]) -> list[str]:
+        """Return the names for a message, beginning with the keys."""
+        ranked = sorted(files, key=lambda file: (not file.is_secret, file.path.suffix != ".key"))
+        prefix = f"{self._data}/"
+        return [escape_unprintable(str(file.path).removeprefix(prefix)) for file in ranked]
+
+    def _describe(self, exposed: Sequence[_OpenFile]) -> list[Exposure]:
+        if not exposed:
+            return describe_past_exposure(self._data)
+        has_secret = any(file.is_secret for file in exposed)
+        access = "read the arbitrator's keys" if has_secret else "change the arbitrator's files"
+        text = f"other users can {access} in {self._data} ({_join(self._list_names(exposed))})"
+        hint = f"{self._closing_hint(exposed[0])}. Then, if {_RENEW_HINT}"
+        return [Exposure("files-open", text, hint)]
+
+    def _closing_hint(self, file: _OpenFile) -> str:
+        if file.mode & stat.S_ISVTX:
+            return f"{file.path} is shared, so give the arbitrator a directory of its own"
+        if file.is_linked:
+            command = format_command("chmod", "go-rwx", file.path)
+            return f"{file.path} is behind a link. Check where it leads, then run `{command}`"
+        mount = find_mount(file.path)
+        if file.owner_uid != os.geteuid() and not (mount and mount.has_fixed_owners):
+            owner = f"{os.geteuid()}:{os.getegid()}"
+            chown = repair_hint(self._data, "chown", "-R", owner, self._data)
+            # The mount table does not reveal whether a FUSE file system stores owners.
+            if mount and mount.fs_type.startswith("fuse"):
+                chown += f". If that changes nothing, {_MOVE_HINT}"
+            return (
+                f"{file.path} belongs to user {file.owner_uid}, so the arbitrator cannot "
+                f"change its mode. If only the arbitrator uses the directory, {chown}"
+            )
+        return f"the arbitrator could not change the modes. If the disk is writable, {_MOVE_HINT}"
+
+
+@contextmanager
+def _open_directory(
+    path: str | Path, parent: int | None = None, *, follow: bool = True
+) -> Iterator[int]:
+    flags = os.O_RDONLY | os.O_DIRECTORY | (0 if follow else os.O_NOFOLLOW)
+    descriptor = os.open(path, flags, dir_fd=parent)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+def _to_open_file(
+    path: Path, status: os.stat_result, is_secret: bool, is_exposed: bool, is_linked: bool
+) -> _OpenFile:
+    # Root could change any file to which another user has made a hard link.
+    is_hard_link = os.geteuid() == 0 and not stat.S_ISDIR(status.st_mode) and status.st_nlink > 1
+    identity = (status.st_dev, status.st_ino, status.st_mode, status.st_uid)
+    return _OpenFile(path, *identity, is_secret, is_exposed, is_linked or is_hard_link)
+
+
+def _reach(mode: int) -> int:
+    """Return the permission bits of the classes of users who can enter a directory."""
+    return _GROUP_AND_OTHERS if mode & (stat.S_IXGRP | stat.S_IXOTH) else 0
+
+
+def _close(file: _OpenFile) -> None:
+    # Other programs rely on the mode of a sticky directory such as /tmp.
+    is_sticky = stat.S_ISDIR(file.mode) and file.mode & stat.S_ISVTX
+    if file.is_linked or is_sticky or os.geteuid() not in (0, file.owner_uid):
+        return
+    with suppress(OSError):
+        # The identity guards against a link that has appeared in the path since the scan.
+        path = file.path.resolve() if stat.S_ISDIR(file.mode) else file.path
+        change_mode(path, file.mode & stat.S_IRWXU, identity=(file.device, file.inode))
+
+
+def _read_record(data: Path) -> list[str]:
+    with suppress(OSError):
+        flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
+        descriptor = os.open(data / own_files.EXPOSED_FILE, flags)
+        try:
+            text = os.read(descriptor, MAX_RECORD_BYTES).decode(errors="replace")
+        finally:
+            os.close(descriptor)
+        return [escape_unprintable(line) for line in text.splitlines()]
+    return []
+
+
+def describe_past_exposure(data: Path) -> list[Exposure]:
+    """Return a report if files were open earlier, and the owner has not dealt with that yet."""
+    names = _read_record(data)
+    if not names:
+        return []
+    has_secret = any(own_files.is_secret(Path(name)) for name in names)
+    access = "read the arbitrator's keys" if has_secret else "change the arbitrator's files"
+    text = f"other users could {access} in {data} ({_join(names)}). The files are private again"
+    remove = format_host_command(format_command("rm", data / own_files.EXPOSED_FILE))
+    hint = f"if {_RENEW_HINT}. Otherwise, dismiss this warning: {remove}"
+    return [Exposure("files-were-open", text, hint)]
+
+
+def _join(names: Sequence[str]) -> str:
+    listed = ", ".join(names[:MAX_NAMED_FILES])
+    omitted_count = len(names) - MAX_NAMED_FILES
+    return f"{listed} and {omitted_count} more" if omitted_count > 0 else listed

@@ -1,0 +1,148 @@
+"""Tests for closing the arbitrator's files to other users, and for the reports about them."""
+
+import os
+import socket
+import stat
+from unittest.mock import patch
+
+import pytest
+
+from thirdvote.common.storage.open_modes import ModeGuard
+from thirdvote.common.storage.private_file import change_mode
+from thirdvote.core.settings import Settings
+
+SECRETS = (
+    "pki/ca.key",
+    "pki/server.key",
+    "pki/earlier-1.pem",
+    "enroll/ssh_host_ed25519_key",
+    "group.key",
+    "dashboard/notify",
+    "before-restore-1/pki/ca.key",
+)
+
+
+@pytest.fixture
+def data(tmp_path):
+    data = tmp_path / "data"
+    for name in (*SECRETS, "pki/ca.crt", "ledger.db"):
+        (data / name).parent.mkdir(0o755, parents=True, exist_ok=True)
+        (data / name).touch(0o600)
+    data.chmod(0o755)
+    return data
+
+
+def check(data, **settings):
+    return ModeGuard(Settings(data=str(data), **settings)).check()
+
+
+def get_mode(path):
+    return stat.S_IMODE(path.stat().st_mode)
+
+
+def test_private_files_cause_no_report(data):
+    assert check(data) == []
+    assert not (data / "exposed").exists()
+
+
+@pytest.mark.parametrize(
+    ("name", "mode"),
+    [*((name, 0o640) for name in SECRETS), ("pki", 0o777), ("pki/ca.crt", 0o664), ("", 0o775)],
+)
+def test_open_file_is_closed_and_reported_until_dismissed(data, name, mode):
+    (data / name).chmod(mode)
+    (report,) = check(data)
+
+    assert get_mode(data / name) == mode & 0o700
+    assert f"({name or data})" in report.text
+    assert "ca renew --all" in report.hint
+    assert check(data) == [report]
+    (data / "exposed").unlink()
+    assert check(data) == []
+
+
+def test_unused_directory_is_closed_silently(tmp_path):
+    tmp_path.chmod(0o777)
+    assert check(tmp_path) == []
+    assert get_mode(tmp_path) == 0o700
+
+
+@pytest.mark.parametrize("name", ["data/control.sock", "elsewhere"])
+def test_control_socket_is_closed(data, name, monkeypatch):
+    monkeypatch.chdir(data.parent)
+    path = data.parent / name
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(name)
+    path.chmod(0o666)
+    (report,) = check(data, control=str(path))
+    assert path.name in report.text
+    assert get_mode(path) == 0o600
+
+
+@pytest.mark.parametrize("link", ["pki/other.key", "pki-1"])
+def test_link_is_reported_but_not_followed(data, tmp_path, link):
+    (tmp_path / "other").mkdir()
+    key = tmp_path / "other/a.key"
+    key.touch()
+    key.chmod(0o644)
+    (data / link).symlink_to(key if link.endswith(".key") else key.parent)
+    (report,) = check(data)
+    assert report.key == "files-open"
+    assert get_mode(key) == 0o644
+
+
+def test_mode_of_a_link_or_replaced_file_is_not_changed(data):
+    (data / "link").symlink_to("ledger.db")
+    with pytest.raises(OSError, match="replaced"):
+        change_mode(data / "link", 0o400)
+    with pytest.raises(OSError, match="replaced"):
+        change_mode(data / "ledger.db", 0o400, identity=(0, 0))
+    assert get_mode(data / "ledger.db") == 0o600
+
+
+def test_record_is_not_written_through_a_link(data):
+    (data / "exposed").symlink_to("ledger.db")
+    (data / "pki/ca.key").chmod(0o644)
+    (report,) = check(data)
+    assert report.key == "files-open"
+    assert (data / "ledger.db").read_bytes() == b""
+
+
+def test_sticky_directory_and_foreign_files_are_left_alone(data):
+    data.chmod(0o1777)
+    for name in ("photo.jpg", "pki/.DS_Store"):
+        (data / name).touch()
+        (data / name).chmod(0o666)
+    (report,) = check(data)
+    assert "a directory of its own" in report.hint
+    assert get_mode(data) == 0o1777
+    assert get_mode(data / "photo.jpg") == get_mode(data / "pki/.DS_Store") == 0o666
+
+
+def test_key_of_another_user_is_a_lasting_problem(data):
+    (data / "pki/ca.key").chmod(0o666)
+    with patch("os.geteuid", return_value=os.geteuid() + 1):
+        (report,) = check(data)
+    assert report.key == "files-open"
+    assert "chown -R" in report.hint
+
+
+def test_ignored_chmod_names_the_file_system(data):
+    (data / "pki/ca.key").chmod(0o666)
+    with patch("pathlib.Path.chmod"):
+        (report,) = check(data)
+    assert "file system" in report.hint
+
+
+def test_fs_group_of_a_pod_is_removed_silently(data, monkeypatch):
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "10.96.0.1")
+    for path in (data, *data.rglob("*")):
+        path.chmod(0o2775 if path.is_dir() else 0o660)
+    assert check(data) == []
+    assert get_mode(data / "pki/ca.key") == 0o600
+
+
+def test_group_of_corosync_qnetd_keeps_its_directory(data):
+    data.chmod(0o770)
+    assert check(data, certificates="/etc/corosync/qnetd/nssdb") == []
+    assert get_mode(data) == 0o770
