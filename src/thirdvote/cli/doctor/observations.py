@@ -296,6 +296,8 @@ class ArbitratorFacts:
     # None if there is no data directory.
     file_system: FileSystem | None = None
     ledger_problem: str = ""
+    # What would keep a stopped arbitrator from using its data directory, with the remedy.
+    obstacle: str = ""
 
     # The fingerprints of the arbitrator's server and CA certificates.
     fingerprints: tuple[str, ...] = ()

@@ -10,34 +10,22 @@ import errno
 import fcntl
 import os
 import re
-import stat
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from thirdvote.common.storage.own_files import is_own_file
 from thirdvote.common.storage.private_file import open_private
 from thirdvote.common.system.deployment import (
-    FAILING_DISK_HINT,
-    PerDeployment,
     describe_other_instance,
-    format_repair_command,
-    format_volume_command,
-    read_only_hint,
     stop_other_instance_hint,
-    volume_owner_hint,
 )
-from thirdvote.core.portable.quoting import format_command, quoted
+from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings import CONTROL_SOCKET
 from thirdvote.errors import UserError, describe_error, user_error_from
 
 # The environment variable that passes the lock's file descriptor across `exec`.
 _LOCK_FD_VARIABLE = "_THIRDVOTE_LOCK_FD"
-
-_SELINUX_HINT = (
-    "its owner is right, so SELinux on the host probably blocks the container: mount it with `:Z`"
-)
 
 
 class _Flock(NamedTuple):
@@ -65,7 +53,11 @@ def lock_data_directory(data: Path) -> Iterator[int]:
     try:
         _adopt_inherited_lock(descriptor)
         _acquire(data, descriptor)
-        yield descriptor
+        try:
+            yield descriptor
+        except UserError as error:
+            _improve_hint(data, error)
+            raise
     finally:
         os.close(descriptor)
 
@@ -94,6 +86,8 @@ def _acquire(data: Path, descriptor: int) -> None:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         raise _in_use_error(data) from None
+    except OSError as error:
+        raise _unusable_error(data, error) from None
     # The process ID is only for people, so a full disk must not prevent the start. Overwriting
     # before truncating needs no space, except on copy-on-write file systems.
     with suppress(OSError):
@@ -124,97 +118,19 @@ def _stop_command(pid: int) -> str:
 
 
 def _unusable_error(data: Path, error: OSError) -> UserError:
-    hint = _repair_hint(data, error)
-    # Another directory means new keys and an empty ledger, so no existing node would get the vote.
-    if not _may_contain_data(data):
-        hint += "; or choose another with --data"
-    return user_error_from(
-        error, f"cannot use the data directory {data} ({describe_error(error)})", hint
-    )
+    # The diagnosis is imported only after a failure, so that it does not delay opening the port.
+    from thirdvote.common.storage.diagnosis import advise_on_error
+
+    message = f"cannot use the data directory {data} ({describe_error(error)})"
+    return user_error_from(error, message, advise_on_error(data, error))
 
 
-def _may_contain_data(data: Path) -> bool:
-    """Return whether an arbitrator may have used the directory, or True if that is unknown."""
-    try:
-        return any(path.name != "lock" for path in data.iterdir())
-    except (FileNotFoundError, NotADirectoryError):
-        # A link may point to a disk that is not mounted.
-        return data.is_symlink()
-    except OSError:
-        return True
+def _improve_hint(data: Path, error: UserError) -> None:
+    """Name the real obstacle if `error` is about a file in the data directory."""
+    from thirdvote.common.storage.diagnosis import find_obstacle
 
-
-def _repair_hint(data: Path, error: OSError) -> str:
-    """Return how to repair the directory."""
-    match error.errno:
-        case errno.ENOSPC | errno.EDQUOT:
-            return f"free up space on its file system: {format_repair_command(data, 'df', data)}"
-        case errno.EACCES | errno.EPERM:
-            build_hint = PerDeployment(
-                service=_permission_hint,
-                manual=_permission_hint,
-                container=_volume_permission_hint,
-                home_assistant=_volume_permission_hint,
-                kubernetes=_volume_permission_hint,
-            ).current
-            return build_hint(data, os.geteuid(), os.getegid())
-        case errno.EROFS:
-            return read_only_hint(data)
-        case errno.EIO | errno.EUCLEAN:
-            return FAILING_DISK_HINT
-        case _:
-            return f"look at it: {format_repair_command(data, 'ls', '-ld', data)}"
-
-
-def _permission_hint(data: Path, uid: int, gid: int) -> str:
-    """Return how to gain access to the data directory outside a container."""
-    try:
-        owner_uid = data.lstat().st_uid
-    except OSError:
-        create = format_command("install", "-d", "-o", uid, "-g", gid, "-m", 700, data)
-        return f"as root run: {create}"
-    if owner_uid == uid:
-        return f"run: {format_command('chmod', 'u+rwx', data)}"
-    # Name the owner before suggesting chown, because that user may still need the directory.
-    chown = format_command("chown", "-R", f"{uid}:{gid}", data)
-    return (
-        f"it belongs to user {owner_uid}, this is user {uid}; "
-        f"if only the arbitrator uses it, as root run: {chown}"
-    )
-
-
-def _volume_permission_hint(data: Path, uid: int, gid: int) -> str:
-    """Return what to do on a container's host to make the data directory accessible."""
-    try:
-        status = data.lstat()
-    except OSError:
-        return "mount a volume there"
-    if status.st_uid != uid:
-        chown_hint = _volume_chown_hint(data, f"{uid}:{gid}")
-        return f"it belongs to user {status.st_uid}, this is user {uid}{chown_hint}"
-    if status.st_mode & stat.S_IRWXU == stat.S_IRWXU:
-        return _SELINUX_HINT
-    command = format_volume_command(data, "chmod", "u+rwx", data)
-    chmod_hint = f"On the host run: {command}" if command else "Change its mode on the host"
-    return f"its owner may not use it. {chmod_hint}"
-
-
-def _volume_chown_hint(data: Path, owner: str) -> str:
-    """Return the text that continues "it belongs to user 0, this is user 1000" for a volume.
-
-    It offers a chown on the host only if all files are the arbitrator's, because a directory on a
-    NAS may be shared with users and other programs.
-    """
-    with suppress(OSError):
-        names = sorted({path.name for path in data.iterdir()} - {"lost+found"})
-        # Without a lock file, no arbitrator has used this directory.
-        if names and "lock" not in names:
-            example = quoted(names[0])
-            return f", and it has files of others, such as {example}: mount an empty folder"
-        command = format_volume_command(data, "chown", "-R", owner, data)
-        if command is not None and all(map(is_own_file, names)):
-            return f". On the host run: {command}"
-    return volume_owner_hint(data, owner)
+    if str(data) in str(error):
+        error.hint = find_obstacle(data, os.geteuid()) or error.hint
 
 
 def find_lock_owner(data: Path) -> int | None:

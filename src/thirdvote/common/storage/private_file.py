@@ -60,7 +60,15 @@ def copy_owner(target: int | Path, reference: Path) -> None:
     status = reference.stat()
     # A symbolic link could lead to another user's file, so it is not followed. For a descriptor,
     # `os.chown` accepts only follow_symlinks=True.
-    os.chown(target, status.st_uid, status.st_gid, follow_symlinks=isinstance(target, int))
+    try:
+        os.chown(target, status.st_uid, status.st_gid, follow_symlinks=isinstance(target, int))
+    except PermissionError:
+        # In a container or on NFS, even root may not be allowed to. That is harmless only if the
+        # arbitrator runs as the same user, as the owner of its lock file shows.
+        with suppress(OSError):
+            if (reference / "lock").lstat().st_uid == os.stat(target).st_uid:  # noqa: PTH116
+                return
+        raise
 
 
 def change_mode(path: Path, mode: int, identity: tuple[int, int] | None = None) -> None:
