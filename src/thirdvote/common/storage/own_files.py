@@ -13,12 +13,17 @@ EXPOSED_FILE = "exposed"
 # Anyone who can write to these sockets controls the arbitrator.
 PRIVILEGED_SOCKETS = (CONTROL_SOCKET, ENROLMENT_SOCKET)
 
-# The names of the arbitrator's files in its data directory, up to the first dot or hyphen.
+# The names in the data directory. A prefix would also match other people's files, like names.txt.
 _OWN_FILE_RE = re.compile(
-    r"(lock|control|enroll|qnetd|pki|names|ledger|history|dashboard|notify|thirdvote|group|etcd"
-    rf"|{EXPOSED_FILE}|\.new|before-restore)([.-]|$)"
+    rf"lock|{EXPOSED_FILE}|thirdvote\.toml|\.new-.*|\.exchange|(control|enroll|qnetd)\.sock"
+    r"|((ledger|history|dashboard|notify)\.db|ledger\.(generation|trial)|names\.jsonl|etcd\.seen"
+    r"|dashboard\.(origin|zone|lock)|notify\.(json|lock)|enroll-tokens\.json"
+    r"|group\.(key|json|files|id|settings))([.-].*)?"
 )
-_OWN_DIRECTORY_RE = re.compile(r"enroll|dashboard|etcd|pki([.-].*)?|before-restore-.*")
+_OWN_DIRECTORY_RE = re.compile(
+    r"(pki|enroll|dashboard|etcd)(-\d{8}-.*)?"
+    r"|(pki|before-restore|before-group|older-from-etcd)-\d.*"
+)
 
 # File systems, NAS indexers and file managers create these entries in any directory.
 _CLUTTER_RE = re.compile(r"lost\+found|@eaDir|\.@__thumb|\.DS_Store|\._.*|Thumbs\.db|desktop\.ini")
@@ -28,7 +33,7 @@ _KEY_RE = re.compile(r".*\.key|earlier-.*\.pem|ssh_host_.*_key")
 
 def is_own_file(name: str) -> bool:
     """Return whether an entry of the data directory is the arbitrator's."""
-    return _OWN_FILE_RE.match(name) is not None
+    return _OWN_FILE_RE.fullmatch(name) is not None or is_own_directory(name)
 
 
 def is_own_directory(name: str) -> bool:
@@ -46,5 +51,5 @@ def is_secret(path: PurePath) -> bool:
     if not path.parent.name:
         return path.name == GROUP_KEY_FILE
     if path.parent.name in ("dashboard", ETCD_DIRECTORY):
-        return path.name != "mqtt.id"
+        return path.name != "mqtt.id" and path.suffix != ".crt"
     return _KEY_RE.fullmatch(path.name) is not None

@@ -19,6 +19,8 @@ SECRETS = (
     "group.key",
     "dashboard/notify",
     "before-restore-1/pki/ca.key",
+    "before-group-1/pki/ca.key",
+    "older-from-etcd-1/pki/ca.key",
 )
 
 
@@ -146,3 +148,21 @@ def test_group_of_corosync_qnetd_keeps_its_directory(data):
     data.chmod(0o770)
     assert check(data, certificates="/etc/corosync/qnetd/nssdb") == []
     assert get_mode(data) == 0o770
+
+
+@pytest.mark.parametrize(
+    "name", ["names.txt", "group-photo.jpg", "history.odt", "ledger.xlsx", "pki-notes/a.key"]
+)
+def test_foreign_file_with_a_similar_name_is_left_alone(data, name):
+    (data / name).parent.mkdir(exist_ok=True)
+    (data / name).touch()
+    (data / name).chmod(0o666)
+    assert check(data) == []
+    assert get_mode(data / name) == 0o666
+
+
+def test_readable_certificate_of_etcd_causes_no_report(data):
+    (data / "etcd").mkdir(0o700)
+    (data / "etcd/ca.crt").touch()
+    (data / "etcd/ca.crt").chmod(0o644)
+    assert check(data) == []
