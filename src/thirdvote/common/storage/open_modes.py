@@ -92,7 +92,7 @@ class ModeGuard:
             for file in open_files:
                 # Without a record, the mode of a secret is the only evidence for the next start.
                 if is_recorded or not (file.is_secret and file.is_exposed):
-                    _close(file)
+                    self._close(file)
             open_files = self._scan()
         self._still_open = open_files if is_recorded else []
         return self._describe([file for file in open_files if file.is_exposed])
@@ -163,6 +163,30 @@ class ModeGuard:
                         inner_reach = own_reach & _reach(mode)
                         yield from self._walk(child, path, inner_reach, shared_bits, is_behind_link)
 
+    def _close(self, file: _OpenFile) -> None:
+        if file.is_linked or self._is_shared(file) or os.geteuid() not in (0, file.owner_uid):
+            return
+        kept_bits = stat.S_IRWXU
+        if file.path == self._data and self._is_shared_with_group:
+            kept_bits |= stat.S_ISGID | stat.S_IRWXG
+        with suppress(OSError):
+            # The identity guards against a link that has appeared in the path since the scan.
+            path = file.path.resolve() if stat.S_ISDIR(file.mode) else file.path
+            change_mode(path, file.mode & kept_bits, identity=(file.device, file.inode))
+
+    def _is_shared(self, file: _OpenFile) -> bool:
+        """Return whether others rely on a directory's mode, as with /tmp or a shared folder."""
+        if stat.S_ISDIR(file.mode) and file.mode & stat.S_ISVTX:
+            return True
+        if file.path != self._data:
+            return False
+        with suppress(OSError), _open_directory(self._data) as descriptor:
+            names = os.listdir(descriptor)  # noqa: PTH208 - this is a descriptor
+            return not all(
+                own_files.is_own_file(name) or own_files.is_clutter(name) for name in names
+            )
+        return False
+
     def _record(self, open_files: Sequence[_OpenFile]) -> bool:
         """Add the exposed files to `EXPOSED_FILE`, and return whether all are listed there."""
         exposed = [file for file in open_files if file.is_exposed]
@@ -201,8 +225,11 @@ class ModeGuard:
         return [Exposure("files-open", text, hint)]
 
     def _closing_hint(self, file: _OpenFile) -> str:
-        if file.mode & stat.S_ISVTX:
-            return f"{file.path} is shared, so give the arbitrator a directory of its own"
+        if self._is_shared(file):
+            return (
+                f"{file.path} is shared or contains other files, so give the arbitrator "
+                "a directory of its own, or remove the other users' write permission"
+            )
         if file.is_linked:
             command = format_command("chmod", "go-rwx", file.path)
             return f"{file.path} is behind a link. Check where it leads, then run `{command}`"
@@ -244,17 +271,6 @@ def _to_open_file(
 def _reach(mode: int) -> int:
     """Return the permission bits of the classes of users who can enter a directory."""
     return _GROUP_AND_OTHERS if mode & (stat.S_IXGRP | stat.S_IXOTH) else 0
-
-
-def _close(file: _OpenFile) -> None:
-    # Other programs rely on the mode of a sticky directory such as /tmp.
-    is_sticky = stat.S_ISDIR(file.mode) and file.mode & stat.S_ISVTX
-    if file.is_linked or is_sticky or os.geteuid() not in (0, file.owner_uid):
-        return
-    with suppress(OSError):
-        # The identity guards against a link that has appeared in the path since the scan.
-        path = file.path.resolve() if stat.S_ISDIR(file.mode) else file.path
-        change_mode(path, file.mode & stat.S_IRWXU, identity=(file.device, file.inode))
 
 
 def _read_record(data: Path) -> list[str]:

@@ -166,3 +166,19 @@ def test_readable_certificate_of_etcd_causes_no_report(data):
     (data / "etcd/ca.crt").touch()
     (data / "etcd/ca.crt").chmod(0o644)
     assert check(data) == []
+
+
+def test_folder_with_foreign_files_keeps_its_mode(data):
+    (data / "photo.jpg").touch()
+    data.chmod(0o2775)
+    (report,) = check(data)
+    assert report.key == "files-open"
+    assert "a directory of its own" in report.hint
+    assert get_mode(data) == 0o2775
+
+
+def test_group_of_corosync_qnetd_survives_a_repair(data):
+    data.chmod(0o2777)
+    (report,) = check(data, certificates="/etc/corosync/qnetd/nssdb")
+    assert report.key == "files-were-open"
+    assert get_mode(data) == 0o2770
