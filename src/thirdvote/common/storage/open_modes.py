@@ -21,7 +21,7 @@ from thirdvote.common.storage.private_file import change_mode, open_private
 from thirdvote.common.system.deployment import format_host_command, has_managed_volume, repair_hint
 from thirdvote.common.system.mounts import find_mount
 from thirdvote.core.portable.quoting import escape_unprintable, format_command
-from thirdvote.core.settings import Settings
+from thirdvote.core.settings import CONTROL_SOCKET, Settings
 
 # With `fsGroup`, Kubernetes adds these mode bits to each directory of a volume at every mount. It
 # also lets the group read and write the files.
@@ -104,10 +104,7 @@ class ModeGuard:
             is_trusted = self._data.lstat().st_uid in (0, os.geteuid())
             is_linked = self._data.is_symlink() and not is_trusted
             status = self._data.stat()
-            has_fsgroup = (
-                self._is_managed and status.st_mode & FSGROUP_MODE_BITS == FSGROUP_MODE_BITS
-            )
-            shared_bits = stat.S_IRWXG if has_fsgroup else 0
+            shared_bits = self._get_shared_bits(status.st_mode)
             # Kubernetes decides the mode of a volume's top, and lets only this pod reach it.
             is_pod_volume = self._is_managed and status.st_uid != os.geteuid()
             forbidden_bits = stat.S_IWOTH if self._is_shared_with_group else _WRITE_BITS
@@ -117,12 +114,21 @@ class ModeGuard:
             with _open_directory(self._data) as descriptor:
                 reach = _reach(status.st_mode)
                 open_files += self._walk(descriptor, Path(), reach, shared_bits, is_linked)
-        if self._control is not None and self._control.parent != self._data:
+        if self._control is not None and self._control != self._data / CONTROL_SOCKET:
             with suppress(OSError):
                 status = self._control.lstat()
                 if stat.S_ISSOCK(status.st_mode) and status.st_mode & _WRITE_BITS:
-                    open_files.append(_to_open_file(self._control, status, False, True, False))
+                    shared_bits = self._get_shared_bits(self._control.parent.stat().st_mode)
+                    is_exposed = bool(status.st_mode & _WRITE_BITS & ~shared_bits)
+                    open_files.append(
+                        _to_open_file(self._control, status, False, is_exposed, False)
+                    )
         return open_files
+
+    def _get_shared_bits(self, directory_mode: int) -> int:
+        """Return the permission bits that Kubernetes adds on purpose below a directory."""
+        has_fsgroup = self._is_managed and directory_mode & FSGROUP_MODE_BITS == FSGROUP_MODE_BITS
+        return stat.S_IRWXG if has_fsgroup else 0
 
     def _walk(
         self, parent: int, directory: Path, reach: int, shared_bits: int, is_linked: bool

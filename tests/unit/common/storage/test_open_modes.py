@@ -69,7 +69,7 @@ def test_unused_directory_is_closed_silently(tmp_path):
     assert get_mode(tmp_path) == 0o700
 
 
-@pytest.mark.parametrize("name", ["data/control.sock", "elsewhere"])
+@pytest.mark.parametrize("name", ["data/control.sock", "data/other", "elsewhere"])
 def test_control_socket_is_closed(data, name, monkeypatch):
     monkeypatch.chdir(data.parent)
     path = data.parent / name
@@ -182,3 +182,15 @@ def test_group_of_corosync_qnetd_survives_a_repair(data):
     (report,) = check(data, certificates="/etc/corosync/qnetd/nssdb")
     assert report.key == "files-were-open"
     assert get_mode(data) == 0o2770
+
+
+def test_fs_group_of_a_control_socket_causes_no_report(data, monkeypatch):
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "10.96.0.1")
+    monkeypatch.chdir(data.parent)
+    data.parent.chmod(0o2770)
+    path = data.parent / "elsewhere"
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(path.name)
+    path.chmod(0o660)
+    assert check(data, control=str(path)) == []
+    assert get_mode(path) == 0o600
