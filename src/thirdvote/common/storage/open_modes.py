@@ -86,15 +86,17 @@ class ModeGuard:
     def check(self) -> list[Exposure]:
         """Close what can be closed, and return what the owner has to know."""
         open_files = self._scan()
-        is_recorded = self._record(open_files)
-        # Repeating a failed repair would keep a disk awake.
+        # Repeating the record or a failed repair would keep a disk awake.
         if open_files != self._still_open:
+            is_recorded = self._record(open_files)
             for file in open_files:
-                # Without a record, the mode of a secret is the only evidence for the next start.
-                if is_recorded or not (file.is_secret and file.is_exposed):
+                # Without a record, the mode is the only evidence for the next check or start.
+                if is_recorded or not file.is_exposed:
                     self._close(file)
+            handled = open_files if is_recorded else []
             open_files = self._scan()
-        self._still_open = open_files if is_recorded else []
+            # A file that was opened between the two scans still needs its record and its repair.
+            self._still_open = [file for file in open_files if file in handled]
         return self._describe([file for file in open_files if file.is_exposed])
 
     def _scan(self) -> list[_OpenFile]:
@@ -250,7 +252,18 @@ class ModeGuard:
                 f"{file.path} belongs to user {file.owner_uid}, so the arbitrator cannot "
                 f"change its mode. If only the arbitrator uses the directory, {chown}"
             )
-        return f"the arbitrator could not change the modes. If the disk is writable, {_MOVE_HINT}"
+        return (
+            "the arbitrator could not change the modes. "
+            f"If the disk is writable and has free space, {_MOVE_HINT}"
+        )
+
+
+def _open_without_atime(path: str | Path, flags: int, parent: int | None = None) -> int:
+    """Open for reading. Updating the access time would wake the disk, even with `relatime`."""
+    try:
+        return os.open(path, flags | os.O_NOATIME, dir_fd=parent)
+    except PermissionError:  # Only the owner may use O_NOATIME.
+        return os.open(path, flags, dir_fd=parent)
 
 
 @contextmanager
@@ -258,7 +271,7 @@ def _open_directory(
     path: str | Path, parent: int | None = None, *, follow: bool = True
 ) -> Iterator[int]:
     flags = os.O_RDONLY | os.O_DIRECTORY | (0 if follow else os.O_NOFOLLOW)
-    descriptor = os.open(path, flags, dir_fd=parent)
+    descriptor = _open_without_atime(path, flags, parent)
     try:
         yield descriptor
     finally:
@@ -282,7 +295,7 @@ def _reach(mode: int) -> int:
 def _read_record(data: Path) -> list[str]:
     with suppress(OSError):
         flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
-        descriptor = os.open(data / own_files.EXPOSED_FILE, flags)
+        descriptor = _open_without_atime(data / own_files.EXPOSED_FILE, flags)
         try:
             text = os.read(descriptor, MAX_RECORD_BYTES).decode(errors="replace")
         finally:

@@ -1,5 +1,6 @@
 """Tests for closing the arbitrator's files to other users, and for the reports about them."""
 
+import errno
 import os
 import socket
 import stat
@@ -194,3 +195,35 @@ def test_fs_group_of_a_control_socket_causes_no_report(data, monkeypatch):
     path.chmod(0o660)
     assert check(data, control=str(path)) == []
     assert get_mode(path) == 0o600
+
+
+def test_file_stays_reported_while_the_disk_is_full(data):
+    (data / "pki").chmod(0o777)
+    with patch(
+        "thirdvote.common.storage.open_modes.open_private",
+        side_effect=OSError(errno.ENOSPC, "full"),
+    ):
+        (report,) = check(data)
+    assert "free space" in report.hint
+    (report,) = check(data)
+    assert report.key == "files-were-open"
+    assert get_mode(data / "pki") == 0o700
+
+
+def test_lasting_problem_is_recorded_only_once(data, monkeypatch):
+    monkeypatch.setattr("thirdvote.common.storage.open_modes.MAX_RECORD_BYTES", 1)
+    data.chmod(0o1777)
+    guard = ModeGuard(Settings(data=str(data)))
+    guard.check()
+    record = (data / "exposed").read_bytes()
+    guard.check()
+    assert (data / "exposed").read_bytes() == record
+
+
+def test_check_leaves_access_times_unchanged(data):
+    (data / "exposed").write_text("pki/ca.key\n")
+    paths = (data, data / "pki", data / "exposed")
+    for path in paths:
+        os.utime(path, (0, 0))
+    check(data)
+    assert {path.stat().st_atime for path in paths} == {0}
