@@ -11,6 +11,7 @@ import json
 import time
 
 from tests.support.fakes.control_socket import STATUS
+from thirdvote.arbitrator.certificate_watch import CertificateManager, LoadedCertificates
 from thirdvote.arbitrator.control import ControlServer
 from thirdvote.arbitrator.history import BATCH_DELAY_S, History
 from thirdvote.arbitrator.server import Server
@@ -89,7 +90,10 @@ class ArbitratorProcess(ArbitratorClient):
         self.server.metadata.may_be_off[CLUSTER_NAME] = may_be_off
         self._history = ThreadlessHistory(directory / "history.db")
         self.server.events.subscribe(self._history.append, LogLevel.INFO)
-        self._control = ControlServer(self.server, self._build_status, None, None, self._history)
+        certificates = CertificateManager(self.server, LoadedCertificates(), LoadedCertificates)
+        self._control = ControlServer(
+            self.server, self._build_status, None, certificates, self._history
+        )
         self.server.emit(LogEvent(LogLevel.INFO, EventKind.STARTED, "thirdvote listens"))
 
     def _build_status(self):
