@@ -74,13 +74,13 @@ async def load_advice(
     context: DashboardContext, request: Request, view: ClusterView
 ) -> Advice | None:
     """Return the card's contents, or None if there is nothing to do."""
-    if not view.condition.steps:
-        return None
     may_act = get_principal(request).may_act
     optional: Steps = ()
     if view.cluster is not None and may_act:
         optional = advise_early_release(view.cluster)
     steps = adapt_commands(view.condition.steps + optional)
+    if not steps:
+        return None
 
     has_lost_nodes = view.cluster is not None and has_releasable_holder(view.cluster)
     can_release = has_lost_nodes and any(step.action == StepAction.RELEASE for step in steps)
