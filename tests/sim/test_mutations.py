@@ -11,7 +11,7 @@ import pytest
 from thirdvote.core.portable.quorum_device import DEFAULT_TOKEN_MS
 from thirdvote.core.protocol import server_session
 from thirdvote.core.voting import release_rules, timing
-from thirdvote.core.voting.evidence import NodeEvidence
+from thirdvote.core.voting.evidence import ClusterEvidence, NodeEvidence
 from thirdvote.core.voting.interface import Persisted
 from thirdvote.core.voting.release_pass import ReleasePass
 from thirdvote.core.voting.release_time import compute_quorum_expiry
@@ -161,6 +161,10 @@ def test_detects_ignored_rejection_of_restarted_daemon(monkeypatch):
         faults=(OneWayLoss(at=6.891, source=2, target=1), Enrol(at=9.276, node=2)),
         until=52.1,
     )
+    assert run(schedule).failure is None
+
+    # A rejection also counts as a failed attempt to connect, which gives the same wait.
+    monkeypatch.setattr(ClusterEvidence, "has_attempt_since", lambda evidence, since: False)
     assert run(schedule).failure is None
 
     monkeypatch.setattr(NodeEvidence, "on_rejected", lambda evidence, now: None)
