@@ -312,4 +312,8 @@ class KnownLimitations:
         has_second_fault = sum(fault.at <= ring.since for fault in faults) > 1
         # A daemon that keeps failing to connect hides the token timeout just as a fault does.
         is_slow = self.network.max_round_trip_s(node, self.get_leader().host) > setup.timeout_s / 5
-        return is_waiting_for_token and (has_second_fault or is_slow)
+        # An earlier loss of the arbitrator is a fault too, although the ring stayed healthy.
+        cut_off_at = self._unreachable_since.get(node, inf)
+        earlier_faults = self.applied[: self._first_active_fault]
+        was_cut_off = any(fault.at >= cut_off_at for fault in earlier_faults)
+        return is_waiting_for_token and (has_second_fault or is_slow or was_cut_off)
