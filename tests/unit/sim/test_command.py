@@ -54,7 +54,7 @@ def test_trace_needs_exactly_one_run(simulate, args):
 @pytest.mark.slow
 def test_failures_are_listed_with_replay_command(simulate, monkeypatch):
     """Holders are released too early, which the arbitrator detects before it sends the vote."""
-    monkeypatch.setattr(release_time, "compute_release_time", lambda loss, ring, timing: loss.at)
+    monkeypatch.setattr(release_time, "compute_release_time", lambda loss, *others: loss.at)
     monkeypatch.setattr(command, "MAX_LISTED_FAILURES", 1)
     monkeypatch.setattr(campaign, "BATCH_SIZE", 10)
     args = ("--runs", "30", "--jobs", "1", "--algorithm", "ffsplit")
