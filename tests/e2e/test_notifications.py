@@ -152,7 +152,9 @@ async def test_mark_withdraws_the_warning(tmp_path):
             history = await send_request(arbitrator, command="history", limit=1)
             last_event_id = history["events"][0]["id"]
 
-            await send_request(arbitrator, command="marked", cluster="office", node=2)
+            await send_request(
+                arbitrator, command="marked", cluster="office", node=2, has_replication=False
+            )
             all_clear = await wait_for_post(webhook, "office: you can start node 1 now")
             new_history = await send_request(arbitrator, command="history", after=last_event_id)
 
