@@ -1,5 +1,6 @@
 """Tests for detecting changes to the certificate files, and for preloading them."""
 
+import errno
 import shutil
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -101,6 +102,15 @@ def test_preloader_does_not_create_a_ca(tmp_path, loads):
     preloader = CertificatePreloader(Settings(data=str(tmp_path)))
     preloader.start()
     assert preloader._loading is None
+    preloader.finish()
+    assert len(loads) == 1
+
+
+def test_preloader_leaves_a_failing_disk_to_the_load(tmp_path, loads, monkeypatch):
+    preloader = CertificatePreloader(Settings(data=str(tmp_path)))
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "stat", Mock(side_effect=OSError(errno.EIO, "Input/output error")))
+        preloader.start()
     preloader.finish()
     assert len(loads) == 1
 

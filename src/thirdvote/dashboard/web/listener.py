@@ -9,9 +9,10 @@ import asyncio
 import math
 import socket
 import ssl
+from contextlib import suppress
 from pathlib import Path
 
-from thirdvote.certificates import paths
+from thirdvote.certificates import files, paths
 from thirdvote.common.children.dashboard_settings import open_dashboard_socket
 from thirdvote.common.net.accept_queue import AcceptQueue
 from thirdvote.common.net.tcp import format_listen_address
@@ -109,8 +110,10 @@ async def _open_port(
     warnings = WarnOnce(context.report.warning)
     server_certificate = paths.server_paths(Path(settings.data)).server_certificate
     uses_server_certificate = settings.uses_tls and not settings.dashboard_certificate
-    while uses_server_certificate and not server_certificate.exists():  # noqa: ASYNC110
-        await asyncio.sleep(LISTEN_RETRY_S)
+    # The loop below reports an inaccessible certificate.
+    with suppress(UserError):
+        while uses_server_certificate and not files.exists(server_certificate):  # noqa: ASYNC110
+            await asyncio.sleep(LISTEN_RETRY_S)
 
     while True:
         try:
