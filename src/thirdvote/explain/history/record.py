@@ -60,6 +60,11 @@ RESOLUTION_S = 0.001
 # What arrived during a pause is read within this time after it, and is no new sign of life.
 CATCH_UP_S = 2.0
 
+# A suspended host misses that a node closes its connection, and finds out only when the node
+# reconnects. With the default heartbeat, the connection times out within this time otherwise.
+LATE_CLOSE_S = 15.0
+_CLOSES = (DisconnectKind.STOPPED, DisconnectKind.GAVE_UP, DisconnectKind.KILLED)
+
 # A node's event or the arbitrator's new state, and when it happened.
 _Change = tuple[float, LogEvent | Arbitrator]
 # Events, and when the state after them stops being known.
@@ -236,14 +241,18 @@ def _find_dropped_nodes(pause: LogEvent, later: Iterable[LogEvent]) -> set[int]:
     """Return the nodes whose connection did not outlast a pause, except after a clean stop."""
     first_events: dict[int, LogEvent] = {}
     for event in later:
-        if event.node is None:
+        if event.event in _RESTART_EVENTS:
             break
-        if event.event in (EventKind.JOINED, EventKind.LEFT):
+        if event.node is not None and event.event in (EventKind.JOINED, EventKind.LEFT):
             first_events.setdefault(event.node, event)
 
     def is_drop(event: LogEvent) -> bool:
-        is_stop = event.details.disconnect_kind is DisconnectKind.STOPPED
-        was_heard_again = event.at - event.details.silent_s > pause.at + CATCH_UP_S
+        kind = event.details.disconnect_kind
+        # After a long suspend, a daemon that has given up looks as if it was stopped.
+        is_stop = kind is DisconnectKind.STOPPED and pause.details.silent_s < LATE_CLOSE_S
+        is_close = kind in _CLOSES
+        grace_s = LATE_CLOSE_S if is_close else CATCH_UP_S
+        was_heard_again = event.at - event.details.silent_s > pause.at + grace_s
         return event.event == EventKind.LEFT and not is_stop and not was_heard_again
 
     return {node for node, event in first_events.items() if is_drop(event)}

@@ -79,3 +79,17 @@ def test_later_failure_is_not_blamed_on_a_pause():
 
 def test_shutdown_during_a_short_pause_is_no_failure():
     assert describe(pause(build_script(is_alone=False), 9).shut_down(RESUMED_AT, 2)) == []
+
+
+@pytest.mark.parametrize("kind", ["stopped", "gave-up", "killed"])
+@pytest.mark.parametrize("stalls_again", [False, True])
+def test_suspend_is_blamed_for_a_close_that_arrives_late(kind, stalls_again):
+    script = pause(build_script(is_alone=True), 600)
+    if stalls_again:
+        script.add(RESUMED_AT + 9, "paused", silent_s=8.0)
+    script.add(RESUMED_AT + 10, "left", 1, disconnect_kind=DisconnectKind(kind))
+    script.start(RESUMED_AT + 11, 1)
+
+    lines = describe(script)
+    assert lines[1] == "the arbitrator was paused"
+    assert lines[-1] == "node 1 regained quorum after up to 10 min"
