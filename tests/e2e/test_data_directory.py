@@ -82,6 +82,14 @@ ROWS = {
         f"{COPY}; mount --bind -o ro volume volume",
         obstacle="mount it writable",
         remedy="mount -o remount,bind,rw data",
+        asks_commands=True,
+    ),
+    "full": Row(
+        f"mount -t tmpfs -o size=16M,mode=700,uid={USER} tmpfs volume; "
+        "cat /dev/zero > volume/.new-filler || true",
+        obstacle="free up space",
+        remedy="rm data/.new-filler",
+        asks_commands=True,
     ),
     "root without capabilities": Row(
         "chown 1026 volume; chmod 777 volume", warning="files-open", user=0

@@ -306,8 +306,11 @@ def listen_unix(path: Path, mode: int, backlog: int) -> socket.socket:
             listener.listen(backlog)
             listener.setblocking(False)
     except OSError as error:
+        # The diagnosis is imported only after a failure, so that it does not delay the first vote.
+        from thirdvote.common.storage.diagnosis import find_obstacle_to
+
         message = f"cannot make the socket {path} ({describe_error(error)})"
-        hint = (
+        hint = find_obstacle_to(path) or (
             f"the directory {path.parent} must exist and be writable "
             "by the user that runs the arbitrator"
         )

@@ -53,11 +53,7 @@ def lock_data_directory(data: Path) -> Iterator[int]:
     try:
         _adopt_inherited_lock(descriptor)
         _acquire(data, descriptor)
-        try:
-            yield descriptor
-        except UserError as error:
-            _improve_hint(data, error)
-            raise
+        yield descriptor
     finally:
         os.close(descriptor)
 
@@ -123,14 +119,6 @@ def _unusable_error(data: Path, error: OSError) -> UserError:
 
     message = f"cannot use the data directory {data} ({describe_error(error)})"
     return user_error_from(error, message, advise_on_error(data, error))
-
-
-def _improve_hint(data: Path, error: UserError) -> None:
-    """Name the real obstacle if `error` is about a file in the data directory."""
-    from thirdvote.common.storage.diagnosis import find_obstacle
-
-    if str(data) in str(error):
-        error.hint = find_obstacle(data, os.geteuid()) or error.hint
 
 
 def find_lock_owner(data: Path) -> int | None:

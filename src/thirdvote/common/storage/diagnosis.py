@@ -1,32 +1,37 @@
-"""Find out why a data directory is unusable, for the start, `status` and `doctor`."""
+"""Find out why a data directory or a file is unusable, and what to do about that."""
 
 from __future__ import annotations
 
 import errno
 import fcntl
 import os
+import pwd
 import socket
 import stat
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
 from thirdvote.common.storage.own_files import is_clutter, is_own_file
+from thirdvote.common.storage.private_file import is_out_of_inodes, open_private
 from thirdvote.common.system import deployment
 from thirdvote.common.system.mounts import find_mount
 from thirdvote.core.portable.quoting import format_command, quoted
 from thirdvote.core.settings import LEDGER_FILE
+from thirdvote.errors import describe_error
 
 _READ_WRITE = os.R_OK | os.W_OK
+_FULL_ACCESS = _READ_WRITE | os.X_OK
 
 # The access that the vote needs, by path within the data directory.
 _NEEDED_ACCESS = {
-    "": _READ_WRITE | os.X_OK,
-    "lock": _READ_WRITE,
-    "pki": os.R_OK | os.X_OK,
-    "pki/ca.crt": os.R_OK,
-    "pki/server.crt": os.R_OK,
-    "pki/server.key": os.R_OK,
-    LEDGER_FILE: _READ_WRITE,
+    Path(): _FULL_ACCESS,
+    Path("lock"): _READ_WRITE,
+    Path("pki"): os.R_OK | os.X_OK,
+    Path("pki/ca.crt"): os.R_OK,
+    Path("pki/server.crt"): os.R_OK,
+    Path("pki/server.key"): os.R_OK,
+    Path(LEDGER_FILE): _READ_WRITE,
 }
 
 # File systems return one of these for a feature that they lack. FUSE may return EIO.
@@ -38,7 +43,27 @@ _LATE_DISK_HINT = "if its disk is not mounted yet, mount it and change nothing e
 
 def find_obstacle(data: Path, uid: int) -> str:
     """Return what keeps user `uid` from voting with this directory, and the remedy, or ""."""
-    return _check_access(data, uid) or _check_features(data)
+    return _check_access(data, uid) or _check_file_system(data, uid)
+
+
+def find_obstacle_to(path: Path) -> str:
+    """Like `find_obstacle`, for an unusable file. Return "" unless it is an arbitrator's.
+
+    Any process can recognize a data directory by its lock file, which the start creates first.
+    """
+    locks = (directory / "lock" for directory in (path, *path.parents))
+    lock = next(filter(os.path.isfile, locks), None)
+    if lock is None:
+        return ""
+    data = lock.parent
+    relative = path.relative_to(data)
+    if not all(map(is_own_file, relative.parts[:1])):
+        return ""
+    # An unprivileged user who runs a command must not be told to take over the directory.
+    uid = os.geteuid() if os.access(lock, os.W_OK) else find_user(data)
+    needed = {**_NEEDED_ACCESS, relative.parent: _FULL_ACCESS}
+    needed.setdefault(relative, os.R_OK)
+    return _check_access(data, uid, needed) or _check_file_system(data, uid)
 
 
 def find_user(data: Path) -> int:
@@ -57,21 +82,59 @@ def find_user(data: Path) -> int:
 
 def advise_on_error(data: Path, error: OSError) -> str:
     """Return the hint for an error with which this process failed to lock the directory."""
-    match error.errno:
-        case errno.ENOSPC | errno.EDQUOT:
-            command = deployment.format_repair_command(data, "df", data)
-            hint = f"free up space on its file system: {command}"
-        case errno.EROFS:
-            hint = deployment.read_only_hint(data)
-        case errno.EIO | errno.EUCLEAN:
-            hint = deployment.FAILING_DISK_HINT
-        case errno.EACCES | errno.EPERM:
-            hint = _check_access(data, os.geteuid()) or _explain_denial(data)
-        case _:
-            command = deployment.format_repair_command(data, "ls", "-ld", data)
-            hint = _check_features(data) or f"look at it: {command}"
+    if isinstance(error, PermissionError):
+        hint = _check_access(data, os.geteuid()) or _explain_denial(data)
+    else:
+        hint = _advise_on_disk(data, error.errno) or _check_file_system(data, os.geteuid())
+    hint = hint or f"look at it: {deployment.format_repair_command(data, 'ls', '-ld', data)}"
     # Another directory means new keys and an empty ledger, so no existing node would get the vote.
     return hint if _may_contain_data(data) else f"{hint}; or choose another with --data"
+
+
+def advise_on_file(path: Path, error: OSError) -> str:
+    """Return the hint for an error with any file, inside or outside a data directory."""
+    # Whatever is below a closed directory seems to be missing.
+    existing = next(filter(os.path.exists, (path, *path.parents)), path)
+    if hint := _advise_on_disk(existing, error.errno):
+        return hint
+    match error.errno:
+        case errno.ENOENT if not os.path.lexists(path.parent):
+            return f"create the directory first: {format_command('mkdir', '-p', path.parent)}"
+        case errno.EISDIR:
+            return f"it is a folder: name a file, for example in {path}"
+        case errno.EACCES | errno.EPERM:
+            hint = find_obstacle_to(path) or _advise_on_denied_file(existing)
+        case errno.ENOLCK | errno.ENOSYS | errno.EOPNOTSUPP:
+            hint = find_obstacle_to(path)
+    return hint or f"look at it: {format_command('ls', '-ld', path)}"
+
+
+def _advise_on_denied_file(path: Path) -> str:
+    """Suggest no chown, because the path may be a system directory or another user's."""
+    with suppress(OSError):
+        # A file that can be read was being replaced, which its directory has to allow.
+        culprit = path.parent if path.is_file() and os.access(path, os.R_OK) else path
+        owner = culprit.stat().st_uid
+        if owner == os.geteuid():
+            return f"run: {format_command('chmod', 'u+rwX', culprit)}"
+        return f"{culprit} belongs to {user_name(owner)}: {deployment.run_as_root_hint()}"
+    return ""
+
+
+def _advise_on_disk(path: Path, error_number: int | None) -> str:
+    """Return the remedy for an error that concerns the whole file system, and otherwise ""."""
+    match error_number:
+        case errno.ENOSPC | errno.EDQUOT:
+            options = []
+            with suppress(OSError):
+                options = ["-i"] if is_out_of_inodes(path) else []
+            command = deployment.format_repair_command(path, "df", *options, path)
+            return f"free up space on its file system: {command}"
+        case errno.EROFS:
+            return deployment.read_only_hint(path)
+        case errno.EIO | errno.EUCLEAN:
+            return deployment.FAILING_DISK_HINT
+    return ""
 
 
 def _may_contain_data(data: Path) -> bool:
@@ -89,13 +152,13 @@ def _list_names(data: Path) -> set[str]:
     return {path.name for path in data.iterdir() if not is_clutter(path.name)}
 
 
-def _check_access(data: Path, uid: int) -> str:
-    for name, access in _NEEDED_ACCESS.items():
+def _check_access(data: Path, uid: int, needed: Mapping[Path, int] = _NEEDED_ACCESS) -> str:
+    for name, access in needed.items():
         path = data / name
         with suppress(OSError):
             status = path.stat()
             if _is_denied(path, status, uid, access):
-                subject = str(path) if name else "the directory"
+                subject = "the directory" if path == data else str(path)
                 if status.st_uid != uid:
                     return _advise_on_owner(data, uid, f"{subject} belongs to user {status.st_uid}")
                 chmod = deployment.repair_hint(data, "chmod", "u+rwX", path)
@@ -156,30 +219,42 @@ def _explain_denial(data: Path) -> str:
     return f"{_LATE_DISK_HINT}as root run: {create}"
 
 
-def _check_features(data: Path) -> str:
-    """Try to lock a file and to create a socket, if this process can write to the directory."""
+def _check_file_system(data: Path, uid: int) -> str:
+    """Try to write and lock a file and to create a socket, if this process is allowed to."""
     probe = data / f".new-probe-{os.getpid()}"
+    feature = ""
     try:
-        descriptor = os.open(probe, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
-    except OSError:
-        return ""
-    feature = "locks"
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        with open(probe, "xb", buffering=0, opener=open_private) as file:
+            # Root may write to reserved blocks, which are of no use to the arbitrator.
+            usage = os.statvfs(data)
+            if uid != 0 and usage.f_bfree and not usage.f_bavail:
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+            file.write(b"\n")
+            feature = "locks"
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         feature = "sockets"
         probe.unlink()
         with socket.socket(socket.AF_UNIX) as listener:
             listener.bind(str(probe))
     except OSError as error:
-        if error.errno in _UNSUPPORTED_ERRNOS:
-            mount = find_mount(data)
-            kind = f" ({mount.fs_type})" if mount else ""
+        mount = find_mount(data)
+        subject = f"the file system of {data}" + (f" ({mount.fs_type})" if mount else "")
+        if feature and error.errno in _UNSUPPORTED_ERRNOS:
             return (
-                f"the file system of {data}{kind} does not support {feature}: "
+                f"{subject} does not support {feature}: "
                 "move the directory to a file system such as ext4, or to a named volume"
             )
+        if hint := _advise_on_disk(data, error.errno):
+            return f"{subject} cannot be written ({describe_error(error)}): {hint}"
     finally:
-        os.close(descriptor)
         with suppress(OSError):
             probe.unlink()
     return ""
+
+
+def user_name(uid: int) -> str:
+    """Return the name of a user, or the numeric ID if it has no name."""
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return str(uid)

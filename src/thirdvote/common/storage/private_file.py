@@ -139,6 +139,13 @@ def is_read_only(directory: Path) -> bool:
     return False
 
 
+def is_out_of_inodes(directory: Path) -> bool:
+    """Return whether the file system of `directory` has no free inodes."""
+    file_system = os.statvfs(directory)
+    # A file system without a fixed number of inodes, such as Btrfs, reports a total of 0.
+    return file_system.f_files != 0 and file_system.f_favail == 0
+
+
 def fsync_path(path: Path) -> None:
     """Flush a file's contents, or a directory's entries, to disk."""
     descriptor = os.open(path, os.O_RDONLY)
