@@ -216,7 +216,7 @@ class FileFacts:
     is_directory: bool
     # True if it holds a private key, or is a socket that controls the arbitrator.
     is_secret: bool
-    # True if a symlink in the data directory leads to it.
+    # True if it is reached through a link in the data directory.
     is_linked: bool = False
 
 

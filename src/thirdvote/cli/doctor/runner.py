@@ -18,6 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import partial
+from pathlib import Path
 from typing import NamedTuple
 
 from thirdvote.cli.doctor import check_node, collect_arbitrator, collect_node
@@ -25,6 +26,7 @@ from thirdvote.cli.doctor.checks import Observations
 from thirdvote.cli.doctor.observations import ArbitratorFacts, ControlSocketState, NodeFacts
 from thirdvote.cli.doctor.remote import RemoteHost
 from thirdvote.common.storage.data_lock import format_command_for_running
+from thirdvote.common.storage.private_file import change_mode
 from thirdvote.core.portable.quorum_device import Dependency
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings import Settings
@@ -297,7 +299,14 @@ def _run_repair(host: Host, command: Sequence[str], announce: Callable[[str], No
     command_line = shlex.join(command)
     announce(f"{host.name}: {command_line}")
     try:
+        match command:
+            case ("chmod", mode, path) if mode.isdigit() and isinstance(host, LocalHost):
+                # The program chmod would follow a link that has appeared since the examination.
+                change_mode(Path(path), int(mode, 8), top=Path("/"))
+                return FixResult(host.name, command_line, problem="")
         result = reload(host) if tuple(command) == RELOAD_COMMAND else host.run(*command)
+    except OSError as error:
+        return FixResult(host.name, command_line, problem=error.strerror or str(error))
     except UserError as error:
         return FixResult(host.name, command_line, problem=str(error))
     return FixResult(host.name, command_line, problem=result.last_line if result.status else "")

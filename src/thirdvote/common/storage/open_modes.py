@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from thirdvote.common.storage import own_files
-from thirdvote.common.storage.private_file import change_mode, open_private
+from thirdvote.common.storage.private_file import change_mode, is_link, open_private
 from thirdvote.common.system.deployment import format_host_command, has_managed_volume, repair_hint
 from thirdvote.common.system.mounts import find_mount
 from thirdvote.core.portable.quoting import escape_unprintable, format_command
@@ -146,8 +146,8 @@ class ModeGuard:
             path = directory / name
             with suppress(OSError):
                 status = os.stat(name, dir_fd=parent, follow_symlinks=False)
-                is_link = stat.S_ISLNK(status.st_mode)
-                if is_link:
+                is_symlink = stat.S_ISLNK(status.st_mode)
+                if is_symlink:
                     status = os.stat(name, dir_fd=parent)
                 mode = status.st_mode
                 is_directory = stat.S_ISDIR(mode)
@@ -156,18 +156,18 @@ class ModeGuard:
                 if stat.S_ISSOCK(mode) and name not in own_files.PRIVILEGED_SOCKETS:
                     continue
                 # The target of a link is not protected by the directories above the link.
-                own_reach = _GROUP_AND_OTHERS if is_link else reach
+                own_reach = _GROUP_AND_OTHERS if is_symlink else reach
                 is_secret = stat.S_ISREG(mode) and own_files.is_secret(path)
                 # An open secret counts even in a closed directory, which may have been open too.
                 extra_bits = mode & (_GROUP_AND_OTHERS if is_secret else _WRITE_BITS)
                 exposed_bits = extra_bits & ~shared_bits & (mode if is_secret else own_reach)
-                is_behind_link = is_linked or is_link
+                is_behind_link = is_linked or is_symlink
                 if extra_bits:
                     yield _to_open_file(
                         self._data / path, status, is_secret, bool(exposed_bits), is_behind_link
                     )
                 if is_directory and len(path.parts) < MAX_DEPTH:
-                    with _open_directory(name, parent, follow=is_link) as child:
+                    with _open_directory(name, parent, follow=is_symlink) as child:
                         inner_reach = own_reach & _reach(mode)
                         yield from self._walk(child, path, inner_reach, shared_bits, is_behind_link)
 
@@ -209,7 +209,8 @@ class ModeGuard:
             return True
         flags = os.O_WRONLY | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK
         try:
-            with os.fdopen(open_private(self._data / own_files.EXPOSED_FILE, flags), "wb") as file:
+            descriptor = open_private(self._data / own_files.EXPOSED_FILE, flags)
+            with os.fdopen(descriptor, "wb") as file:
                 file.write("".join(f"{name}\n" for name in names).encode())
                 file.flush()
                 os.fsync(file.fileno())
@@ -281,10 +282,8 @@ def _open_directory(
 def _to_open_file(
     path: Path, status: os.stat_result, is_secret: bool, is_exposed: bool, is_linked: bool
 ) -> _OpenFile:
-    # Root could change any file to which another user has made a hard link.
-    is_hard_link = os.geteuid() == 0 and not stat.S_ISDIR(status.st_mode) and status.st_nlink > 1
     identity = (status.st_dev, status.st_ino, status.st_mode, status.st_uid)
-    return _OpenFile(path, *identity, is_secret, is_exposed, is_linked or is_hard_link)
+    return _OpenFile(path, *identity, is_secret, is_exposed, is_linked or is_link(status))
 
 
 def _reach(mode: int) -> int:

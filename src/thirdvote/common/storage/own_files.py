@@ -13,6 +13,9 @@ EXPOSED_FILE = "exposed"
 # Anyone who can write to these sockets controls the arbitrator.
 PRIVILEGED_SOCKETS = (CONTROL_SOCKET, ENROLMENT_SOCKET)
 
+# The subdirectories that hold the current keys and passwords.
+SECRET_DIRECTORIES = ("pki", "enroll", "dashboard", ETCD_DIRECTORY)
+
 # The names in the data directory. A prefix would also match other people's files, like names.txt.
 _OWN_FILE_RE = re.compile(
     rf"lock|{EXPOSED_FILE}|thirdvote\.toml|\.new-.*|\.exchange|(control|enroll|qnetd)\.sock"

@@ -2,7 +2,8 @@
 
 An administrator may run commands as root, while the arbitrator runs as another user. Whatever root
 creates here is therefore given to the owner of the parent directory, or the arbitrator could not
-write to it later. The public functions raise OSError on failure.
+write to it later. That user could plant links to make root change other files, so owners and
+modes are changed only through `_open_without_links`. The public functions raise OSError on failure.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import errno
 import os
 import stat
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from itertools import count
 from pathlib import Path
 from typing import BinaryIO
@@ -25,10 +26,34 @@ TMPFS_DIR = "/dev/shm"  # noqa: S108
 
 def open_private(path: str | Path, flags: int) -> int:
     """Open a file, and create it as private if it is missing. Usable as `open`'s `opener`."""
-    descriptor = os.open(path, flags | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
+    try:
+        # With O_EXCL, the kernel follows no link. Only a file that is created here is given away.
+        descriptor = os.open(path, flags | os.O_CREAT | os.O_EXCL, FILE_MODE)
+    except FileExistsError:
+        if flags & os.O_EXCL:
+            raise
+        return _open_existing(Path(path), flags)
     with suppress(OSError):  # Some file systems have no owners.
-        copy_owner(descriptor, Path(path).parent)
+        copy_owner(Path(path), Path(path).parent)
     return descriptor
+
+
+def _open_existing(path: Path, flags: int) -> int:
+    """Open a file. Root follows another user's link only to a file of that user."""
+    if os.geteuid() != 0:
+        return os.open(path, flags | os.O_CREAT, FILE_MODE)
+    if flags & os.O_NOFOLLOW or not path.is_symlink():
+        return os.open(path, flags | os.O_CREAT | os.O_NOFOLLOW, FILE_MODE)
+    with ExitStack() as stack:
+        link = _pin(stack, path, os.O_NOFOLLOW)
+        link_owner = os.fstat(link).st_uid
+        target = path.parent / os.readlink("", dir_fd=link)
+        if link_owner == 0:
+            return os.open(target, flags | os.O_CREAT, FILE_MODE)
+        file = _pin(stack, target)
+        if os.fstat(file).st_uid != link_owner:
+            raise OSError(errno.ELOOP, "it is a link to a file of another user", str(path))
+        return os.open(_descriptor_path(file), flags & ~os.O_CREAT)
 
 
 def make_private_directory(directory: Path) -> None:
@@ -53,36 +78,73 @@ def make_unique_directory(preferred: Path) -> Path:
     raise AssertionError("never ends")
 
 
-def copy_owner(target: int | Path, reference: Path) -> None:
-    """If running as root, give a file descriptor or path the same owner as `reference`."""
+def copy_owner(path: Path, reference: Path) -> None:
+    """If running as root, give a file the same owner as `reference`, without following a link.
+
+    If `reference` is a directory above the file, the way from there must have no link either.
+    """
     if os.geteuid() != 0:
         return
-    status = reference.stat()
-    # A symbolic link could lead to another user's file, so it is not followed. For a descriptor,
-    # `os.chown` accepts only follow_symlinks=True.
-    try:
-        os.chown(target, status.st_uid, status.st_gid, follow_symlinks=isinstance(target, int))
-    except PermissionError:
-        # In a container or on NFS, even root may not be allowed to. That is harmless only if the
-        # arbitrator runs as the same user, as the owner of its lock file shows.
-        with suppress(OSError):
-            if (reference / "lock").lstat().st_uid == os.stat(target).st_uid:  # noqa: PTH116
-                return
-        raise
+    top = reference if reference in path.parents else path.parent
+    with _open_without_links(path, top) as (file, directory):
+        owner = (directory if top == reference else reference).stat()
+        try:
+            os.chown(file, owner.st_uid, owner.st_gid)
+        except PermissionError:
+            # In a container or on NFS, even root may not be allowed to. That is harmless only if
+            # the arbitrator runs as the same user, as the owner of its lock file shows.
+            with suppress(OSError):
+                if (reference / "lock").lstat().st_uid == file.stat().st_uid:
+                    return
+            raise
 
 
-def change_mode(path: Path, mode: int, identity: tuple[int, int] | None = None) -> None:
-    """Change a mode, unless `path` is a link or lacks the device and inode in `identity`."""
-    # Closing an ordinary descriptor would release SQLite's locks, and a socket cannot be opened.
-    descriptor = os.open(path, os.O_PATH | os.O_NOFOLLOW)
-    try:
-        status = os.fstat(descriptor)
-        if stat.S_ISLNK(status.st_mode) or identity not in (None, (status.st_dev, status.st_ino)):
+def change_mode(
+    path: Path, mode: int, identity: tuple[int, int] | None = None, top: Path | None = None
+) -> None:
+    """Change a mode, unless `path` is a link or lacks the device and inode in `identity`.
+
+    If `top` is given, the way from that directory to the file must have no link either.
+    """
+    with _open_without_links(path, top or path.parent) as (file, _):
+        status = file.stat()
+        if identity not in (None, (status.st_dev, status.st_ino)):
             raise OSError(errno.ELOOP, "the file was replaced", str(path))
-        # This is `fchmod` for an O_PATH descriptor, as the C library implements it.
-        Path(f"/proc/self/fd/{descriptor}").chmod(mode)
-    finally:
-        os.close(descriptor)
+        file.chmod(mode)
+
+
+def is_link(status: os.stat_result) -> bool:
+    """Return whether a directory entry may stand for a file elsewhere that must not be changed."""
+    # A hard link matters only to root, because other users can change only their own files.
+    is_hard_link = status.st_nlink > 1 and not stat.S_ISDIR(status.st_mode)
+    return stat.S_ISLNK(status.st_mode) or (is_hard_link and os.geteuid() == 0)
+
+
+@contextmanager
+def _open_without_links(path: Path, top: Path) -> Iterator[tuple[Path, Path]]:
+    """Yield paths for the file and for `top` that no rename can redirect. `top` may be a link."""
+    with ExitStack() as stack:
+        directory = _descriptor_path(_pin(stack, top))
+        file = directory
+        for name in path.relative_to(top).parts:
+            descriptor = _pin(stack, file / name, os.O_NOFOLLOW)
+            file = _descriptor_path(descriptor)
+            if is_link(os.fstat(descriptor)):
+                raise OSError(errno.ELOOP, "it is a link, or behind one", str(path))
+        yield file, directory
+
+
+def _pin(stack: ExitStack, path: Path, flags: int = 0) -> int:
+    """Return a descriptor that only identifies a file, and that `stack` closes."""
+    # Closing an ordinary descriptor would release SQLite's locks, and a socket cannot be opened.
+    descriptor = os.open(path, os.O_PATH | flags)
+    stack.callback(os.close, descriptor)
+    return descriptor
+
+
+def _descriptor_path(descriptor: int) -> Path:
+    """Return a path for a descriptor. `fchmod` and `fchown` reject those from `_pin`."""
+    return Path(f"/proc/self/fd/{descriptor}")
 
 
 def write_atomically(path: Path, lines: Iterable[str]) -> None:
@@ -92,7 +154,9 @@ def write_atomically(path: Path, lines: Iterable[str]) -> None:
     """
     temporary = path.with_name(f".new-{path.name}")
     try:
-        with open(temporary, "w", encoding="utf-8", errors="replace", opener=open_private) as file:
+        # A leftover could be a link to another file.
+        temporary.unlink(missing_ok=True)
+        with open(temporary, "x", encoding="utf-8", errors="replace", opener=open_private) as file:
             file.writelines(lines)
             file.flush()
             os.fsync(file.fileno())

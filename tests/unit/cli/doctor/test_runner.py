@@ -255,6 +255,17 @@ def test_fix_is_announced_and_run_once(tmp_path):
     assert path.stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.parametrize("name", ["link", "linked/key"])
+def test_fix_follows_no_link(tmp_path, name):
+    (tmp_path / "key").touch(mode=0o600)
+    (tmp_path / "link").symlink_to("key")
+    (tmp_path / "linked").symlink_to(".")
+    (result,), _ = run_fix("chmod", "755", str(tmp_path / name))
+
+    assert "is a link" in result.problem
+    assert (tmp_path / "key").stat().st_mode & 0o777 == 0o600
+
+
 def test_failed_fix_reports_error(tmp_path):
     (result,), _ = run_fix("chmod", "600", str(tmp_path / "none"))
 

@@ -96,7 +96,7 @@ def test_link_is_reported_but_not_followed(data, tmp_path, link):
 
 def test_mode_of_a_link_or_replaced_file_is_not_changed(data):
     (data / "link").symlink_to("ledger.db")
-    with pytest.raises(OSError, match="replaced"):
+    with pytest.raises(OSError, match="is a link"):
         change_mode(data / "link", 0o400)
     with pytest.raises(OSError, match="replaced"):
         change_mode(data / "ledger.db", 0o400, identity=(0, 0))

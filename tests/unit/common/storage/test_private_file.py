@@ -8,10 +8,101 @@ from unittest.mock import Mock
 import pytest
 
 from thirdvote.arbitrator.ledger_file import Generation, write_generation
-from thirdvote.common.storage.private_file import memfd_path, open_private
+from thirdvote.common.storage.private_file import (
+    change_mode,
+    copy_owner,
+    memfd_path,
+    open_private,
+    write_atomically,
+)
+
+USER = 1234
+
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+@pytest.fixture
+def data(tmp_path):
+    """The data directory of an unprivileged arbitrator, which is a link to another disk."""
+    (tmp_path / "disk").mkdir()
+    os.chown(tmp_path / "disk", USER, USER)
+    (tmp_path / "data").symlink_to("disk")
+    return tmp_path / "data"
+
+
+@pytest.fixture
+def outside(tmp_path):
+    """A file of root outside the data directory."""
+    path = tmp_path / "outside" / "file"
+    path.parent.mkdir()
+    path.write_text("kept")
+    path.chmod(0o640)
+    return path
+
+
+def link_as_user(link, target):
+    link.symlink_to(target)
+    os.lchown(link, USER, USER)
+
+
+def describe(path):
+    return path.stat().st_uid, path.stat().st_mode & 0o777, path.read_text()
+
+
+@needs_root
+@pytest.mark.parametrize("kind", ["symlink", "hard link", "directory"])
+def test_owner_and_mode_are_not_changed_through_a_link(data, outside, kind):
+    path = data / "pki" / "file"
+    if kind == "directory":
+        link_as_user(path.parent, outside.parent)
+    else:
+        path.parent.mkdir()
+        (link_as_user if kind == "symlink" else Path.hardlink_to)(path, outside)
+
+    with pytest.raises(OSError, match="is a link"):
+        copy_owner(path, data)
+    with pytest.raises(OSError, match="is a link"):
+        change_mode(path, 0o666, top=data)
+    assert describe(outside) == (0, 0o640, "kept")
+
+
+@needs_root
+def test_root_does_not_write_through_a_link_of_the_user(data, outside):
+    link_as_user(data / "lock", outside)
+    link_as_user(data / "dangling", outside.with_name("new"))
+    link_as_user(data / ".new-names", outside)
+
+    with pytest.raises(OSError, match="a file of another user"):
+        open_private(data / "lock", os.O_WRONLY | os.O_TRUNC)
+    with pytest.raises(FileNotFoundError):
+        open_private(data / "dangling", os.O_WRONLY)
+    write_atomically(data / "names", ["new"])
+
+    assert describe(outside) == (0, 0o640, "kept")
+    assert list(outside.parent.iterdir()) == [outside]
+    assert describe(data / "names") == (USER, 0o600, "new")
+
+
+@needs_root
+def test_opening_a_hard_link_keeps_its_owner(data, outside):
+    (data / "lock").hardlink_to(outside)
+    os.close(open_private(data / "lock", os.O_RDWR))
+    assert describe(outside) == (0, 0o640, "kept")
+
+
+@needs_root
+@pytest.mark.parametrize("owner", [0, USER])
+def test_link_to_a_file_of_its_owner_is_opened(data, outside, owner):
+    (data / "ledger.db").symlink_to("../outside/file")
+    os.lchown(data / "ledger.db", owner, owner)
+    os.chown(outside, owner, owner)
+
+    with open(data / "ledger.db", "w", opener=open_private) as file:
+        file.write("new")
+    assert describe(outside) == (owner, 0o640, "new")
+
+
+@needs_root
 def test_files_created_by_root_inherit_owner(tmp_path):
     os.chown(tmp_path, 1234, 5678)
     os.close(open_private(tmp_path / "lock", os.O_RDWR))
