@@ -17,7 +17,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from thirdvote.common.storage import own_files
-from thirdvote.common.storage.private_file import change_mode, is_link, open_private
+from thirdvote.common.storage.private_file import (
+    change_mode,
+    find_excess_bits,
+    is_link,
+    open_private,
+)
 from thirdvote.common.system.deployment import format_host_command, has_managed_volume, repair_hint
 from thirdvote.common.system.mounts import find_mount
 from thirdvote.core.portable.quoting import escape_unprintable, format_command
@@ -37,7 +42,6 @@ MAX_RECORD_BYTES = 65_536
 MAX_NAMED_FILES = 3
 
 _GROUP_AND_OTHERS = stat.S_IRWXG | stat.S_IRWXO
-_WRITE_BITS = stat.S_IWGRP | stat.S_IWOTH
 
 _MOVE_HINT = (
     "the file system or an ACL overrides the modes: "
@@ -109,9 +113,11 @@ class ModeGuard:
             shared_bits = self._get_shared_bits(status.st_mode)
             # Kubernetes decides the mode of a volume's top, and lets only this pod reach it.
             is_pod_volume = self._is_managed and status.st_uid != os.geteuid()
-            forbidden_bits = stat.S_IWOTH if self._is_shared_with_group else _WRITE_BITS
-            if status.st_mode & forbidden_bits and not is_pod_volume:
-                is_exposed = bool(status.st_mode & forbidden_bits & ~shared_bits)
+            extra_bits = find_excess_bits(status.st_mode, is_secret=False)
+            if self._is_shared_with_group:
+                extra_bits &= ~stat.S_IRWXG
+            if extra_bits and not is_pod_volume:
+                is_exposed = bool(extra_bits & ~shared_bits)
                 open_files.append(_to_open_file(self._data, status, False, is_exposed, is_linked))
             with _open_directory(self._data) as descriptor:
                 reach = _reach(status.st_mode)
@@ -119,9 +125,10 @@ class ModeGuard:
         if self._control is not None and self._control != self._data / CONTROL_SOCKET:
             with suppress(OSError):
                 status = self._control.lstat()
-                if stat.S_ISSOCK(status.st_mode) and status.st_mode & _WRITE_BITS:
+                extra_bits = find_excess_bits(status.st_mode, is_secret=False)
+                if stat.S_ISSOCK(status.st_mode) and extra_bits:
                     shared_bits = self._get_shared_bits(self._control.parent.stat().st_mode)
-                    is_exposed = bool(status.st_mode & _WRITE_BITS & ~shared_bits)
+                    is_exposed = bool(extra_bits & ~shared_bits)
                     open_files.append(
                         _to_open_file(self._control, status, False, is_exposed, False)
                     )
@@ -159,7 +166,7 @@ class ModeGuard:
                 own_reach = _GROUP_AND_OTHERS if is_symlink else reach
                 is_secret = stat.S_ISREG(mode) and own_files.is_secret(path)
                 # An open secret counts even in a closed directory, which may have been open too.
-                extra_bits = mode & (_GROUP_AND_OTHERS if is_secret else _WRITE_BITS)
+                extra_bits = find_excess_bits(mode, is_secret=is_secret)
                 exposed_bits = extra_bits & ~shared_bits & (mode if is_secret else own_reach)
                 is_behind_link = is_linked or is_symlink
                 if extra_bits:

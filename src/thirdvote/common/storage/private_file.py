@@ -113,6 +113,11 @@ def change_mode(
         file.chmod(mode)
 
 
+def find_excess_bits(mode: int, *, is_secret: bool) -> int:
+    """Return the bits of a mode that let other users change a file, or access a secret at all."""
+    return mode & (stat.S_IRWXG | stat.S_IRWXO if is_secret else stat.S_IWGRP | stat.S_IWOTH)
+
+
 def is_link(status: os.stat_result) -> bool:
     """Return whether a directory entry may stand for a file elsewhere that must not be changed."""
     # A hard link matters only to root, because other users can change only their own files.
