@@ -233,7 +233,10 @@ class ModeGuard:
 
     def _describe(self, exposed: Sequence[_OpenFile]) -> list[Exposure]:
         if not exposed:
-            return describe_past_exposure(self._data)
+            return [
+                exposure._replace(text=f"{exposure.text}. The files are private again")
+                for exposure in describe_past_exposure(self._data)
+            ]
         has_secret = any(file.is_secret for file in exposed)
         access = "read the arbitrator's keys" if has_secret else "change the arbitrator's files"
         text = f"other users can {access} in {self._data} ({_join(self._list_names(exposed))})"
@@ -317,7 +320,7 @@ def describe_past_exposure(data: Path) -> list[Exposure]:
         return []
     has_secret = any(own_files.is_secret(Path(name)) for name in names)
     access = "read the arbitrator's keys" if has_secret else "change the arbitrator's files"
-    text = f"other users could {access} in {data} ({_join(names)}). The files are private again"
+    text = f"other users could {access} in {data} ({_join(names)})"
     remove = format_host_command(format_command("rm", data / own_files.EXPOSED_FILE))
     hint = f"if {_RENEW_HINT}. Otherwise, dismiss this warning: {remove}"
     return [Exposure("files-were-open", text, hint)]
