@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 
-from thirdvote.arbitrator.server import Server
 from thirdvote.certificates.expiry_warning import CertificateWarning
 from thirdvote.common.storage.open_modes import ModeGuard
 from thirdvote.common.system.tasks import run_in_thread
@@ -20,9 +20,9 @@ CHECK_INTERVAL_S = 15.0
 class ModeWatcher:
     """Runs a `ModeGuard` in a thread. Its reports join the certificate warnings in the status."""
 
-    def __init__(self, server: Server, settings: Settings) -> None:
+    def __init__(self, settings: Settings, emit: Callable[[LogEvent], None]) -> None:
         self.warnings: list[CertificateWarning] = []
-        self._server = server
+        self._emit = emit
         self._guard = ModeGuard(settings)
         self._task: asyncio.Task[None] | None = None
 
@@ -50,4 +50,4 @@ class ModeWatcher:
         ]
         for warning in self.warnings:
             if warning.key not in logged_keys:
-                self._server.emit(LogEvent(LogLevel.WARNING, "certificate", warning.text))
+                self._emit(LogEvent(LogLevel.WARNING, "certificate", warning.text))

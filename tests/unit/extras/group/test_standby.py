@@ -89,6 +89,17 @@ async def test_status_reports_leading_only_once_port_is_open(tmp_path):
         assert await task
 
 
+async def test_standby_closes_an_open_key(tmp_path):
+    key = tmp_path / "group.key"
+    key.touch()
+    key.chmod(0o644)
+    async with run_standby(tmp_path) as (member, task):
+        await wait_until(lambda: key.stat().st_mode & 0o777 == 0o600)
+        start_term(member)
+        await task
+    assert (tmp_path / "exposed").read_text() == "group.key\n"
+
+
 async def test_rejected_arbitrator_does_not_notify_ready(tmp_path, monkeypatch):
     """`systemctl restart` then fails and points to the log."""
     notifications = []
