@@ -15,10 +15,11 @@ the role changes.
 from __future__ import annotations
 
 import asyncio
+import gc
 from collections.abc import Callable
 
 from thirdvote.arbitrator.certificates import CertificatePreloader
-from thirdvote.arbitrator.process import loop_factory
+from thirdvote.arbitrator.process import GC_THRESHOLDS, loop_factory
 from thirdvote.common.net.tcp import listen_tcp
 from thirdvote.common.system.tasks import run_in_thread
 from thirdvote.common.system.tracebacks import handle_loop_exception
@@ -39,6 +40,8 @@ def run_in_group(settings: Settings, reload: SettingsLoader | None) -> bool:
     Raises:
         UserError: If this arbitrator cannot take part in the group, or cannot start leading.
     """
+    # The imports are done, and a standby may never start the service that would set these.
+    gc.set_threshold(*GC_THRESHOLDS)
     member = GroupMember(settings)
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
         runner.get_loop().set_exception_handler(handle_loop_exception)
