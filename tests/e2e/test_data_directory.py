@@ -57,7 +57,7 @@ class Row(NamedTuple):
     # The key of the warning that the voting arbitrator must report.
     warning: str = ""
     user: int = USER
-    # Whether to check that `status` and `doctor` name the obstacle too, which takes a while.
+    # Whether to check that a second start, `status` and `doctor` name the obstacle too.
     asks_commands: bool = False
 
 
@@ -158,6 +158,7 @@ def check_row(row, container):
         assert refusal.returncode != 0
         assert row.obstacle in refusal.stderr
         if row.asks_commands:
+            assert row.obstacle in container.run("serve").stderr
             assert row.obstacle in container.run("status").stderr
             assert row.obstacle in container.run("doctor", "--as", "arbitrator", "--json").stdout
         container.run_on_host(row.remedy or find_printed_command(refusal.stderr))

@@ -306,16 +306,20 @@ def listen_unix(path: Path, mode: int, backlog: int) -> socket.socket:
             listener.listen(backlog)
             listener.setblocking(False)
     except OSError as error:
-        # The diagnosis is imported only after a failure, so that it does not delay the first vote.
-        from thirdvote.common.storage.diagnosis import find_obstacle_to
-
         message = f"cannot make the socket {path} ({describe_error(error)})"
-        hint = find_obstacle_to(path) or (
+        hint = _find_obstacle(path) or (
             f"the directory {path.parent} must exist and be writable "
             "by the user that runs the arbitrator"
         )
         raise user_error_from(error, message, hint) from None
     return listener
+
+
+def _find_obstacle(path: Path) -> str:
+    # The diagnosis is imported only after a failure, so that it does not delay the first vote.
+    from thirdvote.common.storage.diagnosis import find_obstacle_to
+
+    return find_obstacle_to(path)
 
 
 def _bind(listener: socket.socket, path: Path, mode: int) -> None:
@@ -335,9 +339,10 @@ def _remove_stale_socket(path: Path) -> None:
     except FileNotFoundError:
         return
     if not stat.S_ISSOCK(mode):
+        # On exFAT, a failed attempt to create a socket leaves a regular file.
         raise UserError(
             f"{path} exists and is not a socket",
-            f"remove it if nobody needs it: {format_command('rm', path)}",
+            _find_obstacle(path) or f"remove it if nobody needs it: {format_command('rm', path)}",
         )
     if _is_listening(path):
         raise UserError(
