@@ -287,20 +287,25 @@ def boot_lab(suite, daemon, folder):
         pytest.skip("not installed: sqlite3")
     with proxmox_lab(suite, folder) as lab:
         lab.paste()
-        stand_ins = folder / "shared/stand-ins"
-        exchange = folder / "shared/exchange"
-        exchange.mkdir()
-        _write_stand_ins(stand_ins, exchange)
-        for node in lab.nodes:
-            if daemon == "thirdvote-node":
-                node.use_own_daemon()
-            node.run("systemctl", "stop", "copy-conf")
-            _install_files(node)
-            node.run("sh", "-ec", SET_UP_SCRIPT, "sh", str(stand_ins))
-        # The new units take effect at the next boot.
-        for node in lab.nodes:
-            node.power_off()
-        yield BootLab(lab, daemon, exchange)
+        yield prepare_boots(lab, daemon, folder)
+
+
+def prepare_boots(lab, daemon, folder):
+    """Return a `BootLab` for a connected `ProxmoxLab`, with both nodes switched off."""
+    stand_ins = folder / "shared/stand-ins"
+    exchange = folder / "shared/exchange"
+    exchange.mkdir()
+    _write_stand_ins(stand_ins, exchange)
+    for node in lab.nodes:
+        if daemon == "thirdvote-node":
+            node.use_own_daemon()
+        node.run("systemctl", "stop", "copy-conf")
+        _install_files(node)
+        node.run("sh", "-ec", SET_UP_SCRIPT, "sh", str(stand_ins))
+    # The new units take effect at the next boot.
+    for node in lab.nodes:
+        node.power_off()
+    return BootLab(lab, daemon, exchange)
 
 
 def _read_version(node):
