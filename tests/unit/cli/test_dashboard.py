@@ -143,12 +143,12 @@ def test_wait_ends_when_port_opens_or_times_out(tmp_path, monkeypatch):
         address = f"127.0.0.1:{listener.getsockname()[1]}"
         assert run_dashboard(tmp_path, "--wait", listen=address) == 0
 
-    monkeypatch.setattr("thirdvote.cli.dashboard.STARTUP_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("thirdvote.cli.options.SLOW_STARTUP_TIMEOUT_S", 0.1)
     assert run_dashboard(tmp_path, "--wait", listen=address) == 0
 
 
 def test_wait_fails_without_arbitrator(tmp_path, monkeypatch):
-    monkeypatch.setattr("thirdvote.cli.dashboard.STARTUP_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("thirdvote.cli.options.SLOW_STARTUP_TIMEOUT_S", 0.1)
 
     with pytest.raises(NotRunning):
         run_thirdvote("dashboard", "--wait", "--control", tmp_path / "nothing")

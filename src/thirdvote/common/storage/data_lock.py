@@ -154,7 +154,7 @@ def find_running_instances() -> dict[int, str]:
     directories = {}
     with suppress(OSError):
         for pid in sorted({lock.pid for lock in _iter_flocks()}):
-            for path in _iter_open_files(pid):
+            for path in iter_open_files(pid):
                 if path.name == "lock" and os.path.lexists(path.with_name(CONTROL_SOCKET)):
                     directories[pid] = str(path.parent)
     return directories
@@ -168,7 +168,8 @@ def format_command_for_running(*arguments: str) -> str:
     )
 
 
-def _iter_open_files(pid: int) -> Iterator[Path]:
+def iter_open_files(pid: int) -> Iterator[Path]:
+    """Yield the files that a process has open. A socket has a name such as "socket:[1234]"."""
     with suppress(OSError):  # The process has exited, or belongs to another user.
         for link in Path(f"/proc/{pid}/fd").iterdir():
             with suppress(OSError):  # The file was closed in the meantime.
