@@ -10,9 +10,8 @@ from urllib.parse import parse_qsl
 
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.common.children.dashboard_settings import DashboardSettings
-from thirdvote.core.settings import ENROLMENT_SOCKET
+from thirdvote.core.settings import ENROLMENT_SOCKET, ENROLMENT_TIMEOUT_S
 from thirdvote.dashboard.state.arbitrator_client import (
-    ENROLMENT_TIMEOUT_S,
     ArbitratorClient,
     AsyncControlClient,
     CertificateCache,

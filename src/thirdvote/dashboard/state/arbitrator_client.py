@@ -24,10 +24,6 @@ from thirdvote.explain.status_response import StatusResponse
 # its nodes in between.
 RESPONSE_TIMEOUT_S = 20.0
 
-# The enrolment process starts on demand. On the slowest boards, that takes most of a minute while
-# the dashboard competes for the processor, as it does after the first login.
-ENROLMENT_TIMEOUT_S = 90.0
-
 # Enough for such a snapshot, at 3 KB per cluster and more for large ones.
 MAX_LINE_BYTES = 1 << 27
 
