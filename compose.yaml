@@ -82,8 +82,8 @@ services:
     healthcheck:
       test: [CMD, thirdvote, doctor, --quick]
       interval: 30s
-      timeout: 10s
-      start_period: 30s
+      timeout: 60s
+      start_period: 300s
 
 volumes:
   thirdvote:

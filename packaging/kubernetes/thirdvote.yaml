@@ -50,7 +50,8 @@ spec:
           livenessProbe:
             exec: {command: [thirdvote, doctor, --quick]}
             periodSeconds: 30
-            timeoutSeconds: 10
+            timeoutSeconds: 60
+            initialDelaySeconds: 300  # a slow host must be able to finish the first start
           resources:
             requests: {memory: 96Mi, cpu: 10m}
           volumeMounts:

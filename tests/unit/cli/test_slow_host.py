@@ -14,8 +14,12 @@ from thirdvote.dashboard.context import DashboardContext
 from thirdvote.explain import node_commands
 from thirdvote.node_setup import https_request
 
-# How long the arbitrator or its enrolment process needs to start on a host that is 50 times slower.
-SLOW_START_S = 40
+# How long the arbitrator or its enrolment process needs to start on a host that is 50 times slower,
+# while other processes compete. `bench/slow_first_use.py` measures it.
+SLOW_START_S = 110
+
+# The same for the enrolment process alone.
+UNHINDERED_START_S = 40
 
 # Locks the file in its first argument, and listens on a socket at each of the others.
 FAKE_ARBITRATOR_SCRIPT = """
@@ -78,10 +82,24 @@ def test_nodes_wait_for_a_slow_enrolment_process():
     script = (ROOT / "src/thirdvote/node_setup/proxmox_files/thirdvote-take-over").read_text()
     (take_over_timeout,) = re.findall(r"--max-time (\d+)", script)
     assert int(take_over_timeout) > SLOW_START_S
-    assert node_commands.DOWNLOAD_TIMEOUT_S > node_commands.CONNECT_TIMEOUT_S > SLOW_START_S
-    assert https_request.TIMEOUT_S > SLOW_START_S
+    assert node_commands.DOWNLOAD_TIMEOUT_S > node_commands.CONNECT_TIMEOUT_S > UNHINDERED_START_S
+    assert https_request.TIMEOUT_S > UNHINDERED_START_S
 
 
 def test_dashboard_waits_for_a_slow_enrolment_process(tmp_path):
     client = DashboardContext.enrolment.fget(SimpleNamespace(data=tmp_path))
     assert client._timeout_s > SLOW_START_S
+
+
+@pytest.mark.parametrize(
+    ("path", "pattern"),
+    [
+        ("compose.yaml", r"start_period: (\d+)s"),
+        ("packaging/container/Containerfile", r"--start-period=(\d+)s"),
+        ("packaging/kubernetes/thirdvote.yaml", r"initialDelaySeconds: (\d+)"),
+        ("packaging/systemd/thirdvote.service", r"TimeoutStartSec=(\d+)"),
+    ],
+)
+def test_recipe_waits_as_long_as_commands_for_the_start(path, pattern):
+    (timeout_s,) = re.findall(pattern, (ROOT / path).read_text())
+    assert int(timeout_s) == options.SLOW_STARTUP_TIMEOUT_S

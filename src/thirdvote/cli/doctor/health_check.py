@@ -12,7 +12,7 @@ import socket
 from thirdvote.control_client import ControlClient
 from thirdvote.errors import UserError, describe_error
 
-# The timeout of each socket operation. A container's health check has 10 s in total.
+# The timeout of each socket operation.
 RESPONSE_TIMEOUT_S = 4.0
 
 # A PREINIT message with sequence number 1 and the cluster name "thirdvote doctor". It is spelled
