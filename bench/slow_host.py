@@ -11,6 +11,7 @@ import compileall
 import os
 import shlex
 import sys
+import sysconfig
 import tempfile
 import time
 from collections.abc import Iterator
@@ -32,6 +33,12 @@ OPTIONS = ("--enroll-ssh", "*:2222", "--enroll-https", "*:5443", "--dashboard", 
 
 # Several times as long as the slowest restart.
 QUORUM_TIMEOUT_S = 240
+
+
+def compile_bytecode() -> None:
+    """Compile thirdvote and its libraries, as every installation does."""
+    for directory in (Path(thirdvote.__file__).parent, sysconfig.get_path("purelib")):
+        compileall.compile_dir(directory, quiet=2)
 
 
 @contextmanager
@@ -62,6 +69,12 @@ def slow_down(cgroup: Path, factor: int) -> None:
         (cgroup / name).write_text(value, encoding="ascii")
 
 
+def build_confinement(cgroup: Path) -> list[str]:
+    """Return the prefix that runs a command in the cgroup, on one core."""
+    core = max(os.sched_getaffinity(0))
+    return ["sh", "-c", f'echo 0 > {cgroup}/cgroup.procs && exec taskset -c {core} "$@"', "sh"]
+
+
 def restart(cluster: Cluster[Arbitrator], command: list[str]) -> str:
     """Restart the arbitrator. Return how long node 1 had no quorum, and the share of the stop."""
     host, watch = cluster.arbitrator, cluster.watch
@@ -77,8 +90,7 @@ def restart(cluster: Cluster[Arbitrator], command: list[str]) -> str:
 
 
 def measure(label: str, arguments: argparse.Namespace, cgroup: Path, folder: Path) -> None:
-    core = max(os.sched_getaffinity(0))
-    confine = ["sh", "-c", f'echo 0 > {cgroup}/cgroup.procs && exec taskset -c {core} "$@"', "sh"]
+    confine = build_confinement(cgroup)
     if label == "corosync-qnetd":
         factory = partial(QnetdArbitrator, server="stock")
         command = [*confine, "corosync-qnetd", "-f"]
@@ -114,8 +126,7 @@ def main() -> int:
     if reason := get_nodes_skip_reason():
         print(f"error: {reason}", file=sys.stderr)
         return 1
-    # Every installation has compiled bytecode.
-    compileall.compile_dir(Path(thirdvote.__file__).parent, quiet=1)
+    compile_bytecode()
     print("Seconds without quorum:")
     for label in arguments.programs:
         with create_cgroup() as cgroup, tempfile.TemporaryDirectory() as folder:
