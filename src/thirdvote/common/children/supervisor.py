@@ -54,6 +54,10 @@ EXIT_TIMEOUT_S = 1.0
 HEARTBEAT_TIMEOUT_S = 60.0
 MAX_HEARTBEAT_TIMEOUTS = 2
 
+# The same until a child's first line. On the slowest boards, it needs over two minutes to load, and
+# a restart would only begin that again.
+MAX_STARTUP_TIMEOUTS = 5
+
 MAX_LINE_BYTES = 8_192
 
 # A line with a traceback may be longer than other lines. A character takes up to four bytes.
@@ -217,7 +221,7 @@ class ChildSupervisor:
         with suppress(OSError):
             process.stdin.write(encode_settings(settings))
             await process.stdin.drain()
-        is_hung = await self._read_output(process.stdout)
+        silence_s = await self._read_output(process.stdout)
 
         # Wait first, because signalling a child that has just exited would lose its exit status.
         await wait_with_timeout(process.wait(), EXIT_TIMEOUT_S)
@@ -225,8 +229,7 @@ class ChildSupervisor:
         self._process = None
         self._problem = None
         self._invalid_settings = {}
-        if is_hung:
-            silence_s = MAX_HEARTBEAT_TIMEOUTS * HEARTBEAT_TIMEOUT_S
+        if silence_s is not None:
             return f"has hung for {silence_s:.0f} s, and was ended"
         status = process.returncode or 0
         if status == 0 and self._runs_on_demand:
@@ -253,10 +256,11 @@ class ChildSupervisor:
         lower_priority(self._process.pid)
         return self._process
 
-    async def _read_output(self, stream: asyncio.StreamReader) -> bool:
-        """Handle the child's lines. Return True if it hangs, or False when its output closes."""
+    async def _read_output(self, stream: asyncio.StreamReader) -> float | None:
+        """Handle the child's lines. Return how long it has hung, or None when its output closes."""
         timeouts = 0
-        while timeouts < MAX_HEARTBEAT_TIMEOUTS:
+        max_timeouts = MAX_STARTUP_TIMEOUTS
+        while timeouts < max_timeouts:
             try:
                 async with asyncio.timeout(HEARTBEAT_TIMEOUT_S):
                     line = await stream.readline()
@@ -266,11 +270,12 @@ class ChildSupervisor:
             except ValueError:
                 continue  # The line exceeded the stream's limit, and asyncio has discarded it.
             if not line:
-                return False
+                return None
             timeouts = 0
+            max_timeouts = MAX_HEARTBEAT_TIMEOUTS
             self._handle_line(line)
             await asyncio.sleep(LINE_THROTTLE_S)
-        return True
+        return timeouts * HEARTBEAT_TIMEOUT_S
 
     def _handle_line(self, line: bytes) -> None:
         if line.startswith(TRACEBACK_PREFIX):
