@@ -133,6 +133,7 @@ def follow_steps(lab: ProxmoxLab, folder: Path, uses_browser: bool) -> None:
         boots.boot_stale()
     # Weeks later, the enrolment process would not be running.
     with step("(the enrolment process exits)"):
+        host.thirdvote("enroll", "close")
         poll_until(lambda: is_enrolment_idle(host), "enrolment is idle", IDLE_TIMEOUT_S, 10)
     with step("takeover"):
         run_on_node(boots.pve1, "echo yes | /usr/local/sbin/thirdvote-take-over")
