@@ -1,6 +1,7 @@
 """The computer from which the owner of a Docker host uses the dashboard.
 
-It has a real Chromium, and a fake mail server that offers STARTTLS and requires a login.
+It has a real Chromium, a fake webhook, and a fake mail server that offers STARTTLS and requires a
+login.
 """
 
 import ctypes
@@ -14,7 +15,7 @@ from playwright.sync_api import sync_playwright
 
 from tests.e2e.lab.machine import Machine
 from tests.support.chromium import CHROMIUM
-from tests.support.fakes.notification_servers import FakeSmtpServer
+from tests.support.fakes.notification_servers import FakeSmtpServer, FakeWebhookServer
 from tests.support.samples.tls_material import make_authority
 
 # The last byte of the address.
@@ -53,12 +54,16 @@ class Desktop(Machine):
     def create_mail_server(self, user, password):
         """Return a mail server on this machine's address. Use it as a context manager."""
         certificate = make_authority(self.folder / "authority").issue("mail.example.org")
+        return self._create_server(FakeSmtpServer, certificate=certificate, login=(user, password))
+
+    def create_webhook(self):
+        """Return a webhook server on this machine's address. Use it as a context manager."""
+        return self._create_server(FakeWebhookServer)
+
+    def _create_server(self, server_class, **options):
         # A socket stays in the network in which it was created. Only the pool's thread moves.
         with ThreadPoolExecutor(1, initializer=self._enter_network) as pool:
-            future = pool.submit(
-                FakeSmtpServer, (self.address, 0), certificate=certificate, login=(user, password)
-            )
-            return future.result()
+            return pool.submit(server_class, (self.address, 0), **options).result()
 
     def _enter_network(self):
         libc = ctypes.CDLL(None, use_errno=True)
