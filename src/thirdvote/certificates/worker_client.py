@@ -14,8 +14,8 @@ from typing import Any
 from thirdvote.certificates.expiry_warning import CertificateWarning
 from thirdvote.certificates.paths import SERVER_NICKNAME, PreviousCaFiles, ServerPaths
 
-# A call takes a fraction of a second, or a few seconds on a small board.
-WORKER_TIMEOUT_S = 60.0
+# A call takes a fraction of a second, but most of a minute on the slowest boards.
+WORKER_TIMEOUT_S = 180.0
 
 
 @dataclass(frozen=True, slots=True)
