@@ -10,7 +10,7 @@ from tests.support.ports import free_port
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.support.servers.enrolment_process import EnrolmentHandle, enrolment_thread
 from thirdvote.__main__ import dispatch
-from thirdvote.cli.main import rewrite_suggested_commands
+from thirdvote.cli.main import add_location_options
 from thirdvote.common.children.dashboard_settings import DashboardSettings
 from thirdvote.common.group_backend import NoGroup, backend_for_settings
 from thirdvote.common.optional import NotInstalledError, optional_import
@@ -61,8 +61,7 @@ def test_command_reports_its_missing_package(command):
 
 
 def test_hint_may_mention_a_missing_command():
-    hint = "run `thirdvote group check`"
-    assert rewrite_suggested_commands(hint, {"data": "/data"}) == hint
+    assert add_location_options({"data": "/data"}, "group check") == "group check"
 
 
 @pytest.mark.parametrize("module", ["asyncssh", "thirdvote.cli.typo"])

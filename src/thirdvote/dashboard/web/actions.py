@@ -194,8 +194,8 @@ class ActionHandlers:
             if view.cluster is not None:
                 raise UserError(
                     "its nodes are connected",
-                    "disconnect it first: paste the command from `thirdvote enroll open` on one "
-                    "of its nodes, with ` remove` at its end",
+                    "disconnect it first: on one of its nodes, paste the command from "
+                    "`thirdvote enroll open`, with ` remove` at its end",
                 )
             await self._context.arbitrator.forget(cluster)
             self._context.live_state.forget(cluster)
