@@ -26,5 +26,5 @@ def assert_removal_recorded(lab):
     assert "office" not in lab.arbitrator.thirdvote("clusters")
     *_, previous_line, last_line = lab.arbitrator.thirdvote("history", "office").splitlines()
     assert last_line.endswith("it was disconnected on purpose")
-    assert "has confirmed that" not in previous_line
+    assert "released" not in previous_line
     assert " lost " not in previous_line

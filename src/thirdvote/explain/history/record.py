@@ -18,7 +18,7 @@ from itertools import takewhile
 from math import inf
 from operator import itemgetter
 
-from thirdvote.core.model.event_details import DisconnectKind
+from thirdvote.core.model.event_details import DisconnectKind, OperatorAction
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.explain.cluster_state import (
     LastKnownCluster,
@@ -94,7 +94,7 @@ def build_record(
         if event.node is None:
             if event.event == EventKind.HISTORY and event.details.silent_s:
                 alive_at.append(event.at - event.details.silent_s)
-        elif event.details.action is not None:
+        elif event.details.action in (OperatorAction.RELEASE, OperatorAction.TAKE_OVER):
             interventions.append((event.at, event.details.action, event.node))
         elif event.event in _NODE_EVENTS:
             last_events[event.node] = event
