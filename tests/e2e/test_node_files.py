@@ -56,12 +56,11 @@ def test_files_are_installed_updated_and_removed(real_nodes, tmp_path):
         ids_before = invocation_ids(lab)
         assert all(ids_before)
 
-        # Joining lists the files first, and then installs them.
+        # A dry run lists the files. Joining announces them, and then installs them.
+        listing = lab.paste("--dry-run")
+        assert all(f"{file.path} on pve1, pve2" in listing for file in ALL_FILES)
         output = lab.paste()
-        for file in ALL_FILES:
-            listed_at = output.index(f"{file.path} on pve1, pve2")
-            written_at = output.index(f"pve1: write {file.path}")
-            assert listed_at < written_at
+        assert output.index("helper files will be installed") < output.index("pve1: write 7 helper")
         assert_installed(lab)
         assert is_guard_reported(lab)
         assert doctor_evidence(second) == ""
@@ -80,7 +79,7 @@ def test_files_are_installed_updated_and_removed(real_nodes, tmp_path):
         # With an explicit timeout, a slow machine cannot make `tune` choose another one.
         timeout = second.run("corosync-cmapctl", "-g", "quorum.device.timeout").split()[-1]
         output = lab.paste("tune", "--timeout", timeout)
-        assert f"{TAKE_OVER.path} on pve2 (replaces another version)" in output
+        assert "helper files will be updated" in output
         assert_installed(lab)
         assert is_guard_reported(lab)
         assert doctor_evidence(second) == ""

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from thirdvote.node_setup.host import LinePrinter, Systemd
 from thirdvote.node_setup.journal import JournalEntry
+from thirdvote.node_setup.node_files import FileChange
 from thirdvote.node_setup.running_cluster import RunningCluster
 from thirdvote.node_setup.steps import InterruptFlag, Step
 
@@ -45,5 +46,5 @@ class ChangePlan:
     # What the user still has to do on nodes that SSH does not reach. Leave it empty only if the
     # run verifies that nothing is left.
     manual_follow_up: str = ""
-    # Lines that list the files to be installed on the nodes.
-    file_listing: Sequence[str] = ()
+    # The helper files that the steps install or delete.
+    file_changes: Sequence[FileChange] = ()

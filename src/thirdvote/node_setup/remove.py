@@ -121,7 +121,8 @@ def plan(context: SetupContext, purge: bool, port: int) -> ChangePlan:
         steps = _conf_change_steps(context, edit, running_hosts, stop_steps, needs_vote)
     else:
         steps = stop_steps
-    steps += [change.step for change in node_files.plan_removal(cluster.hosts)]
+    file_changes = node_files.plan_removal(cluster.hosts)
+    steps += node_files.build_steps(file_changes)
     if device is not None and device.host:
         steps.append(_departure_step(context, device.host, port))
 
@@ -140,6 +141,7 @@ def plan(context: SetupContext, purge: bool, port: int) -> ChangePlan:
         done_message=f"the cluster {config.name!r} no longer has the arbitrator's vote",
         idle_message=f"the cluster {config.name!r} has no device: there is nothing to remove",
         manual_follow_up=follow_up,
+        file_changes=file_changes,
     )
 
 

@@ -150,10 +150,15 @@ def test_join_lists_installs_and_reports_the_files(cluster, reports):
     plan, output = run_join(cluster)
 
     daemon_start = output.index("n1: start corosync-qdevice, now and at each boot")
+    assert output[:daemon_start].count("n2: write 7 helper files") == 1
+    assert not any(file.path in line for file in ALL_FILES for line in output)
+    assert node_files.describe_changes(plan.file_changes, in_detail=False) == [
+        "helper files will be installed, which restarts nothing; --dry-run lists them"
+    ]
+    listing = node_files.describe_changes(plan.file_changes, in_detail=True)
     for file in ALL_FILES:
-        assert f"  {file.path} on n1, n2" in plan.file_listing
-        assert f"    {file.purpose}" in plan.file_listing
-        assert output.index(f"n2: write {file.path}") < daemon_start
+        assert f"  {file.path} on n1, n2" in listing
+        assert f"    {file.purpose}" in listing
 
     assert [read_installed(host) for host in cluster.hosts] == [UP_TO_DATE, UP_TO_DATE]
     assert reports[-1]["boot_guard"] is True
@@ -170,8 +175,12 @@ def test_remove_keeps_only_foreign_drop_ins(cluster):
     first, second = cluster.hosts
     foreign = first.path(BOOT_GUARD.directory) / "override.conf"
     foreign.write_text("[Unit]\n")
-    run_task(cluster.running_cluster, remove.plan, *REMOVE_ARGUMENTS)
+    plan, output = run_task(cluster.running_cluster, remove.plan, *REMOVE_ARGUMENTS)
 
+    assert "n1: delete 7 helper files" in output
+    listing = node_files.describe_changes(plan.file_changes, in_detail=True)
+    assert "will be deleted" in listing[0]
+    assert f"  {TAKE_OVER.path} on n1, n2" in listing
     assert [read_installed(first), read_installed(second)] == [{}, {}]
     assert foreign.exists()
     assert list(second.path("/etc/systemd/system").iterdir()) == []
@@ -186,7 +195,7 @@ def test_connected_cluster_gets_missing_files(cluster, reports, run):
     host.path(BOOT_GUARD.path).unlink()
     reports.clear()
     plan, output = run(cluster)
-    _heading, *listing = plan.file_listing
+    _heading, *listing = node_files.describe_changes(plan.file_changes, in_detail=True)
     assert listing == [f"  {BOOT_GUARD.path} on n2", f"    {BOOT_GUARD.purpose}"]
     assert [line for line in output if ": write " in line] == [f"n2: write {BOOT_GUARD.path}"]
     assert read_installed(host) == UP_TO_DATE
@@ -194,7 +203,7 @@ def test_connected_cluster_gets_missing_files(cluster, reports, run):
 
     # With nothing left to change, the guard is still reported.
     plan, _ = run(cluster)
-    assert plan.file_listing == []
+    assert plan.file_changes == []
     assert [times["boot_guard"] for times in reports] == [True, True]
 
 
@@ -208,7 +217,8 @@ def test_outdated_files_are_replaced_atomically(cluster):
         plan, _ = run_tune(cluster)
         assert running_script.read() == "old"
 
-    assert "n1 (replaces another version)" in plan.file_listing[1]
+    (sentence,) = node_files.describe_changes(plan.file_changes, in_detail=False)
+    assert "any changes of yours in them are lost" in sentence
     assert [read_installed(first), read_installed(second)] == [UP_TO_DATE, UP_TO_DATE]
 
 
