@@ -58,6 +58,7 @@ class Exposure(NamedTuple):
 
     # Identifies the report in alerts.
     key: str
+    # The title of a notification. The files are named in `hint`.
     text: str
     hint: str
 
@@ -233,15 +234,13 @@ class ModeGuard:
 
     def _describe(self, exposed: Sequence[_OpenFile]) -> list[Exposure]:
         if not exposed:
-            return [
-                exposure._replace(text=f"{exposure.text}. The files are private again")
-                for exposure in describe_past_exposure(self._data)
-            ]
-        has_secret = any(file.is_secret for file in exposed)
-        access = "read the arbitrator's keys" if has_secret else "change the arbitrator's files"
-        text = f"other users can {access} in {self._data} ({_join(self._list_names(exposed))})"
-        hint = f"{self._closing_hint(exposed[0])}. Then, if {_RENEW_HINT}"
-        return [Exposure("files-open", text, hint)]
+            return describe_past_exposure(self._data, ", and the files are private again")
+        access = _describe_access(any(file.is_secret for file in exposed))
+        hint = (
+            f"this affects {self._data} ({_join(self._list_names(exposed))}); "
+            f"{self._closing_hint(exposed[0])}. Then, if {_RENEW_HINT}"
+        )
+        return [Exposure("files-open", f"other users can {access}", hint)]
 
     def _closing_hint(self, file: _OpenFile) -> str:
         if self._is_shared(file):
@@ -313,17 +312,24 @@ def _read_record(data: Path) -> list[str]:
     return []
 
 
-def describe_past_exposure(data: Path) -> list[Exposure]:
+def describe_past_exposure(data: Path, outcome: str = "") -> list[Exposure]:
     """Return a report if files were open earlier, and the owner has not dealt with that yet."""
     names = _read_record(data)
     if not names:
         return []
-    has_secret = any(own_files.is_secret(Path(name)) for name in names)
-    access = "read the arbitrator's keys" if has_secret else "change the arbitrator's files"
-    text = f"other users could {access} in {data} ({_join(names)})"
+    access = _describe_access(any(own_files.is_secret(Path(name)) for name in names))
     remove = format_host_command(format_command("rm", data / own_files.EXPOSED_FILE))
-    hint = f"if {_RENEW_HINT}. Otherwise, dismiss this warning: {remove}"
-    return [Exposure("files-were-open", text, hint)]
+    hint = (
+        f"this affected {data} ({_join(names)}){outcome}. "
+        f"If {_RENEW_HINT}. Otherwise, dismiss this warning: {remove}"
+    )
+    return [Exposure("files-were-open", f"other users could {access}", hint)]
+
+
+def _describe_access(has_secret: bool) -> str:
+    if has_secret:
+        return "read the arbitrator's keys or passwords"
+    return "change the arbitrator's files"
 
 
 def _join(names: Sequence[str]) -> str:

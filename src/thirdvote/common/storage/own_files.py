@@ -54,5 +54,5 @@ def is_secret(path: PurePath) -> bool:
     if not path.parent.name:
         return path.name == GROUP_KEY_FILE
     if path.parent.name in ("dashboard", ETCD_DIRECTORY):
-        return path.name != "mqtt.id" and path.suffix != ".crt"
+        return path.name not in ("mqtt.id", "had-password") and path.suffix != ".crt"
     return _KEY_RE.fullmatch(path.name) is not None

@@ -57,11 +57,22 @@ def test_open_file_is_closed_and_reported_until_dismissed(data, name, mode):
     (report,) = check(data)
 
     assert get_mode(data / name) == mode & 0o700
-    assert f"({name or data})" in report.text
+    assert f"({name or data})" in report.hint
+    assert len(report.text) < 60
     assert "ca renew --all" in report.hint
     assert check(data) == [report]
     (data / "exposed").unlink()
     assert check(data) == []
+
+
+def test_password_marker_is_no_secret(data):
+    marker = data / "dashboard/had-password"
+    marker.touch()
+    marker.chmod(0o644)
+    assert check(data) == []
+    marker.chmod(0o666)
+    (report,) = check(data)
+    assert report.text == "other users could change the arbitrator's files"
 
 
 def test_unused_directory_is_closed_silently(tmp_path):
@@ -78,7 +89,7 @@ def test_control_socket_is_closed(data, name, monkeypatch):
         listener.bind(name)
     path.chmod(0o666)
     (report,) = check(data, control=str(path))
-    assert path.name in report.text
+    assert path.name in report.hint
     assert get_mode(path) == 0o600
 
 
