@@ -303,7 +303,7 @@ def test_undone_removal_restores_the_previous_file(cluster):
     host = cluster.hosts[0]
     host.path(BOOT_GUARD.path).write_text("old")
     before = read_installed(host)
-    steps = [change.step for change in node_files.plan_removal([host])]
+    steps = node_files.build_steps(node_files.plan_removal([host]))
     for step in steps:
         step.do()
     for step in reversed(steps):
@@ -333,6 +333,6 @@ def test_debian_nodes_get_only_the_upgrade_hook(tmp_path, reports):
 def test_other_clusters_get_no_files(tmp_path, reports):
     cluster = create_fake_cluster(tmp_path, PROXMOX)
     plan, _ = run_join(cluster)
-    assert plan.file_listing == []
+    assert plan.file_changes == []
     assert [read_installed(host) for host in cluster.hosts] == [{}, {}]
     assert "boot_guard" not in reports[-1]
