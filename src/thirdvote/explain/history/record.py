@@ -247,7 +247,7 @@ def _find_dropped_nodes(pause: LogEvent, later: Iterable[LogEvent]) -> set[int]:
             first_events.setdefault(event.node, event)
 
     def is_drop(event: LogEvent) -> bool:
-        kind = event.details.disconnect_kind
+        kind = event.details.likely_ending
         # After a long suspend, a daemon that has given up looks as if it was stopped.
         is_stop = kind is DisconnectKind.STOPPED and pause.details.silent_s < LATE_CLOSE_S
         is_close = kind in _CLOSES
