@@ -70,8 +70,14 @@ MAX_HANDSHAKE_BYTES = 65_536
 # local proxy.
 MAX_ETHERNET_BYTES = 9_216
 
-# The position of the path MTU in `struct tcp_info`.
+# The positions in `struct tcp_info` of the number of times that the oldest unacknowledged data has
+# timed out, the retransmission timeout in microseconds, and the path MTU.
+TCP_INFO_RETRANSMITS_INDEX = 2
+TCP_INFO_RTO_SLICE = slice(8, 12)
 TCP_INFO_PMTU_SLICE = slice(60, 64)
+
+# With a longer retransmission timeout, data can be too late for a daemon without having timed out.
+MAX_IN_TRANSIT_US = 1_000_000
 
 # These detect a vanished host within two minutes, even if the state machine's own check is off.
 _KEEPALIVE_OPTIONS = (
@@ -157,6 +163,7 @@ class Connection(asyncio.BufferedProtocol):
         self._was_rejected = False
         # Whether the peer's kernel had acknowledged all our data when the peer closed its end.
         self._all_data_delivered = True
+        self._is_data_in_transit = False
         # The input for the state machine, between `connection_lost` and the connection's next turn.
         self._unreported_disconnect: Disconnected | None = None
 
@@ -240,7 +247,7 @@ class Connection(asyncio.BufferedProtocol):
         self._tls = None
 
         self._unreported_disconnect = Disconnected(
-            self.id, ending, reason, self._all_data_delivered
+            self.id, ending, reason, self._all_data_delivered, self._is_data_in_transit
         )
         # A disconnect makes the state machine re-evaluate the cluster, so it is throttled like a
         # message. `Closing` keeps the node from timing out in the meantime.
@@ -383,6 +390,7 @@ class Connection(asyncio.BufferedProtocol):
     def _on_close_notify(self, tls: TlsStream) -> None:
         # Check this before our own close_notify adds unacknowledged data.
         self._all_data_delivered = self.is_all_data_acked()
+        self._is_data_in_transit = not self._all_data_delivered and self._is_link_working()
         tls.close()
         self._flush_tls(tls)
         self.abort(Reason(ReasonCode.CLOSED_BY_NODE), ConnectionEnd.GOODBYE)
@@ -500,6 +508,17 @@ class Connection(asyncio.BufferedProtocol):
         # TIOCOUTQ returns the number of unacknowledged bytes as a C int.
         zero = bytes(4)
         return fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, zero) == zero
+
+    def _is_link_working(self) -> bool:
+        """Return whether all unacknowledged data was sent too recently to be overdue."""
+        if self._transport is None or self._write_blocked:
+            return False
+        sock = self._transport.get_extra_info("socket")
+        if sock is None:
+            return False
+        tcp_info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, TCP_INFO_RTO_SLICE.stop)
+        timeout_us = int.from_bytes(tcp_info[TCP_INFO_RTO_SLICE], sys.byteorder)
+        return not tcp_info[TCP_INFO_RETRANSMITS_INDEX] and timeout_us <= MAX_IN_TRANSIT_US
 
     def _enable_quickack(self) -> None:
         """Acknowledge received data immediately, instead of after the default 40 ms.

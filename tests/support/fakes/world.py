@@ -233,11 +233,10 @@ class FakeClient:
         body = encode(VoteInfoReply(self.next_number()))[6:]
         return self.send(EchoRequest(body))
 
-    def leave(self, ending=ConnectionEnd.GOODBYE, *, delivered=True):
+    def leave(self, ending=ConnectionEnd.GOODBYE, *, delivered=True, in_transit=False):
         """Disconnect the client."""
-        self.world.step(
-            Disconnected(self.connection, ending, Reason(ReasonCode.END_OF_STREAM), delivered)
-        )
+        reason = Reason(ReasonCode.END_OF_STREAM)
+        self.world.step(Disconnected(self.connection, ending, reason, delivered, in_transit))
 
     def drain_vote_infos(self):
         """Drain the received messages, and return the VOTE_INFOs. Use without `auto_reply`."""

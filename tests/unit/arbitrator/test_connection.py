@@ -349,6 +349,23 @@ async def test_tls_uses_bytes_received_with_starttls(authority):
         assert event == Disconnected(1, ConnectionEnd.GOODBYE, Reason(ReasonCode.CLOSED_BY_NODE))
 
 
+@pytest.mark.parametrize("is_link_slow", [False, True])
+async def test_recent_data_is_in_transit_at_a_goodbye(authority, monkeypatch, is_link_slow):
+    # Over loopback, data is acknowledged at once.
+    monkeypatch.setattr(Connection, "is_all_data_acked", lambda _: False)
+    if is_link_slow:
+        # Linux has a retransmission timeout of at least 200 ms.
+        monkeypatch.setattr("thirdvote.arbitrator.connection.MAX_IN_TRANSIT_US", 100_000)
+    server = FakeServer()
+    async with open_connection(server) as (connection, peer):
+        client = await handshake(connection, peer, authority)
+        await server.wait_for_handshake()
+        client.close()
+        await write(peer, client.data_to_send())
+        event = await server.wait_for_disconnect()
+        assert (event.delivered, event.in_transit) == (False, not is_link_slow)
+
+
 async def test_handshake_may_span_many_reads(authority):
     """This happens if the node's certificate has a long chain."""
     server = FakeServer()

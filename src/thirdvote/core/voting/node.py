@@ -26,6 +26,7 @@ from dataclasses import dataclass, replace
 from math import inf
 
 from thirdvote.core.model.reasons import Reason, ReasonCode
+from thirdvote.core.protocol.client_rules import ARBITRATOR_SILENCE_TIMEOUT_S
 from thirdvote.core.protocol.messages import EchoRequest
 from thirdvote.core.protocol.server_session import ServerSession
 from thirdvote.core.voting.view import NodeView, Verdict
@@ -45,6 +46,10 @@ CLOCK_DRIFT_FACTOR = 1.001
 # A busy node stretches its heartbeat by up to 1 %. Without this allowance, the differences would
 # add up and look like a long delay.
 ECHO_DRIFT_FACTOR = 1.01
+
+# An echo reply counts as late after this fraction of the daemon's timeout, less a round trip. The
+# replies that `echo_pacing` delays are sent before then.
+LATE_REPLY_RATIO = 0.95
 
 
 @dataclass(slots=True)
@@ -135,6 +140,8 @@ class Node:
     last_echo_at: float = 0.0
     # When the last echo that we have answered arrived. The daemon's timeout runs from there.
     answered_echo_at: float = 0.0
+    # When we last sent an echo reply so late that the daemon may have given up. For reports.
+    late_reply_at: float = -inf
     # No TCP check has shown yet that the node received our last echo reply.
     echo_reply_unconfirmed: bool = False
     # The earliest time at which the node can have sent its last echo. Echoes may be delayed in
@@ -176,6 +183,19 @@ class Node:
         if lease is not None and self.has_lone_lease:
             return lease.lone_lease
         return lease
+
+    @property
+    def echo_timeout(self) -> float:
+        """The shortest time after which the daemon may give up on an unanswered echo."""
+        lease = self.session.lease
+        if lease is None:
+            return self.session.echo_interval_s
+        return min(lease.idle_timeout_s, ARBITRATOR_SILENCE_TIMEOUT_S)
+
+    def is_echo_reply_late(self, now: float) -> bool:
+        """Return whether an echo is unanswered, and a reply may no longer arrive in time."""
+        allowed_s = LATE_REPLY_RATIO * self.echo_timeout - (self.round_trip or 0.0)
+        return self.pending_echo is not None and now >= self.echo_expected_at + allowed_s
 
     @property
     def message_sent_after(self) -> float:
@@ -305,7 +325,9 @@ class Node:
         """Set when the pending echo is to be answered. None withholds the reply."""
         self.echo_reply_due_at = reply_at
 
-    def on_echo_answered(self) -> None:
+    def on_echo_answered(self, now: float) -> None:
+        if self.is_echo_reply_late(now):
+            self.late_reply_at = now
         self.answered_echo_at = self.last_echo_at
         self.echo_reply_unconfirmed = True
         self.pending_echo = None

@@ -68,7 +68,7 @@ class Outbox:
         """Answer the node's pending echo, if it has one."""
         if node.pending_echo is not None:
             self.send(node.connection, EchoReply(node.pending_echo.body))
-            node.on_echo_answered()
+            node.on_echo_answered(self.now)
 
     def probe(self, node: Node) -> None:
         """Send a VOTE_INFO that leaves the vote unchanged, to test whether the node responds.

@@ -70,6 +70,7 @@ class SimulatedConnection(Connection):
             self._server.feed(HandshakeCompleted(self.id, (CLUSTER,), connection.certificate))
         elif kind is Payload.GOODBYE:
             self._all_data_delivered = self.is_all_data_acked()
+            self._is_data_in_transit = not connection.down.blocked
             self.abort(Reason(ReasonCode.CLOSED_BY_NODE), ConnectionEnd.GOODBYE)
         else:
             self.eof_received()

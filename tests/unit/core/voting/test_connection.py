@@ -1,10 +1,17 @@
-"""Tests for connection cleanup and for `DeadlineHeap`."""
+"""Tests for connection cleanup, the report of a close, and `DeadlineHeap`."""
 
 import pytest
 
-from tests.support.fakes.world import SAFE_SETTINGS, VotingWorld, ring, with_limits
-from tests.unit.core.voting.nodes import connected
-from thirdvote.core.voting.connection import DeadlineHeap, was_served_in_time
+from tests.support.fakes.world import (
+    SAFE_SETTINGS,
+    VotingWorld,
+    make_connected_pair,
+    ring,
+    with_limits,
+)
+from thirdvote.core.model.event_details import DisconnectKind
+from thirdvote.core.model.events import EventKind
+from thirdvote.core.voting.connection import DeadlineHeap
 from thirdvote.core.voting.interface import ConnectionEnd, HandshakeCompleted, Stopping
 from thirdvote.types import Lease
 
@@ -170,13 +177,75 @@ def test_rescheduling_does_not_grow_heap():
     assert deadlines.earliest() == 1e9 - 9_999
 
 
+def close_across_message(world, client, ending=ConnectionEnd.GOODBYE, *, in_transit=True):
+    """Close before our last message is acknowledged, and return the ending that is reported."""
+    client.leave(ending, delivered=False, in_transit=in_transit)
+    left = [event for event in world.events if event.kind is EventKind.LEFT]
+    return left[-1].fact.likely_ending
+
+
+def pair_after_echo(echo_delay_s=0.0):
+    """Return a world and node 2, whose first echo has just arrived. The heartbeat is 8 s."""
+    world, node1, node2 = make_connected_pair(SAFE_SETTINGS)
+    world.pass_time(8.0)
+    world.pass_time(echo_delay_s, node1)
+    node2.echo()
+    return world, node2
+
+
+@pytest.mark.parametrize("after_echo_s", [0.0, 0.03, 1.21, 4.0, 7.5, 7.99, 8.02])
+def test_stop_that_crosses_a_message_is_a_stop(after_echo_s):
+    world, node2 = pair_after_echo()
+    world.pass_time(after_echo_s)
+    assert close_across_message(world, node2) is DisconnectKind.STOPPED
+
+
 @pytest.mark.parametrize(
-    ("closed_at", "delivered", "expected"),
-    [(107.99, True, True), (107.99, False, False), (100.01, True, False)],
-    ids=["just before an echo", "reply not delivered", "echo was held up"],
+    ("ending", "in_transit", "expected"),
+    [
+        (ConnectionEnd.GOODBYE, False, DisconnectKind.GAVE_UP),
+        (ConnectionEnd.CLOSED, True, DisconnectKind.KILLED),
+        (ConnectionEnd.LOST, True, DisconnectKind.SILENT),
+    ],
 )
-def test_close_is_a_probable_stop_only_if_echoes_worked(closed_at, delivered, expected):
-    node = connected(1, members=(1, 2), heartbeat_ms=8_000)
-    node.membership_list = ()
-    node.last_echo_at = 100.0
-    assert was_served_in_time(node, closed_at, delivered=delivered) is expected
+def test_failure_that_crosses_a_message_is_a_failure(ending, in_transit, expected):
+    world, node2 = pair_after_echo()
+    assert close_across_message(world, node2, ending, in_transit=in_transit) is expected
+
+
+def test_close_after_a_held_up_echo_is_no_stop():
+    world, node2 = pair_after_echo(echo_delay_s=7.9)
+    assert close_across_message(world, node2) is DisconnectKind.GAVE_UP
+
+
+@pytest.mark.parametrize("is_sent_at_last", [False, True])
+def test_close_after_a_withheld_reply_is_no_stop(is_sent_at_last):
+    world, node2 = pair_after_echo()
+    node2.drain()
+    node2.auto_reply = False
+    world.pass_time(8.0)
+    if is_sent_at_last:
+        node2.reply_to(*node2.drain_vote_infos())
+    assert close_across_message(world, node2) is DisconnectKind.GAVE_UP
+
+
+@pytest.mark.parametrize(
+    ("pause_s", "later_echoes", "expected"),
+    [
+        (0.0, 0, DisconnectKind.STOPPED),
+        (3.0, 0, DisconnectKind.GAVE_UP),
+        (3.0, 12, DisconnectKind.STOPPED),
+    ],
+    ids=["on time", "echoes were held up", "the daemon has recovered"],
+)
+def test_close_of_a_daemon_with_a_lease(pause_s, later_echoes, expected):
+    world = VotingWorld(SAFE_SETTINGS)
+    client = join(world, 1)
+    # The arbitrator runs no timers during a pause, and then reads all echoes at once.
+    world.now += 1 / 3 + pause_s
+    for _ in range(1 + int(3 * pause_s)):
+        client.echo()
+    for _ in range(later_echoes):
+        world.pass_time(1 / 3)
+        client.echo()
+    assert close_across_message(world, client) is expected
