@@ -29,7 +29,7 @@ from tests.sim.reports.periods import (
 from tests.sim.reports.player import FINAL_RESTART_S
 from tests.sim.reports.stories import NODES
 from thirdvote.api.shapes import Health
-from thirdvote.dashboard.web.pages.banner import State
+from thirdvote.explain.banner import State
 
 # Events that are no incident if they do not overlap.
 ROUTINE_EVENTS = {

@@ -13,10 +13,10 @@ from tests.sim.reports.processes import CLUSTER_NAME
 from tests.support.message_form import render_text
 from thirdvote.cli import history as history_command
 from thirdvote.cli.status import find_unhealthy_clusters
-from thirdvote.dashboard.web.pages import banner
 from thirdvote.dashboard.web.pages.history_view import IncidentRow
 from thirdvote.dashboard.web.pages.node_rows import build_node_rows
 from thirdvote.dashboard.web.pages.timeline import Span
+from thirdvote.explain import banner
 from thirdvote.explain.readiness import assess_readiness
 from thirdvote.extras.mqtt.messages import build_cluster_state
 from thirdvote.extras.mqtt.publisher import IncidentCache

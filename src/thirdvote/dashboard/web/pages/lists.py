@@ -17,12 +17,12 @@ from markupsafe import Markup
 from thirdvote.api.shapes import ClusterView, Health, ProblemKind, Refused, Status
 from thirdvote.core.model.node_names import format_count, names_by_id
 from thirdvote.dashboard.names import cluster_key, truncate
-from thirdvote.dashboard.web.pages import banner
-from thirdvote.dashboard.web.pages.banner import State, rate_cluster
 from thirdvote.dashboard.web.pages.cluster import build_diagram
 from thirdvote.dashboard.web.pages.history_view import ClusterHistory
 from thirdvote.dashboard.web.pages.svg import draw_small
 from thirdvote.dashboard.web.pages.text import MAX_HEADLINE_NAME_LENGTH
+from thirdvote.explain import banner
+from thirdvote.explain.banner import State, rate_cluster
 from thirdvote.explain.readiness import Check, Verdict, rate_readiness
 from thirdvote.explain.situation import describe_situation
 from thirdvote.explain.steps import capitalize

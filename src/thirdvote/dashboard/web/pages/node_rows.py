@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from thirdvote.api.shapes import ClusterView, Node
 from thirdvote.core.model.node_names import format_node, names_by_id
-from thirdvote.dashboard.web.pages.banner import State, rate_cluster
+from thirdvote.explain.banner import State, rate_cluster
 from thirdvote.explain.causes import CAUSE_SUMMARIES
 from thirdvote.explain.cluster_health import is_off_as_planned, list_nodes_by_id
 from thirdvote.explain.cluster_state import find_cause_in_cluster, find_confirmed_shutdowns

@@ -33,8 +33,8 @@ from thirdvote.dashboard.names import (
     truncate,
 )
 from thirdvote.dashboard.state.live_state import LiveState
-from thirdvote.dashboard.web.pages import banner, charts, cluster, svg, text
-from thirdvote.explain import node_commands, readiness, split_trailing_command
+from thirdvote.dashboard.web.pages import charts, cluster, svg, text
+from thirdvote.explain import banner, node_commands, readiness, split_trailing_command
 from thirdvote.explain.pmxcfs_divergence import (
     is_proxmox,
 )

@@ -19,7 +19,7 @@ from thirdvote.dashboard.context import DashboardContext, await_or_default
 from thirdvote.dashboard.names import (
     resolve_cluster_key,
 )
-from thirdvote.dashboard.web.pages import banner, cluster, lists, readiness, rendering
+from thirdvote.dashboard.web.pages import cluster, lists, readiness, rendering
 from thirdvote.dashboard.web.pages.advice import build_takeover_reminder, load_advice
 from thirdvote.dashboard.web.pages.enrolment_pages import EnrolmentPages
 from thirdvote.dashboard.web.pages.history import HistoryLoader
@@ -28,6 +28,7 @@ from thirdvote.dashboard.web.pages.node_rows import build_node_rows
 from thirdvote.dashboard.web.pages.targets import load_notification_targets
 from thirdvote.dashboard.web.pages.window import TimeWindow
 from thirdvote.errors import UserError
+from thirdvote.explain import banner
 from thirdvote.explain.readiness import Check, assess_readiness, check_group, is_safe_to_disturb
 
 # About one point for every two pixels of a latency plot.

@@ -21,10 +21,10 @@ from thirdvote.api.shapes import (
     ClusterView,
     Partition,
 )
-from thirdvote.dashboard.web.pages.banner import headline
 from thirdvote.dashboard.web.pages.cluster import ClusterDiagram, build_diagram, forecast_failures
 from thirdvote.dashboard.web.pages.node_rows import build_node_rows
 from thirdvote.dashboard.web.pages.svg import draw
+from thirdvote.explain.banner import headline
 from thirdvote.explain.cluster_health import assess_offline_cluster
 from thirdvote.explain.failover_estimates import describe_next_failure
 
