@@ -22,7 +22,7 @@ from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Cluster
 from thirdvote.core.settings import RECONNECT_GRACE_S
 from thirdvote.explain import cluster_state
-from thirdvote.explain.cluster_health import assess_cluster, needs_attention
+from thirdvote.explain.problems import build_view, needs_attention
 
 pytestmark = pytest.mark.slow
 
@@ -203,7 +203,7 @@ def test_stopped_daemon_alerts(site, monkeypatch):
     site.cluster.node(2).stop_qdevice()
     site.wait_for_sensors(problem="OFF", connected=1)
     monkeypatch.setattr(cluster_state, "MAX_SHUTDOWN_S", 2.0)
-    poll_until(lambda: needs_attention(assess_cluster(site.snapshot())), "node 2 is overdue")
+    poll_until(lambda: needs_attention(build_view(site.snapshot())), "node 2 is overdue")
 
 
 def test_power_cut_of_the_remaining_node_alerts(site):

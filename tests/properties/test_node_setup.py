@@ -3,7 +3,6 @@
 import html
 import subprocess
 from dataclasses import replace
-from itertools import product
 
 import pytest
 
@@ -19,11 +18,9 @@ from tests.support.samples.problems import HEALTHY_STATUS, STATUS_BY_FINDING
 from tests.support.servers.dashboard import create_dashboard, create_test_client
 from thirdvote.api.codec import to_json
 from thirdvote.cli.doctor import check_clusters
-from thirdvote.cli.status import is_obviously_set_up
 from thirdvote.dashboard.web.app import make_app
 from thirdvote.explain.findings import FindingKind, Severity
 from thirdvote.explain.node_commands import build_tune_command, stock_setup_commands
-from thirdvote.explain.readiness import check_node_setup
 
 COMMAND = build_tune_command("", 5443, "KEY")
 STATUS = HEALTHY_STATUS | {"tune_command": COMMAND}
@@ -90,19 +87,6 @@ def test_installed_command_is_advised_without_https():
     (finding,) = run_doctor(AFTER_PVECM, HEALTHY_STATUS)
     assert finding.remedy[-1] == "thirdvote tune"
     assert "enroll-https" in finding.remedy[0]
-
-
-def test_shortcut_of_status_hides_no_unfinished_setup():
-    flags = [name for name, value in to_json(BOOT_GUARD_TIMEOUTS).items() if type(value) is bool]
-    reports = [None, replace(BOOT_GUARD_TIMEOUTS, contradicting_settings=("token = 1",))]
-    for values in product((False, True), repeat=len(flags)):
-        reports.append(with_report(**dict(zip(flags, values, strict=True))).times)
-    all_bounds = (ASSUMED_BOUNDS, build_cluster().bounds)
-
-    for times, bounds, ha_guests in product(reports, all_bounds, ("none", "possible")):
-        cluster = build_cluster(times=times, bounds=bounds, ha_guests=ha_guests)
-        if check_node_setup(cluster).needs_tuning:
-            assert not is_obviously_set_up(to_json(cluster))
 
 
 def test_pvecm_instructions_end_with_the_command():

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from thirdvote.explain import ProblemText
     from thirdvote.explain.status_response import StatusResponse
 
-# Prints the status of a voting arbitrator, given additional advice and (label, text) rows.
+# Prints the status of an arbitrator, given additional advice and (label, text) rows.
 StatusPrinter = Callable[[Sequence["ProblemText"], Sequence[tuple[str, str]]], None]
 
 
@@ -75,7 +75,7 @@ class GroupBackend(Protocol):
         problems: Sequence[ProblemText],
         print_status: StatusPrinter,
     ) -> None:
-        """Print the arbitrator's part of `thirdvote status`, with `print_status` if it votes."""
+        """Print the arbitrator's part of `thirdvote status`, with the help of `print_status`."""
 
     def get_members(self, data: Path, control: Path) -> Group | None:
         """Return the group as the running arbitrator sees it, or None if it is not a member."""

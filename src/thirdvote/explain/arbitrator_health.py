@@ -36,6 +36,10 @@ MEMBER_HINT = (
     "If this member keeps failing, or its host is lost, replace the "
     "member as described on the manual's Redundant arbitrators page"
 )
+OPEN_FILES_HINT = (
+    "raise the arbitrator's limit on open files to 65536: `LimitNOFILE` in a systemd unit, "
+    "or the ulimit `nofile` of a container"
+)
 AUTO_RESTART_HINT = (
     "nothing. The arbitrator restarts this process automatically, and the arbitrator's log says "
     "why the process stopped"
@@ -126,22 +130,18 @@ def _check_active_arbitrator(status: StatusResponse) -> Iterator[ArbitratorProbl
             f"{used} of {limit} possible connections to the arbitrator are in use. When all "
             "connections are in use, the arbitrator refuses further nodes"
         )
-        hint = _advise_on_connection_limit(status)
+        setting = find_limiting_setting(status)
+        hint = f"raise `{setting}` in the settings" if setting else OPEN_FILES_HINT
         yield ArbitratorProblem(FindingKind.CONNECTIONS_NEARLY_USED, text, hint)
     yield from parse_certificate_warnings(certificates.get("warnings", ()))
 
 
-def _advise_on_connection_limit(status: StatusResponse) -> str:
-    """Return how to raise the lowest of the three limits on connections."""
+def find_limiting_setting(status: StatusResponse) -> str | None:
+    """Return the setting that limits the connections, or None if the limit of open files does."""
     limit = status["connections_max"]
     if status.get("settings", {}).get("max-clients") == str(limit):
-        return "raise `max-clients` in the settings"
-    if status.get("limits", {}).get("connections") == limit:
-        return "raise `limits.connections` in the settings"
-    return (
-        "raise the arbitrator's limit on open files to 65536: `LimitNOFILE` in a systemd unit, "
-        "or the ulimit `nofile` of a container"
-    )
+        return "max-clients"
+    return "limits.connections" if status.get("limits", {}).get("connections") == limit else None
 
 
 def _check_child_processes(status: StatusResponse) -> Iterator[ArbitratorProblem]:

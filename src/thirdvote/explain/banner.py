@@ -1,7 +1,4 @@
-"""Summarize a cluster's condition in a state, a short headline and a second line.
-
-This module does no I/O.
-"""
+"""Summarize a cluster's condition in a state, a short headline and a second line."""
 
 from __future__ import annotations
 
@@ -39,8 +36,6 @@ def rate_cluster(view: ClusterView) -> State:
     condition = view.condition
     if condition.health is not Health.GOOD:
         return State(condition.health)
-    if condition.warning:
-        return State.ODD
     return State.OFF if condition.problems else State.GOOD
 
 

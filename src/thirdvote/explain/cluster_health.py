@@ -26,11 +26,10 @@ critical, `to_do` is the advice, and `Absent` is an *offline* cluster, which has
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import (
     Absent,
     Cluster,
@@ -113,9 +112,10 @@ def _complete(base: Condition, cluster: Cluster | Absent) -> Condition:
     """Lead with the danger to the cluster's guests, if there is one, and derive `to_do`."""
     hazard = pmxcfs_divergence.find_hazard(cluster)
     warning = pmxcfs_divergence.describe_warnings(cluster)
+    health = Health.ODD if warning and base.health is Health.GOOD else base.health
     return replace(
         base,
-        health=Health.BAD if hazard is Hazard.GUEST_RUNS_TWICE else base.health,
+        health=Health.BAD if hazard is Hazard.GUEST_RUNS_TWICE else health,
         sentence=f"{warning}: {base.sentence}" if warning else base.sentence,
         to_do=format_paragraph(base.steps),
         hazard=hazard,
@@ -494,7 +494,7 @@ def assess_offline_cluster(cluster: Absent) -> Condition:
 def _rate_offline_cluster(cluster: Absent, state: OfflineState) -> Health:
     match state:
         case OfflineState.OFF if _is_planned_stop(cluster):
-            return Health.ODD if pmxcfs_divergence.describe_warnings(cluster) else Health.GOOD
+            return Health.GOOD
         case OfflineState.AWAITED | OfflineState.OFF:
             return Health.ODD
         case OfflineState.REFUSED:
@@ -523,20 +523,6 @@ def _is_planned_stop(cluster: Absent) -> bool:
     all_may_be_off = bool(cluster.nodes) and set(cluster.may_be_off).issuperset(cluster.nodes)
     # The shutdown of the last node must not hide that another one has failed.
     return all_may_be_off and all(node.stopped_cleanly for node in cluster.unconnected)
-
-
-def assess_offline_clusters(snapshot: Mapping[str, Any]) -> list[tuple[str, Condition]]:
-    """Return the name and condition of each offline cluster in a control socket snapshot."""
-    # Earlier versions of the arbitrator report only the names.
-    names_only = [{"name": name} for name in snapshot.get("away", ())]
-    clusters = (from_json(Absent, entry) for entry in snapshot.get("absent", names_only))
-    return [(cluster.name, assess_offline_cluster(cluster)) for cluster in clusters]
-
-
-def needs_attention(assessment: Condition) -> bool:
-    """Return whether a cluster has a warning about guests or an unplanned problem."""
-    has_unplanned_problem = any(not problem.planned for problem in assessment.problems)
-    return bool(assessment.warning) or has_unplanned_problem
 
 
 def is_off_as_planned(view: ClusterView, node_id: int) -> bool:

@@ -192,6 +192,9 @@ class FindingKind(Enum):
     """No node is connected. The addresses at which nodes can reach this host are shown."""
     CLUSTER_AWAITED = ("cluster-awaited", _NOTE)
     """The arbitrator has just started, and no node of the cluster has connected again yet."""
+    CLUSTER_AT_RISK = ("cluster-at-risk", _WARNING)
+    """No node has failed, but the cluster has a warning. For example, it loses quorum if the
+    arbitrator fails."""
     SETTINGS_OF_UNKNOWN_CLUSTER = ("settings-of-unknown-cluster", _NOTE)
     """The settings have a section for a cluster that has never connected. Its name may be
     misspelt."""
@@ -429,17 +432,24 @@ class Finding:
     remedy: tuple[str, ...] = ()
     # The command that `--fix` runs on `where`. Empty if the repair needs human judgement.
     fix: tuple[str, ...] = ()
+    # The severity of the cluster's problem that this finding reports. It can raise `level`.
+    cluster_level: Severity = Severity.OK
+
+    @property
+    def level(self) -> Severity:
+        return max(self.kind.level, self.cluster_level)
 
     def as_json(self) -> dict[str, Any]:
-        fields = {name: value for name, value in asdict(self).items() if name != "kind"}
-        return {"id": self.kind.id, "level": self.kind.level.word} | fields
+        fields = asdict(self)
+        del fields["kind"], fields["cluster_level"]
+        return {"id": self.kind.id, "level": self.level.word} | fields
 
 
 def worst_severity(findings: Iterable[Finding]) -> Severity:
     """Return the highest severity among the findings, or OK if there are none."""
-    return max((finding.kind.level for finding in findings), default=Severity.OK)
+    return max((finding.level for finding in findings), default=Severity.OK)
 
 
 def sort_findings(findings: Iterable[Finding]) -> list[Finding]:
     """Remove duplicates, and put the worst findings first. Ties keep their order."""
-    return sorted(dict.fromkeys(findings), key=lambda finding: -finding.kind.level)
+    return sorted(dict.fromkeys(findings), key=lambda finding: -finding.level)

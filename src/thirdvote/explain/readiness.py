@@ -122,8 +122,7 @@ def is_safe_to_disturb(condition: Condition, status: Status | None) -> bool:
 
 
 def _is_settled(condition: Condition) -> bool:
-    has_trouble = condition.warning or condition.problems or condition.steps
-    return condition.health is Health.GOOD and not has_trouble
+    return condition.health is Health.GOOD and not (condition.problems or condition.steps)
 
 
 def has_quorum(view: ClusterView) -> bool:

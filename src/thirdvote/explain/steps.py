@@ -51,7 +51,7 @@ def format_short_paragraph(steps: Steps, max_length: int) -> str:
     return next((text for text in texts if len(text) <= max_length), TOO_LONG_TEXT)
 
 
-def format_instructions(steps: Steps) -> list[str]:
+def _format_instructions(steps: Steps) -> list[str]:
     """Return one line for each step, without its command. Several steps are numbered."""
     lines = []
     for number, step in enumerate(steps, start=1):
@@ -66,15 +66,15 @@ def format_blocks(steps: Steps, label: str) -> list[str]:
     """Return a block of lines for each step, and the footer. The first starts with `label`."""
     blocks = [
         f"{instruction}\n   {step.command}" if step.command else instruction
-        for step, instruction in zip(steps, format_instructions(steps), strict=True)
+        for step, instruction in zip(steps, _format_instructions(steps), strict=True)
     ]
     if blocks:
         separator = "\n" if len(blocks) > 1 else " "
         blocks[0] = f"{label}{separator}{blocks[0]}"
-    return blocks + format_footer(steps)
+    return blocks + _format_footer(steps)
 
 
-def format_footer(steps: Steps) -> list[str]:
+def _format_footer(steps: Steps) -> list[str]:
     """Return the line that refers to the manual, if any. It is last, so it is dropped first."""
     reference = _format_reference(steps)
     return [f"{capitalize(reference)}."] if reference else []

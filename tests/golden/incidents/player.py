@@ -718,12 +718,24 @@ class IncidentPlayer:
         for site in self._sites:
             site.world.disk.fails = False
 
+    @property
+    def now(self) -> datetime:
+        return datetime.fromtimestamp(self.wall_time_s(), UTC)
+
+    def open_dashboard(self):
+        """Return an HTTP client for the dashboard."""
+        return create_test_client(make_app(self._context))
+
+    def run_command(self, arguments: str) -> list[str]:
+        """Run `thirdvote`, and return its output as a transcript has it."""
+        return self._session.play(Block(f"$ thirdvote {arguments}"))
+
     def render_views(self) -> Iterator[str]:
         """Yield the text of the dashboard, `thirdvote status` and `thirdvote history`."""
-        page = create_test_client(make_app(self._context)).get("/").text
+        page = self.open_dashboard().get("/").text
         yield from format_output("page", extract_text_lines(UNREAD_MARKUP_RE.sub("", page)))
         for command in ("status", "history"):
-            lines = self._session.play(Block(f"$ thirdvote {command}"))
+            lines = self.run_command(command)
             first_paragraph = lines[: lines.index("")] if "" in lines else lines
             yield from format_output(command, first_paragraph)
 
@@ -780,7 +792,7 @@ ACTIONS: tuple[tuple[str, Callable[..., Any]], ...] = (
     (r"the arbitrator's disk has room again", lambda player: player.repair_disk()),
     (r"the certificate of (\S+) has (\d+) days left", IncidentPlayer.add_expiring_certificate),
     (r"a stranger tries to connect", IncidentPlayer.connect_unauthenticated),
-    (r"somebody looks", IncidentPlayer.render_views),
+    (r"somebody looks", lambda player: player.render_views()),
 )
 
 

@@ -12,11 +12,11 @@ from datetime import datetime
 from tests.sim.reports.processes import CLUSTER_NAME
 from tests.support.message_form import render_text
 from thirdvote.cli import history as history_command
-from thirdvote.cli.status import find_unhealthy_clusters
 from thirdvote.dashboard.web.pages.history_view import IncidentRow
 from thirdvote.dashboard.web.pages.node_rows import build_node_rows
 from thirdvote.dashboard.web.pages.timeline import Span
 from thirdvote.explain import banner
+from thirdvote.explain.problems import assess_snapshot, is_awaited, needs_attention
 from thirdvote.explain.readiness import assess_readiness
 from thirdvote.extras.mqtt.messages import build_cluster_state
 from thirdvote.extras.mqtt.publisher import IncidentCache
@@ -169,7 +169,11 @@ async def take_look(arbitrator, dashboard):
         node_states=[row.state for row in node_rows],
         readiness=[f"{check.label}: {check.value}" for check in checks],
         steps=[step.title for step in view.condition.steps],
-        status_command="".join(state.sentence for _, state in find_unhealthy_clusters(snapshot)),
+        status_command="".join(
+            other.condition.sentence
+            for other in assess_snapshot(snapshot)
+            if needs_attention(other) or is_awaited(other)
+        ),
         mqtt=mqtt,
         mqtt_incident=_to_story_time(_date_clauses(mqtt["incident"], incident)),
         rows=[

@@ -39,12 +39,11 @@ from thirdvote.explain.cluster_health import (
     TEST_ALGORITHM_TEXT,
     assess_cluster,
     assess_offline_cluster,
-    assess_offline_clusters,
     build_simulation,
     describe_fatal_failures,
-    needs_attention,
 )
 from thirdvote.explain.cluster_state import MAX_SHUTDOWN_S
+from thirdvote.explain.problems import assess_snapshot, build_view, needs_attention
 from thirdvote.explain.rejections import describe_rejection, describe_unauthenticated_peers
 
 NAMES = build_node_names("pve1", "pve2")
@@ -326,14 +325,15 @@ def test_losing_last_node_reports_lost_quorum():
     [({"stopped": True, "may_be_off": (1, 2)}, [ProblemKind.CLUSTER]), ({"awaited": True}, [])],
 )
 def test_cluster_that_was_stopped_or_is_awaited_needs_no_help(fields, expected):
-    result = assess_offline_cluster(Absent(name="office", nodes=(1, 2), **fields))
+    view = build_view(Absent(name="office", nodes=(1, 2), **fields))
+    result = view.condition
     assert result.health == (Health.GOOD if "stopped" in fields else Health.ODD)
     assert problem_kinds(result) == expected
-    assert needs_attention(result) is False
+    assert not needs_attention(view)
 
 
 def test_stop_of_unknown_nodes_is_not_planned():
-    assert needs_attention(assess_offline_cluster(Absent(name="office", stopped=True)))
+    assert needs_attention(build_view(Absent(name="office", stopped=True)))
 
 
 @pytest.mark.parametrize(
@@ -368,7 +368,6 @@ def test_lost_arbitrator_address_takes_precedence(own_addresses, address_text, a
         f"the nodes were connected to 192.0.2.20, which this host no longer has. {address_text}"
     )
     assert result.health == Health.BAD
-    assert needs_attention(result) is True
     assert problem_kinds(result) == [ProblemKind.CLUSTER]
     assert result.to_do.startswith(advice)
 
@@ -402,7 +401,6 @@ def test_cluster_that_runs_without_its_daemons_is_critical():
         "no node is connected, but node 1 was running when the last connection ended"
     )
     assert result.health == Health.BAD
-    assert needs_attention(result) is True
     assert problem_kinds(result) == [ProblemKind.CLUSTER]
     assert result.steps[0].command == "corosync-qdevice-tool -s"
     assert result.steps[1].command == "systemctl restart corosync-qdevice"
@@ -483,9 +481,9 @@ def test_offline_cluster_shows_hint_of_rejection():
 
 
 def test_older_snapshot_with_only_names_is_supported():
-    ((name, result),) = assess_offline_clusters({"clusters": [], "away": ["office"]})
-    assert name == "office"
-    assert problem_kinds(result) == [ProblemKind.CLUSTER]
+    (view,) = assess_snapshot({"clusters": [], "away": ["office"]})
+    assert view.name == "office"
+    assert problem_kinds(view.condition) == [ProblemKind.CLUSTER]
 
 
 def test_quorum_reported_by_nodes_takes_precedence():

@@ -14,7 +14,6 @@ from thirdvote.dashboard.notify.alerts import find_alert_periods
 from thirdvote.explain.cluster_health import (
     assess_cluster,
     assess_offline_cluster,
-    needs_attention,
 )
 from thirdvote.types import LogLevel, NodeId
 
@@ -92,7 +91,6 @@ UNPLANNED = {
 def test_planned_absence_is_healthy(name):
     condition = assess(*PLANNED[name])
     assert condition.health is Health.GOOD
-    assert not needs_attention(condition)
     assert not condition.to_do
 
 
@@ -100,7 +98,6 @@ def test_planned_absence_is_healthy(name):
 def test_other_absence_is_a_problem(name):
     condition = assess(*UNPLANNED[name])
     assert condition.health is Health.ODD
-    assert needs_attention(condition)
     assert "when you need it" not in condition.to_do
 
 
@@ -138,12 +135,12 @@ def assess_offline(events, may_be_off):
 @pytest.mark.parametrize("events", [SHUTDOWN, [left(99)]], ids=["in turn", "together"])
 @pytest.mark.parametrize(("may_be_off", "is_problem"), [((), True), ((2,), True), (BOTH, False)])
 def test_all_nodes_are_shut_down(events, may_be_off, is_problem):
-    assert needs_attention(assess_offline(events, may_be_off)) is is_problem
+    assert (assess_offline(events, may_be_off).health is not Health.GOOD) is is_problem
 
 
 def test_last_shutdown_does_not_hide_a_power_cut():
     power_cut = [left(10, DisconnectKind.SILENT), ring(20, ALONE)]
-    assert needs_attention(assess_offline(power_cut, may_be_off=BOTH))
+    assert assess_offline(power_cut, may_be_off=BOTH).health is not Health.GOOD
 
 
 def shut_down(*node_ids):
@@ -153,7 +150,7 @@ def shut_down(*node_ids):
 def test_restart_without_history_is_a_problem():
     node = build_node(1, members=ALONE)
     cluster = build_cluster(node, stopped=(2,), unconnected=(KnownNode(node=2),), may_be_off=(2,))
-    assert needs_attention(assess_cluster(cluster))
+    assert assess_cluster(cluster).health is not Health.GOOD
 
 
 @pytest.mark.parametrize(("connected_for_s", "is_split"), [(9.0, False), (11.0, True)])
@@ -163,7 +160,7 @@ def test_node_that_boots_alone_has_ten_seconds(connected_for_s, is_split):
     )
     cluster = build_cluster(build_node(1, members=ALONE), booting, may_be_off=(2,))
     condition = assess_cluster(cluster)
-    assert needs_attention(condition) is is_split
+    assert (condition.health is not Health.GOOD) is is_split
     assert condition.health is (Health.ODD if is_split else Health.GOOD)
 
 

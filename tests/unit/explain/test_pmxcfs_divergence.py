@@ -21,7 +21,6 @@ from thirdvote.api.shapes import Absent, Hazard, Health
 from thirdvote.explain.cluster_health import (
     assess_cluster,
     assess_offline_cluster,
-    needs_attention,
 )
 from thirdvote.explain.pmxcfs_divergence import (
     LIST_GUESTS_COMMAND,
@@ -89,7 +88,7 @@ def test_unmarked_rejoin_is_critical(cluster):
     rejoined = assess_cluster(cluster)
     assert rejoined.health == Health.BAD
     assert rejoined.hazard == Hazard.GUEST_RUNS_TWICE
-    assert needs_attention(rejoined) is True
+    assert rejoined.health is not Health.GOOD
     assert rejoined.sentence.startswith("a guest may be running on two nodes: ")
 
     assert rejoined.steps[0].command == LIST_GUESTS_COMMAND

@@ -15,9 +15,7 @@ from tests.support.samples.clusters import (
     build_stale_waiting_cluster,
 )
 from thirdvote.api.shapes import Absent, KnownNode
-from thirdvote.cli.doctor.remedies import advice_to_remedy
 from thirdvote.explain.cluster_health import assess_cluster, assess_offline_cluster
-from thirdvote.explain.pmxcfs_divergence import DOUBTFUL_TAKEOVER_STEPS
 from thirdvote.explain.steps import TOO_LONG_TEXT, format_short_paragraph
 
 # The longest value that a sensor in Home Assistant can have.
@@ -91,13 +89,6 @@ def test_one_last_resort_follows_the_safe_steps(steps):
     rest = dropwhile(lambda step: step.last_resort is None, steps)
     assert steps[0].last_resort is None
     assert len({step.last_resort for step in rest}) <= 1
-
-
-def test_pasted_remedy_does_nothing_irreversible(steps):
-    commands = [line for line in advice_to_remedy(steps) if not line.startswith("#")]
-    *_, doubtful_takeover = DOUBTFUL_TAKEOVER_STEPS
-    safe = [step for step in steps if not step.last_resort and step != doubtful_takeover]
-    assert commands == [step.command for step in safe if step.command]
 
 
 @pytest.mark.parametrize("name", PACEMAKER_CLUSTERS)

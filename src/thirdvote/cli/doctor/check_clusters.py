@@ -11,14 +11,14 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 
 from thirdvote.api.codec import from_json
-from thirdvote.api.shapes import Cluster, Condition, Hazard, ProblemKind, Refused
+from thirdvote.api.shapes import Cluster, ClusterView, Health, Refused
 from thirdvote.cli.doctor.observations import (
     ArbitratorFacts,
     ControlSocketState,
     NodeFacts,
     StockCluster,
 )
-from thirdvote.cli.doctor.remedies import advice_to_remedy, hint_to_remedy
+from thirdvote.cli.doctor.remedies import hint_to_remedy
 from thirdvote.core.model.node_names import (
     NodeNames,
     format_node,
@@ -31,9 +31,10 @@ from thirdvote.core.portable.parsing import is_loopback
 from thirdvote.core.portable.quorum_device import ARBITRATOR, Dependency
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings.options import specific_address
-from thirdvote.explain.cluster_health import assess_cluster, needs_attention
+from thirdvote.explain.cluster_health import assess_cluster
 from thirdvote.explain.findings import Finding, FindingKind
 from thirdvote.explain.pmxcfs_divergence import REJOINED_TEXT, remind_of_replication
+from thirdvote.explain.problems import SEVERITIES, build_view, classify_problem, is_awaited
 from thirdvote.explain.proxies import describe_proxy_risk, get_proxy_remedy
 from thirdvote.explain.readiness import advise_on_tuning, check_node_setup
 from thirdvote.types import format_cluster_name, strip_port
@@ -43,20 +44,7 @@ MAX_ROUND_TRIP_S = 0.5
 
 MAX_LISTED_CLUSTERS = 4
 
-FINDINGS_BY_PROBLEM = {
-    ProblemKind.QUORUM: FindingKind.VOTE_WAITS,
-    ProblemKind.SPLIT: FindingKind.NODE_WITHOUT_VOTE,
-    ProblemKind.LOST: FindingKind.NODE_NOT_CONNECTED,
-    ProblemKind.DEVICE: FindingKind.NODE_NOT_CONNECTED,
-    ProblemKind.VOTE: FindingKind.NODE_WITHOUT_VOTE,
-    ProblemKind.CLUSTER: FindingKind.NODE_NOT_CONNECTED,
-}
-
-# A hazard endangers a cluster's guests, and takes precedence over its problems.
-FINDINGS_BY_HAZARD = {
-    Hazard.STALE_NODE: FindingKind.TAKEOVER_UNFINISHED,
-    Hazard.GUEST_RUNS_TWICE: FindingKind.GUEST_MAY_RUN_TWICE,
-}
+STATUS_REMEDY = ("thirdvote status   # shows what to do",)
 
 
 def check(arbitrator: ArbitratorFacts) -> Iterator[Finding]:
@@ -88,16 +76,8 @@ def _check_health(arbitrator: ArbitratorFacts) -> Iterator[Finding]:
     if arbitrator.control_state is ControlSocketState.RESPONDING and not has_clusters:
         yield _no_cluster_finding(arbitrator)
 
-    for name, condition in arbitrator.offline_clusters:
-        yield from _check_condition(name, condition)
-        # Just after the arbitrator's start, a cluster that has yet to reconnect has no problem.
-        if not condition.problems and condition.hazard is None:
-            yield Finding(
-                FindingKind.CLUSTER_AWAITED,
-                _cluster_location(name),
-                condition.sentence,
-                remedy=("# try again in a few seconds",),
-            )
+    for offline in arbitrator.offline_clusters:
+        yield from _check_condition(build_view(offline))
 
     for cluster in arbitrator.clusters:
         yield from _check_connected_cluster(cluster)
@@ -140,31 +120,29 @@ def _no_cluster_finding(arbitrator: ArbitratorFacts) -> Finding:
     )
 
 
-def _check_condition(cluster_name: str, condition: Condition) -> Iterator[Finding]:
-    """Report a cluster's worst problem, as the dashboard and notifications do."""
-    if not needs_attention(condition):
-        return
-    if condition.hazard is not None:
-        kind = FINDINGS_BY_HAZARD[condition.hazard]
-    else:
-        kind = FINDINGS_BY_PROBLEM[condition.problems[0].kind]
-    yield Finding(
-        kind,
-        _cluster_location(cluster_name),
-        condition.sentence,
-        remedy=advice_to_remedy(condition.steps),
-    )
+def _check_condition(view: ClusterView) -> Iterator[Finding]:
+    """Report a cluster's problem, with the severity that the dashboard shows."""
+    where = _cluster_location(view.name)
+    sentence = view.condition.sentence
+    level = SEVERITIES[view.condition.health]
+    kind = classify_problem(view)
+    if kind is None:
+        if is_awaited(view):
+            remedy = ("# try again in a few seconds",)
+            yield Finding(FindingKind.CLUSTER_AWAITED, where, sentence, remedy=remedy)
+    # Each dependency and each refused node has a finding of its own.
+    elif kind not in (FindingKind.ARBITRATOR_ON_ITS_NODE, FindingKind.NODE_REFUSED):
+        yield Finding(kind, where, sentence, remedy=STATUS_REMEDY, cluster_level=level)
 
 
 def _check_connected_cluster(cluster: Cluster) -> Iterator[Finding]:
     where = _cluster_location(cluster.name)
     names = names_by_id(cluster.names)
-    # Refused nodes are reported by `_check_refused_nodes`.
-    yield from _check_condition(cluster.name, assess_cluster(replace(cluster, refused=())))
-    if reminder := remind_of_replication(cluster):
-        kind = FindingKind.REPLICATION_DISABLED
-        yield Finding(kind, where, REJOINED_TEXT, remedy=advice_to_remedy(reminder))
-    yield from check_dependencies(where, cluster.dependencies or (), names)
+    yield from _check_condition(build_view(cluster))
+    if remind_of_replication(cluster):
+        yield Finding(FindingKind.REPLICATION_DISABLED, where, REJOINED_TEXT, remedy=STATUS_REMEDY)
+    for finding in check_dependencies(where, cluster.dependencies or (), names):
+        yield replace(finding, cluster_level=SEVERITIES[Health.ODD])
 
     for node in cluster.nodes:
         if node.round_trip_s is not None and node.round_trip_s > MAX_ROUND_TRIP_S:
@@ -292,7 +270,7 @@ def _check_cluster_settings(arbitrator: ArbitratorFacts) -> Iterator[Finding]:
         return
     known_names = set(arbitrator.enrolled_clusters)
     known_names.update(cluster.name for cluster in arbitrator.clusters)
-    known_names.update(name for name, _ in arbitrator.offline_clusters)
+    known_names.update(cluster.name for cluster in arbitrator.offline_clusters)
     configured_names = map(format_cluster_name, arbitrator.settings.clusters)
     unknown_names = [repr(name) for name in configured_names if name not in known_names]
     if unknown_names:

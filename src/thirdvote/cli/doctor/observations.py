@@ -13,7 +13,7 @@ from enum import Enum, IntEnum, auto
 from typing import TYPE_CHECKING
 
 from thirdvote.api.codec import from_json
-from thirdvote.api.shapes import Cluster, Condition, Group
+from thirdvote.api.shapes import Absent, Cluster, Group
 from thirdvote.core.model.node_names import NodeNames
 from thirdvote.core.settings import Settings
 from thirdvote.explain.status_response import StatusResponse
@@ -275,8 +275,7 @@ class ArbitratorFacts:
     status: StatusResponse = field(default_factory=StatusResponse)
     clusters: tuple[Cluster, ...] = ()
     stock_clusters: tuple[StockCluster, ...] = ()
-    # The name and condition of each known cluster that has no connected node.
-    offline_clusters: tuple[tuple[str, Condition], ...] = ()
+    offline_clusters: tuple[Absent, ...] = ()
 
     # None stands for all addresses.
     listen_host: str | None = None

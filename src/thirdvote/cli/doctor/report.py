@@ -96,7 +96,7 @@ def _recheck(
         problems = {
             (finding.kind, finding.where)
             for finding in findings
-            if finding.kind.level >= Severity.WARNING
+            if finding.level >= Severity.WARNING
         }
         if problems <= unfixable or time.monotonic() >= deadline:
             return findings
@@ -104,7 +104,7 @@ def _recheck(
 
 
 def _print_finding(finding: Finding) -> None:
-    severity = finding.kind.level
+    severity = finding.level
     output.line(
         (f"{severity.word:<8}", STYLES[severity]),
         f"{finding.where}: {finding.what} ",
@@ -124,7 +124,7 @@ def _print_finding(finding: Finding) -> None:
 def _print_summary(findings: list[Finding]) -> None:
     totals = []
     for severity in (Severity.FAILURE, Severity.WARNING, Severity.NOTE):
-        count = sum(finding.kind.level is severity for finding in findings)
+        count = sum(finding.level is severity for finding in findings)
         if count:
             totals.append(format_count(count, severity.word))
     output.line((", ".join(totals) or "all well", STYLES[worst_severity(findings)]))

@@ -14,6 +14,8 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, TypeGuard
 
+from thirdvote.core.portable.quoting import escape_unprintable
+
 # Every command loads this module through the settings, and importing `cluster` would take as long
 # as all the settings code.
 if TYPE_CHECKING:
@@ -196,6 +198,11 @@ def join_words(words: Iterable[str], conjunction: str = "and") -> str:
         return ""
     *leading, last = all_words
     return f"{', '.join(leading)} {conjunction} {last}" if leading else last
+
+
+def format_name(name: str) -> str:
+    """Format a cluster's name on one line, without control characters. An empty name is `""`."""
+    return escape_unprintable(name) or '""'
 
 
 def join_truncated(names: Sequence[str], limit: int) -> str:

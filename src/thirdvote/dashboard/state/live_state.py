@@ -27,10 +27,9 @@ from thirdvote.core.model.reasons import ReasonCode
 from thirdvote.explain import LEDGER_FAILING_TEXT
 from thirdvote.explain.arbitrator_health import ArbitratorProblem, find_problems
 from thirdvote.explain.cluster_health import (
-    assess_cluster,
-    assess_offline_cluster,
     list_nodes_by_id,
 )
+from thirdvote.explain.problems import build_view
 from thirdvote.explain.status_response import StatusResponse
 
 # The status is polled every 5 s, and this allows for one slow response. It cannot be much longer:
@@ -181,7 +180,7 @@ class LiveState:
         if previous.cluster is None:
             self.clusters[name] = replace(previous, names=names)
         else:
-            self.clusters[name] = _build_view(
+            self.clusters[name] = build_view(
                 replace(previous.cluster, names=names), previous.seen_at
             )
         self._publish(Change((name,)))
@@ -195,7 +194,7 @@ class LiveState:
             self.clusters[name] = replace(previous, may_be_off=node_ids)
         else:
             cluster = replace(previous.cluster, may_be_off=node_ids)
-            self.clusters[name] = _build_view(cluster, previous.seen_at)
+            self.clusters[name] = build_view(cluster, previous.seen_at)
         self._publish(Change((name,)))
 
     def publish_event(self, event: Event) -> None:
@@ -209,9 +208,9 @@ class LiveState:
         if cluster is not None:
             if previous is not None and previous.cluster == cluster:
                 return False
-            view = _build_view(cluster, taken_at)
+            view = build_view(cluster, taken_at)
         elif offline is not None:
-            view = _build_offline_view(offline, taken_at if previous is None else previous.seen_at)
+            view = build_view(offline, taken_at if previous is None else previous.seen_at)
             if offline.awaited:
                 self.awaited[name] = view
                 return False
@@ -229,7 +228,7 @@ class LiveState:
                 names=previous.names,
                 may_be_off=previous.may_be_off,
             )
-            view = _build_offline_view(offline, taken_at)
+            view = build_view(offline, taken_at)
         self.clusters[name] = view
         return view != previous
 
@@ -244,27 +243,3 @@ class LiveState:
     def _publish(self, change: Change) -> None:
         for listener in tuple(self._listeners):
             listener(change)
-
-
-def _build_view(cluster: Cluster, seen_at: str) -> ClusterView:
-    return ClusterView(
-        name=cluster.name,
-        condition=assess_cluster(cluster),
-        seen_at=seen_at,
-        cluster=cluster,
-        names=cluster.names,
-        may_be_off=cluster.may_be_off,
-    )
-
-
-def _build_offline_view(offline: Absent, seen_at: str) -> ClusterView:
-    """Build a view. `seen_at` applies if the arbitrator does not know when the last node left."""
-    since = offline.since or seen_at
-    return ClusterView(
-        name=offline.name,
-        condition=assess_offline_cluster(offline),
-        seen_at=since,
-        cluster=None,
-        names=offline.names,
-        may_be_off=offline.may_be_off,
-    )

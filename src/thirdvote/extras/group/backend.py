@@ -71,11 +71,12 @@ class EtcdGroup(GroupBackend):
         from thirdvote.extras.group import for_commands
 
         group = status["group"]
-        if not group["leads"]:
+        if group["leads"]:
+            advice = for_commands.advice_for_group(group) if status["clusters"] else []
+            print_status(advice, for_commands.leader_rows(group))
+        else:
             for_commands.show_standby(status, problems)
-            return
-        advice = for_commands.advice_for_group(group) if status["clusters"] else []
-        print_status(advice, for_commands.leader_rows(group))
+            print_status([], for_commands.standby_rows(status))
         for_commands.show_members(group)
 
     def get_members(self, data: Path, control: Path) -> Group | None:

@@ -101,17 +101,21 @@ class NotLeaderError(UserError):
 
 
 def show_standby(status: StatusResponse, problems: Sequence[ProblemText]) -> None:
-    """Print `thirdvote status` for a standby."""
+    """Print the start of `thirdvote status` for a standby."""
     group_json = status["group"]
     style = output.STYLE_OK if group_json["leader"] else output.STYLE_WARNING
     leader_text = describe_leader(group_json, format_datetime)
     output.line((f"this arbitrator is a standby: {leader_text}", style))
     for problem in problems:
         output.problem(problem)
-    output.line()
+
+
+def standby_rows(status: StatusResponse) -> list[tuple[str, str]]:
+    """Return the (label, text) rows of a standby's status."""
+    group_json = status["group"]
     since = format_datetime(status["started_at"])
     uptime = output.format_duration(status["uptime_s"])
-    rows = [
+    return [
         ("running", f"thirdvote {status['version']} for {uptime}, since {since}"),
         ("process", str(status["pid"])),
         ("data", status["data"]),
@@ -119,8 +123,6 @@ def show_standby(status: StatusResponse, problems: Sequence[ProblemText]) -> Non
         ("etcd", _describe_etcd(group_json)),
         *_outdated_settings_rows(group_json),
     ]
-    output.columns([((name, output.STYLE_BOLD), text) for name, text in rows])
-    show_members(group_json)
 
 
 def leader_rows(group_json: dict[str, Any]) -> list[tuple[str, str]]:

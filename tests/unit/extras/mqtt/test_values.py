@@ -18,7 +18,6 @@ from thirdvote.explain.arbitrator_health import find_problems
 from thirdvote.explain.cluster_health import (
     assess_cluster,
     assess_offline_cluster,
-    needs_attention,
 )
 from thirdvote.explain.steps import format_short_paragraph
 from thirdvote.extras.mqtt.messages import (
@@ -39,7 +38,7 @@ def test_cluster_values_match_its_condition(cluster):
         seen_at=TIMESTAMP,
         cluster=cluster if is_connected else None,
     )
-    has_problem = needs_attention(health)
+    has_problem = bool(health.warning or health.problems)
 
     values = json.loads(build_cluster_state(view))
     assert values["condition"] == truncate_state(health.sentence)

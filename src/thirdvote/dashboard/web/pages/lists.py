@@ -23,6 +23,7 @@ from thirdvote.dashboard.web.pages.svg import draw_small
 from thirdvote.dashboard.web.pages.text import MAX_HEADLINE_NAME_LENGTH
 from thirdvote.explain import banner
 from thirdvote.explain.banner import State, rate_cluster
+from thirdvote.explain.problems import needs_attention
 from thirdvote.explain.readiness import Check, Verdict, rate_readiness
 from thirdvote.explain.situation import describe_situation
 from thirdvote.explain.steps import capitalize
@@ -173,7 +174,7 @@ def _matches_filter(view: ClusterView, cluster_filter: ClusterFilter) -> bool:
 def summarize(views: Collection[ClusterView], refused: Sequence[Refused], awaited: int) -> Summary:
     """Summarize all clusters, including those that a filter hides."""
     total = format_count(len(views) + awaited, "cluster")
-    troubled = [view for view in views if _is_troubled(view)]
+    troubled = [view for view in views if needs_attention(view)]
     headline = clusters_headline(troubled or views, refused, awaited)
     if not troubled:
         return Summary(State.ODD if refused or awaited else State.GOOD, total, headline)
@@ -187,10 +188,6 @@ def summarize(views: Collection[ClusterView], refused: Sequence[Refused], awaite
         detail = f"in {truncate(worst.name, MAX_HEADLINE_NAME_LENGTH)}, {detail}"
     detail = capitalize(detail, names_by_id(worst.names))
     return Summary(state, f"{counts[state]:,} of {total}", headline, worst, detail)
-
-
-def _is_troubled(view: ClusterView) -> bool:
-    return view.condition.health is not Health.GOOD or bool(view.condition.warning)
 
 
 def clusters_headline(

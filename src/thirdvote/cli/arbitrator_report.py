@@ -1,0 +1,349 @@
+"""Print the arbitrator's part of `thirdvote status`. `explain` decides what is a problem.
+
+The output has these parts:
+
+1. The problems with their steps, the most urgent first, and the state of the other clusters. On a
+   terminal, a cluster appears as in the dashboard's banner. Otherwise, this part has the plain
+   form that scripts parse, such as "all well: 1 cluster, 2 nodes, every node is connected".
+2. Remarks that are not problems, such as clusters that were shut down cleanly.
+3. Advice, and a table of details. On a terminal, one line replaces both, except with `--verbose`.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from thirdvote.api.codec import from_json
+from thirdvote.api.shapes import ClusterView, Strangers
+from thirdvote.cli import output
+from thirdvote.cli.clusters import draw_cluster
+from thirdvote.cli.output import format_count, format_duration, format_name
+from thirdvote.common.group_backend import backend_for_status
+from thirdvote.common.system.formatting import format_datetime
+from thirdvote.explain import ProblemText, banner
+from thirdvote.explain.arbitrator_health import is_child_down
+from thirdvote.explain.cluster_health import list_nodes_by_id
+from thirdvote.explain.failover_estimates import describe_next_failure
+from thirdvote.explain.findings import Severity
+from thirdvote.explain.plan.plans import format_nodes_of
+from thirdvote.explain.pmxcfs_divergence import REJOINED_TEXT, remind_of_replication
+from thirdvote.explain.problems import (
+    Problem,
+    assess_snapshot,
+    is_awaited,
+    list_problems,
+    needs_attention,
+    parse_offline_clusters,
+)
+from thirdvote.explain.readiness import advise_on_bounds, advise_on_tuning, check_node_setup
+from thirdvote.explain.rejections import describe_unauthenticated_peers
+from thirdvote.explain.status_response import StatusResponse
+
+# The limit for text output. `--verbose` and `--json` include all problems.
+MAX_LISTED_PROBLEMS = 20
+
+# More names of healthy clusters would not fit on one line.
+MAX_NAMED_CLUSTERS = 4
+
+HANDOVER_TEXTS = {
+    "safe": "safe: the vote moves after the other side has lost quorum",
+    "fast": "fast: the vote moves as soon as the remaining nodes notice a failure",
+    "stock": "stock: the vote moves as it does with corosync-qnetd",
+}
+
+
+class ArbitratorReport:
+    """The state of a running arbitrator and its clusters. A standby has no `snapshot`."""
+
+    def __init__(self, status: StatusResponse, snapshot: dict[str, Any] | None) -> None:
+        self._status = status
+        self._is_standby = snapshot is None
+        self._snapshot = snapshot or {"clusters": []}
+        self._views = assess_snapshot(self._snapshot)
+        self._awaited = [view.name for view in self._views if is_awaited(view)]
+        # The clusters that were shut down cleanly.
+        self._off = self._snapshot.get("off", [])
+        offline = parse_offline_clusters(self._snapshot)
+        self.problems = list_problems(status, self._views, offline, format_datetime)
+
+    def to_json(self) -> dict[str, Any]:
+        document: dict[str, Any] = dict(self._status)
+        if not self._is_standby:
+            document |= {key: self._snapshot.get(key, []) for key in ("away", "stopped", "off")}
+            document["awaited"] = self._awaited
+        document["problems"] = [problem.text.single_line for problem in self.problems]
+        return document
+
+    def show(self, *, is_verbose: bool) -> None:
+        is_brief = output.is_terminal() and not is_verbose
+
+        def print_status(
+            group_advice: Sequence[ProblemText], group_details: Sequence[tuple[str, str]]
+        ) -> None:
+            advice = [*self._collect_advice(), *group_advice]
+            details = group_details
+            if not self._is_standby:
+                self._show_summary(advice, is_verbose=is_verbose)
+                details = _describe_arbitrator(self._status, group_details)
+            # Advice would distract from a problem's steps.
+            if self.problems:
+                advice = []
+            if is_brief:
+                output.paragraph((self._format_footer(has_advice=bool(advice)), output.STYLE_DIM))
+                return
+            for text in advice:
+                output.line(text.sentence)
+                output.remedy(text.hint)
+            output.line()
+            output.columns([((name, output.STYLE_BOLD), text) for name, text in details])
+
+        texts = [problem.text for problem in self.problems]
+        backend_for_status(self._status).show_status(self._status, texts, print_status)
+
+    def _collect_advice(self) -> Iterator[ProblemText]:
+        """Yield the advice for the clusters, merging those that need the same advice."""
+        names_by_advice: dict[ProblemText, list[str]] = {}
+        ledger_state = self._status.get("ledger", {}).get("state")
+        for view in self._views:
+            if view.cluster is None:
+                continue
+            hint = advise_on_tuning(view.condition, ledger_state, self._status.get("tune_command"))
+            setup = ProblemText(check_node_setup(view.cluster).note, hint)
+            for advice in (ProblemText(advise_on_bounds(view.cluster)), setup):
+                if advice.sentence:
+                    names_by_advice.setdefault(advice, []).append(view.name)
+
+        for advice, names in names_by_advice.items():
+            others = f" and {len(names) - 1} more" if len(names) > 1 else ""
+            sentence = f"advice for {format_name(names[0])}{others}: {advice.sentence}"
+            yield ProblemText(sentence, advice.hint)
+
+    def _collect_reminders(self) -> Iterator[ProblemText]:
+        """Yield the steps that belong to no problem, such as the last step of a takeover."""
+        for view in self._views:
+            name = format_name(view.name)
+            if view.cluster is not None and (steps := remind_of_replication(view.cluster)):
+                yield ProblemText(f"{name}: {REJOINED_TEXT}", steps=steps)
+            elif view.condition.steps and not needs_attention(view):
+                yield ProblemText(f"{name}: {view.condition.sentence}", steps=view.condition.steps)
+
+    def _show_summary(self, advice: Sequence[ProblemText], *, is_verbose: bool) -> None:
+        status = self._status
+        peers = status.get("strangers")
+        is_replacing_ca = "old_authority" in status["certificates"]
+        reminders = list(self._collect_reminders())
+        limit = None if is_verbose else MAX_LISTED_PROBLEMS
+        self._show_problems(self.problems[:limit])
+        if output.is_terminal():
+            self._show_healthy_clusters()
+        # On a terminal, a cluster that is off as planned has its own headline.
+        has_headline = self.problems or (output.is_terminal() and reminders)
+        if not has_headline and not status["clusters"]:
+            self._show_no_cluster()
+        elif not has_headline and not output.is_terminal():
+            needs_action = peers or is_replacing_ca or any(text.hint for text in advice)
+            self._show_totals(needs_action=bool(needs_action or reminders))
+
+        for reminder in reminders[:limit]:
+            output.line(reminder.sentence)
+            output.advice(reminder.steps)
+        if self._awaited:
+            output.line((output.format_awaited_clusters(self._awaited), output.STYLE_WARNING))
+        if self._off:
+            output.line(output.format_shut_down_clusters(self._off))
+        if is_replacing_ca:
+            output.line(
+                "a new certificate authority is taking over. "
+                "`thirdvote ca show` lists the clusters that still need the old CA"
+            )
+        # The ledger is the durable record of votes, so records show that there have been clusters.
+        are_all_offline = status["ledger"]["records"] and not status["clusters"]
+        if are_all_offline and not (self.problems or self._off):
+            output.line(
+                "`thirdvote history` shows what happened, and "
+                "`thirdvote doctor` how to check a node that should be connected"
+            )
+        if peers:
+            text = describe_unauthenticated_peers(from_json(Strangers, peers))
+            output.line(f"refused: {text.sentence}")
+            output.remedy(text.hint)
+
+    def _show_problems(self, listed: Sequence[Problem]) -> None:
+        if listed and not output.is_terminal():
+            output.line(f"{format_count(len(self.problems), 'problem')}:")
+        for index, problem in enumerate(listed):
+            if not output.is_terminal():
+                output.problem(problem.text)
+                continue
+            if index:
+                output.line()
+            _show_problem(problem)
+        if hidden_count := len(self.problems) - len(listed):
+            output.line(f"  and {hidden_count} more. `thirdvote status --verbose` shows all")
+
+    def _show_healthy_clusters(self) -> None:
+        healthy = [view for view in self._views if view.cluster and not needs_attention(view)]
+        if healthy and self.problems:
+            output.line()
+        if len(healthy) == 1:
+            (view,) = healthy
+            name = (format_name(view.name), output.STYLE_BOLD)
+            output.line(name, ": ", (banner.headline(view), output.STYLE_OK))
+            _show_nodes(view)
+            _show_outlook(view)
+        elif healthy:
+            names = [format_name(view.name) for view in healthy]
+            headline = (f"{len(healthy)} clusters are healthy", output.STYLE_OK)
+            output.line(headline, f": {output.join_truncated(names, MAX_NAMED_CLUSTERS)}")
+
+    def _show_totals(self, *, needs_action: bool) -> None:
+        status = self._status
+        nodes = format_count(status["connections"] - status["connections_before_init"], "node")
+        totals = f"{format_count(status['clusters'], 'cluster')}, {nodes}"
+        if self._off or self._awaited:
+            output.line(f"connected: {totals}")
+            return
+        prefix = "" if needs_action else "all well: "
+        has_missing_node = any(view.cluster and view.cluster.missing for view in self._views)
+        scope = "every node that must be on" if has_missing_node else "every node"
+        output.line(f"{prefix}{totals}, {scope} is connected")
+
+    def _show_no_cluster(self) -> None:
+        recorded_count = self._status["ledger"]["records"]
+        if self._awaited:
+            output.line(("no cluster is connected", output.STYLE_WARNING))
+        elif recorded_count:
+            clusters = format_count(recorded_count, "cluster")
+            text = f"no cluster is connected, but {clusters} had the vote before"
+            output.line((text, output.STYLE_WARNING))
+        elif not self._off:
+            # Only an explicit null means "disabled". A missing key does not.
+            can_enroll = self._status.get("enrolment", {}) is not None
+            hint = ". To connect one, run `thirdvote enroll open`" if can_enroll else ""
+            output.line(f"no cluster is connected{hint}")
+
+    def _format_footer(self, *, has_advice: bool) -> str:
+        status = self._status
+        text = f"thirdvote {status['version']}, up {format_duration(status['uptime_s'])}"
+        dashboard = status.get("dashboard")
+        if has_advice:
+            return f"{text}. Advice: `thirdvote status --verbose`"
+        if dashboard and dashboard["listen"] != "off":
+            return f"{text}. Dashboard: `thirdvote dashboard`"
+        return text
+
+
+def _show_problem(problem: Problem) -> None:
+    """Print a problem as a headline with its severity, followed by the details and the steps."""
+    view = problem.view
+    headline = problem.text.sentence
+    reason = problem.text.reason
+    if view is not None:
+        headline = f"{format_name(view.name)}: {banner.headline(view)}"
+        reason = banner.second_line(view)
+    is_critical = problem.severity is Severity.FAILURE
+    style = output.STYLE_ERROR if is_critical else output.STYLE_WARNING
+    label = "critical" if is_critical else problem.severity.word
+    output.line((f"{headline} [{label}]", f"{output.STYLE_BOLD} {style}"))
+    if view is not None:
+        _show_nodes(view)
+    if reason:
+        output.line(f"  {reason}")
+    if problem.text.steps:
+        output.advice(problem.text.steps)
+    else:
+        output.remedy(problem.text.hint)
+
+
+def _show_nodes(view: ClusterView) -> None:
+    """Draw a connected cluster, or list its nodes if the terminal cannot show the diagram."""
+    if view.cluster is None:
+        return
+    diagram = ["  ", *draw_cluster(view.cluster, view.condition)]
+    fits = sum(map(output.measure, diagram)) <= shutil.get_terminal_size().columns
+    if fits and output.supports_unicode() and view.condition.partitions:
+        output.line(*diagram)
+    else:
+        output.line(f"  members: {format_nodes_of(view, list_nodes_by_id(view))}")
+
+
+def _show_outlook(view: ClusterView) -> None:
+    """Print what the next failure does to a healthy cluster, if its setup lets us predict that."""
+    assert view.cluster is not None
+    is_overlap_possible = view.cluster.bounds.overlap_s != 0
+    if check_node_setup(view.cluster).needs_tuning and not is_overlap_possible:
+        output.line(("  the node setup is incomplete", output.STYLE_WARNING))
+    elif forecast := describe_next_failure(view):
+        output.line(f"  {forecast}")
+
+
+def _describe_arbitrator(
+    status: StatusResponse, group_details: Sequence[tuple[str, str]]
+) -> list[tuple[str, str]]:
+    """Return the table below the summary, as (heading, text) pairs."""
+    uptime = f"for {format_duration(status['uptime_s'])}"
+    if "group" in status:
+        # The process may have been running for longer, as a standby.
+        uptime += " as the leader"
+    else:
+        uptime += f", since {format_datetime(status['started_at'])}"
+
+    ledger = status["ledger"]
+    ledger_state = "cannot be written"
+    if ledger["state"] == "ok":
+        ledger_state = format_count(ledger["records"], "vote record")
+
+    details = [
+        ("running", f"thirdvote {status['version']} {uptime}"),
+        ("process", str(status["pid"])),
+        ("listening", f"{status['listen']}, {_describe_tls(status)}"),
+        ("connected", _describe_connections(status)),
+        ("handover", HANDOVER_TEXTS.get(status["handover"], status["handover"])),
+        ("data", status["data"]),
+        ("ledger", f"{ledger['path']}, {ledger_state}"),
+        *group_details,
+    ]
+    if (enrolment := status.get("enrolment")) is not None:
+        details.append(("enrolment", _describe_enrolment(enrolment)))
+    if (dashboard := status.get("dashboard")) is not None:
+        details.append(("dashboard", _describe_dashboard(dashboard)))
+    if status["test_algorithm"]:
+        warning = "test is allowed: in a cluster with it, every partition has the vote"
+        details.append(("algorithms", warning))
+    return details
+
+
+def _describe_tls(status: StatusResponse) -> str:
+    if status["tls"] == "off":
+        return "no TLS"
+    if status["client_certificate"]:
+        return f"TLS {status['tls']}, client certificates required"
+    return f"TLS {status['tls']}, no client certificates"
+
+
+def _describe_connections(status: StatusResponse) -> str:
+    pending_count = status["connections_before_init"]
+    nodes = format_count(status["connections"] - pending_count, "node")
+    text = f"{nodes} in {format_count(status['clusters'], 'cluster')}"
+    if pending_count:
+        text += f", {format_count(pending_count, 'connection')} not in a cluster yet"
+    return f"{text}; at most {status['connections_max']} connections"
+
+
+def _describe_enrolment(enrolment: dict[str, Any]) -> str:
+    if is_child_down(enrolment):
+        return "is not running"
+    prefix = "a window is always open (enroll-always). " if enrolment["always"] else ""
+    return f"{prefix}`thirdvote enroll status` shows which clusters can connect"
+
+
+def _describe_dashboard(dashboard: dict[str, Any]) -> str:
+    if dashboard["listen"] == "off":
+        return "off"
+    if is_child_down(dashboard):
+        return "is not running"
+    if dashboard.get("problem"):
+        return "cannot be opened"
+    return f"on {dashboard['listen']}; `thirdvote dashboard` prints the link"

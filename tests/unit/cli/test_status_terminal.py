@@ -1,0 +1,104 @@
+"""Tests for what `thirdvote status` shows on a terminal."""
+
+import contextlib
+import os
+import pty
+from dataclasses import replace
+
+import pytest
+
+from tests.support.command_line import run_thirdvote
+from tests.support.fakes.control_socket import STATUS
+from tests.support.samples.clusters import (
+    BOOT_GUARD_TIMEOUTS,
+    build_cluster,
+    build_degraded_cluster,
+)
+from tests.support.samples.groups import as_standby
+from thirdvote.api.codec import to_json
+from thirdvote.api.shapes import NodeName
+
+MAX_HEALTHY_WORDS = 40
+
+NAMES = tuple(NodeName(node=node, name=f"pve{node}", source="cluster") for node in (1, 2))
+TUNED = build_cluster(name="homelab", names=NAMES, ha_guests="possible", times=BOOT_GUARD_TIMEOUTS)
+AFTER_PVECM = replace(TUNED, times=None, bounds=replace(TUNED.bounds, assumed_token_ms=3_000))
+
+
+@pytest.fixture
+def show(monkeypatch):
+    """Return a function that runs the command on a pseudo-terminal, and returns the screen."""
+    monkeypatch.setenv("NO_COLOR", "1")
+
+    def show(clusters, *arguments, encoding="utf-8", columns=80, **overrides):
+        counts = {"clusters": len(clusters), "connections": 2 * len(clusters)}
+        status = STATUS | counts | {"dashboard": {"pid": 7, "listen": "*:5480"}} | overrides
+        snapshot = None if "group" in status else {"clusters": to_json(clusters)}
+        monkeypatch.setattr("thirdvote.cli.status._query_arbitrator", lambda _: (status, snapshot))
+        monkeypatch.setenv("COLUMNS", str(columns))
+        master, slave = pty.openpty()
+        with (
+            os.fdopen(slave, "w", encoding=encoding) as terminal,
+            contextlib.redirect_stdout(terminal),
+        ):
+            run_thirdvote("status", "--arbitrator", *arguments)
+        screen = b""
+        # Linux reports the end of the output as an error.
+        with contextlib.suppress(OSError):
+            while chunk := os.read(master, 4096):
+                screen += chunk
+        os.close(master)
+        return screen.decode(encoding).replace("\r\n", "\n")
+
+    return show
+
+
+@pytest.mark.parametrize("cluster", [TUNED, AFTER_PVECM], ids=["tuned", "after pvecm"])
+@pytest.mark.parametrize("terminal", [{}, {"encoding": "ascii"}, {"columns": 30}], ids=str)
+def test_healthy_cluster_is_named_in_few_words(show, cluster, terminal):
+    screen = show([cluster], **terminal)
+
+    assert screen.startswith("homelab: both nodes are online\n")
+    assert ("● pve1 ━━━ ● pve2" if not terminal else "members: pve1 and pve2") in screen
+    assert len(screen.split()) <= MAX_HEALTHY_WORDS
+
+
+def test_advice_and_details_need_verbose(show):
+    brief = show([AFTER_PVECM])
+    verbose = show([AFTER_PVECM], "--verbose")
+
+    assert "the node setup is incomplete" in brief
+    assert "`thirdvote status --verbose`" in brief
+    for text in ("crashes its HA guests", "\nprocess ", "\nledger ", "\nhandover "):
+        assert text in verbose
+        assert text not in brief
+
+
+def test_healthy_clusters_are_counted_after_problems(show):
+    clusters = [replace(TUNED, name=f"site{number}") for number in range(48)]
+    clusters += [build_degraded_cluster(name=name, names=NAMES) for name in ("attic", "cellar")]
+
+    lines = show(clusters).splitlines()
+
+    assert [line for line in lines if line[:1].strip()][:-1] == [
+        "attic: pve2 is offline; pve1 keeps running [warning]",
+        "cellar: pve2 is offline; pve1 keeps running [warning]",
+        "48 clusters are healthy: site0, site1, site2, site3 and 44 more",
+    ]
+    assert any(line.startswith("  what to do:") for line in lines)
+
+
+@pytest.mark.parametrize("build", [build_cluster, build_degraded_cluster])
+@pytest.mark.parametrize("count", [1, 2])
+def test_control_characters_are_escaped(show, build, count):
+    screen = show([build(name="home\x1b[2J\alab")] * count)
+    assert "lab" in screen
+    assert screen.replace("\n", "").isprintable()
+
+
+def test_standby_lists_its_group_without_details(show):
+    screen = show([], group=to_json(as_standby()))
+
+    assert screen.startswith("this arbitrator is a standby: ")
+    assert "this one" in screen
+    assert "\nprocess " not in screen
