@@ -101,6 +101,15 @@ def test_other_absence_is_a_problem(name):
     assert "when you need it" not in condition.to_do
 
 
+def test_stale_node_is_a_warning_although_it_may_be_off():
+    stopped = KnownNode(node=2, ending="stopped", stopped_cleanly=True)
+    node = build_node(1, members=ALONE)
+    planned = build_cluster(node, unconnected=(stopped,), may_be_off=(2,), ha_guests="possible")
+
+    assert assess_cluster(planned).health is Health.GOOD
+    assert assess_cluster(replace(planned, released=(2,))).health is Health.ODD
+
+
 def test_split_is_a_problem():
     condition = assess_cluster(build_split_cluster(may_be_off=BOTH))
     assert condition.health is Health.ODD
