@@ -271,6 +271,11 @@ class FormResult:
     # The node names that may occur in `text`.
     names: NodeNames = field(default_factory=dict)
 
+    @property
+    def is_brief(self) -> bool:
+        """Whether it only confirms a success, and leaves the user nothing to do."""
+        return not (self.failed or self.hint or self.token)
+
 
 @dataclass(frozen=True, slots=True)
 class Action:

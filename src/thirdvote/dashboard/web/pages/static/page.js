@@ -14,6 +14,8 @@ const PERIODIC_REFRESH_MS = 30000;
 const RETRY_MS = 3000;
 // A host that loses power closes no connections. Without a timeout, stale data would look live.
 const RESPONSE_TIMEOUT_MS = 20000;
+// Long enough to read the result of a form.
+const RESULT_READING_MS = 15000;
 const SEARCH_DEBOUNCE_MS = 250;
 const MIN_CLOCK_SKEW_MS = 15000;
 const DAY_MINUTES = 1440;
@@ -227,6 +229,19 @@ function patchTree(root, targetRoot) {
   patch(root, targetRoot);
 }
 
+// A confirmation is removed once it has been read. An error or an instruction stays until the
+// page's title, which has the headline, changes after that.
+let hasReadResults = false;
+
+function removeResults(selector) {
+  for (const result of document.querySelectorAll(selector)) result.remove();
+}
+
+setTimeout(() => {
+  hasReadResults = true;
+  removeResults("[data-brief]");
+}, RESULT_READING_MS);
+
 let latestRequestId = 0;
 
 async function fetchAndPatch(isAutomatic) {
@@ -248,6 +263,7 @@ async function fetchAndPatch(isAutomatic) {
   for (const id of ["main", "foot"]) {
     patchTree(document.getElementById(id), page.getElementById(id));
   }
+  if (hasReadResults && document.title !== page.title) removeResults(".notice.outcome");
   document.title = page.title;
   lastSuccessAt = Date.now();
   if (focused !== document.activeElement && focused.isConnected) {
