@@ -34,8 +34,8 @@ class _TextExtractor(HTMLParser):
 
 def extract_text_lines(page: str) -> list[str]:
     """Return the text lines of a page's <main>, with times shortened to HH:MM as in a browser."""
-    # Text cannot show the position of a switch, so keep only those that are on.
-    page = re.sub(r'<a class="switch no".*?</a>', "", page, flags=re.DOTALL)
+    # Nearly every node has this default, so keep only the exceptions.
+    page = re.sub(r'<a class="may-be-off no".*?</a>', "", page, flags=re.DOTALL)
     extractor = _TextExtractor()
     extractor.feed(page[page.index("<main") : page.index("</main>")])
     lines = [

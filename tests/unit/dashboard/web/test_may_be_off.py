@@ -52,7 +52,8 @@ def test_form_turns_the_switch_on_and_off(admin):
     page = submit(admin, allowed="on")
     assert 'class="banner off"' in page
     assert 'class="moon"' in page
-    assert page.count(warning) == 1
+    # It is now also outside the fold.
+    assert page.count(warning) == 2
     assert page.count('name="allowed"') == 1
     assert "are online" not in page + admin.browser.get("/").text
 
@@ -66,8 +67,8 @@ def test_switches_lead_to_the_login_without_a_session(admin):
     admin.browser.cookies.clear()
     page = admin.browser.get(PAGE).text
 
-    assert page.count(f'class="switch no" href="/login?next={PAGE}"') == 1
-    assert page.count(f'class="switch yes" href="/login?next={PAGE}"') == 1
+    assert page.count(f'class="may-be-off no" href="/login?next={PAGE}"') == 1
+    assert page.count(f'class="may-be-off yes" href="/login?next={PAGE}"') == 1
 
 
 def test_form_needs_the_csrf_token(admin):
@@ -108,4 +109,4 @@ def test_offline_cluster_keeps_its_switches(admin, may_be_off, is_planned):
     live_state.set_cluster("office", None, NOW, offline)
 
     assert is_off_as_planned(live_state.clusters["office"], 2) is is_planned
-    assert 'aria-label="node 2 may be off"' in admin.browser.get(PAGE).text
+    assert 'aria-label="node 2 may be off: yes"' in admin.browser.get(PAGE).text
