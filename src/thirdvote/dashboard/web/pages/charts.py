@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
+from typing import NamedTuple
 
 from markupsafe import Markup
 
@@ -12,15 +13,31 @@ from thirdvote.dashboard.web.pages.svg import element, image
 from thirdvote.dashboard.web.pages.timeline import LaneState, Span
 from thirdvote.dashboard.web.pages.window import DAY, TimeWindow
 
-# The label of each state, and the height of its bar in percent. Later states are drawn on top.
+
+class BarStyle(NamedTuple):
+    """How a bar looks. States that the legend does not distinguish share a style."""
+
+    css_class: str
+    # Empty if the legend leaves it out.
+    legend: str
+    height_percent: int
+
+
+ONLINE_BAR = BarStyle("online", "Online", 50)
+OFF_BAR = BarStyle("planned", "Off", 12)
+EMPTY_BAR = BarStyle("unknown", "", 24)
+PROBLEM_BAR = BarStyle("failed", "Problem", 84)
+NO_QUORUM_BAR = BarStyle("no-quorum", "No quorum", 84)
+
+# The style and the tooltip of each state. Later states are drawn on top.
 SPAN_STYLES = {
-    LaneState.ONLINE: ("Online", 50),
-    LaneState.SHUT_DOWN: ("Shut down", 8),
-    LaneState.DAEMON_STOPPED: ("Off or daemon stopped", 16),
-    LaneState.UNKNOWN: ("Unknown", 24),
-    LaneState.NO_QUORUM: ("No quorum", 46),
-    LaneState.FAILED: ("Incident", 84),
-    LaneState.DOWN: ("Outage", 84),
+    LaneState.ONLINE: (ONLINE_BAR, "Online"),
+    LaneState.SHUT_DOWN: (OFF_BAR, "Shut down"),
+    LaneState.DAEMON_STOPPED: (OFF_BAR, "Off or daemon stopped"),
+    LaneState.UNKNOWN: (EMPTY_BAR, "Unknown"),
+    LaneState.FAILED: (PROBLEM_BAR, "Problem"),
+    LaneState.NO_QUORUM: (NO_QUORUM_BAR, "Online, but no quorum"),
+    LaneState.DOWN: (NO_QUORUM_BAR, "Problem, and no quorum"),
 }
 ARBITRATOR_HEIGHT_PERCENT = 24
 
@@ -40,7 +57,8 @@ def draw_lane(spans: Sequence[Span], window: TimeWindow, *, is_arbitrator: bool)
     ticks = [_percent(window.position(tick)) for tick in window.ticks]
     grid = element("g", *(element("line", x1=x, x2=x, y2="100%") for x in ticks), class_="grid")
     bars = []
-    for state, (_, height) in SPAN_STYLES.items():
+    for state, (style, _) in SPAN_STYLES.items():
+        height = style.height_percent
         bar_height = min(height, ARBITRATOR_HEIGHT_PERCENT) if is_arbitrator else height
         if positions := _place_bars(spans, state, window):
             bars.append(_draw_bars(state, positions, bar_height))
@@ -75,22 +93,24 @@ def _draw_bars(state: LaneState, positions: Sequence[tuple[float, float]], heigh
     # There can be hundreds of bars, and numbers need no escaping.
     shape = f'y="{50 - height // 2}%" height="{height}%" rx="2"'
     bars = "".join(f'<rect x="{_percent(x)}" width="{width}" {shape}/>' for x, width in sizes)
-    label, _ = SPAN_STYLES[state]
-    return element("g", element("title", label), Markup(bars), class_=f"span {state}")  # noqa: S704
+    style, tooltip = SPAN_STYLES[state]
+    title = element("title", tooltip)
+    return element("g", title, Markup(bars), class_=f"span {style.css_class}")  # noqa: S704
 
 
 def draw_legend(lanes: Iterable[Sequence[Span]], window: TimeWindow) -> Markup:
-    """Draw a list item for each state that is visible, unless everything is online."""
+    """Draw a list item for each style that is visible, unless everything is online."""
     spans = [span for lane in lanes for span in lane]
     states = [state for state in SPAN_STYLES if _place_bars(spans, state, window)]
     if states == [LaneState.ONLINE]:
         return Markup()
-    items = []
+    items: dict[BarStyle, Markup] = {}
     for state in states:
-        label, height = SPAN_STYLES[state]
-        position = (0.35, 0.35) if state is LaneState.FAILED else (0.0, 1.0)
-        items.append(element("li", element("svg", _draw_bars(state, [position], height)), label))
-    return Markup().join(items)
+        style, _ = SPAN_STYLES[state]
+        if style.legend:
+            sample = _draw_bars(state, [(0.0, 1.0)], style.height_percent)
+            items.setdefault(style, element("li", element("svg", sample), style.legend))
+    return Markup().join(items.values())
 
 
 def draw_axis(window: TimeWindow) -> Markup:

@@ -43,7 +43,7 @@ CRASH_TEXT = "the arbitrator was killed, or its host failed, at some time in thi
 
 
 class LaneState(StrEnum):
-    """The state of a node or the arbitrator. The values are CSS classes."""
+    """The state of a node or the arbitrator."""
 
     ONLINE = "online"
     SHUT_DOWN = "planned"

@@ -27,7 +27,13 @@ from thirdvote.core.settings import Limits
 from thirdvote.dashboard.state.store import Store, parse_events
 from thirdvote.dashboard.state.store_file import DAY_S, HistoryGap, StoreFile
 from thirdvote.dashboard.web.app import make_app
-from thirdvote.dashboard.web.pages.charts import MARKED_STATES, PLOT_HEIGHT, draw_lane, draw_plot
+from thirdvote.dashboard.web.pages.charts import (
+    MARKED_STATES,
+    PLOT_HEIGHT,
+    draw_lane,
+    draw_legend,
+    draw_plot,
+)
 from thirdvote.dashboard.web.pages.history import HistoryLoader
 from thirdvote.dashboard.web.pages.timeline import LaneState, Span
 from thirdvote.dashboard.web.pages.window import parse_window
@@ -490,6 +496,12 @@ def test_lane_is_to_scale_but_short_failure_stays_visible():
     svg = draw_lane(spans, LAST_HOUR, is_arbitrator=False)
     assert '<rect x="75.00%" width="4"' in svg
     assert '<rect x="90.00%" width="10.00%"' in svg
+
+
+def test_legend_has_at_most_four_entries():
+    lanes = [[Span(state, NOW - 900, NOW)] for state in LaneState]
+    labels = re.findall(r"</svg>([^<]+)</li>", draw_legend(lanes, LAST_HOUR))
+    assert labels == ["Online", "Off", "Problem", "No quorum"]
 
 
 def plot_y_coordinates(*means_s):
