@@ -57,19 +57,27 @@ function isSameDay(a, b) {
   return a.toDateString() === b.toDateString();
 }
 
+// Every row of the history names its day with this function, so that the rows agree.
+function formatDay(at, now) {
+  return isSameDay(at, now) ? "Today" : day.format(at);
+}
+
 // Keyed by the data-show attribute of a <time> element.
 const TIME_FORMATTERS = {
   time: (at, now) => (isSameDay(at, now) ? clock : dayAndClock).format(at),
   minute: (at, now) => (isSameDay(at, now) ? hourAndMinute : dayAndMinute).format(at),
   day: (at, now) => (isSameDay(at, now) ? hourAndMinute : day).format(at),
   date: (at) => dayAndYear.format(at),
-  dated: (at, now) => (isSameDay(at, now) ? "Today, " : "") + TIME_FORMATTERS.minute(at, now),
+  dated: (at, now) => `${formatDay(at, now)}, ${hourAndMinute.format(at)}`,
   // A step of an incident needs a date only if that differs from the incident's.
   step: (at, now, element) => {
     const began = new Date(element.closest("details").querySelector("time").dateTime);
-    return (isSameDay(at, began) ? clock : dayAndMinute).format(at);
+    return isSameDay(at, began) ? clock.format(at) : TIME_FORMATTERS.dated(at, now);
   },
-  range: (at, now, element) => day.formatRange(at, new Date(element.dataset.until)),
+  range: (at, now, element) => {
+    const days = [at, new Date(element.dataset.until)].map((end) => formatDay(end, now));
+    return [...new Set(days)].join(" – ");
+  },
   ago: (at, now) => formatAge((now - at) / 1000),
   left: (at, now) => (at > now ? formatDuration(Math.ceil((at - now) / 1000)) : "a moment"),
 };
