@@ -64,7 +64,8 @@ class TimeWindow:
         """Return the window without the time before the history begins, if that is inside it."""
         if not self.since < known_since <= self.until:
             return self
-        return replace(self, since=min(known_since, self.until - MINUTE))
+        # Positions in an empty window would be undefined.
+        return replace(self, since=min(known_since, self.until - timedelta(seconds=1)))
 
 
 def parse_window(query: Mapping[str, str], now: datetime) -> TimeWindow:

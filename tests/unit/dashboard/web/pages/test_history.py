@@ -329,6 +329,11 @@ async def test_boot_without_the_date_adds_no_outage(load):
     assert history.longest_without_quorum == "41 s"
 
 
+async def test_chart_of_a_new_cluster_begins_at_its_start(load):
+    history = await load(EventScript(NOW - 5).events)
+    assert history.window.since.timestamp() == pytest.approx(NOW - 5, abs=1)
+
+
 async def test_absent_node_is_not_online_without_its_event(load):
     history = await load(EventScript(ago(9)).events, NODE_2_AWAY)
     assert [span.state for span in history.lanes[2]] == [LaneState.UNKNOWN]
