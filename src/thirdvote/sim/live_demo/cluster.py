@@ -19,9 +19,12 @@ from thirdvote.core.portable import quorum_device
 from thirdvote.core.settings import ReportedTimeouts
 from thirdvote.core.voting.interface import ConnectionEnd, HandshakeCompleted, Received
 from thirdvote.sim import faults, network, schedule
-from thirdvote.sim.daemon import CLUSTER, NAMES
+from thirdvote.sim.daemon import NAMES
 from thirdvote.sim.network import Payload
 from thirdvote.sim.world import World
+from thirdvote.types import ClusterName
+
+CLUSTER = ClusterName(b"homelab")
 
 # What the pasted command configures on Proxmox VE, and then reports.
 SETUP = schedule.Setup(
@@ -104,7 +107,8 @@ class LiveCluster:
 
     def __init__(self, server: Server) -> None:
         self._server = server
-        self._world = World(schedule.Schedule(seed=1, setup=SETUP, faults=(), until=0.0))
+        no_faults = schedule.Schedule(seed=1, setup=SETUP, faults=(), until=0.0)
+        self._world = World(no_faults, cluster=CLUSTER)
         self._world.arbitrator.kill()
         self._world.network.listeners[schedule.ARBITRATOR] = self
         self._is_split = False
