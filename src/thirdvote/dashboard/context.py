@@ -83,6 +83,8 @@ class Principal:
     can_log_in: bool = False
     # Whether the sender's session has ended, while the read cookie from their login is still valid.
     has_read_only_login: bool = False
+    # The demo refuses changes to the settings, so the pages do not offer them.
+    is_demo_visitor: bool = False
 
 
 def get_principal(request: Request) -> Principal:

@@ -1,5 +1,6 @@
 """Tests for who may do what in `thirdvote demo --dashboard`. The browser tests play failures."""
 
+import re
 import socket
 from urllib.error import HTTPError
 from urllib.parse import urljoin
@@ -11,6 +12,7 @@ from tests.support.ports import free_port
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.support.servers.demo import real_demo
 from thirdvote.errors import UserError
+from thirdvote.sim.live_demo.app import ALLOWED_FORMS
 from thirdvote.sim.live_demo.endpoint import Endpoint
 
 pytestmark = pytest.mark.slow
@@ -60,6 +62,20 @@ def test_form_of_another_site_is_refused(fetch, link):
 def test_visitor_cannot_change_settings(fetch, link, path):
     fetch(link)
     assert "not possible in the demo" in fetch(path, b"form=heartbeat")
+
+
+@pytest.mark.parametrize("path", ["/", "/settings", "/enrol", "/certificates", "/login"])
+def test_pages_have_no_form_that_is_refused(fetch, link, path):
+    fetch(link)
+    actions = re.findall(r'method="post"\s+action="([^"]+)"', fetch(path))
+    assert "/demo/act" in actions
+    assert set(actions) <= {"/demo/act", *ALLOWED_FORMS}
+
+
+def test_visitor_acts_as_the_administrator(fetch, link):
+    fetch(link)
+    assert "All nodes must be on" in fetch("/act/may-be-off", b"cluster=homelab&node=2")
+    wait_until(lambda: "admin asked to record" in fetch("/events"))
 
 
 def test_unusable_address_names_the_option():

@@ -21,9 +21,9 @@ from thirdvote.dashboard.web.path_prefix import mount_at_prefix
 from thirdvote.dashboard.web.settings_page import settings_routes
 
 
-def make_app(context: DashboardContext) -> ASGIApp:
+def make_app(context: DashboardContext, authenticator: Authenticator | None = None) -> ASGIApp:
     """Build the application: the full dashboard, or the reduced one of a standby."""
-    authenticator = Authenticator(context)
+    authenticator = authenticator or Authenticator(context)
     if context.settings.stands_by:
         # Imported here to save memory on an arbitrator that is not a standby.
         from thirdvote.dashboard.web.standby_page import StandbyApp

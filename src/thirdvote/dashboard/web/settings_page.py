@@ -237,7 +237,8 @@ class SettingsPage:
         return hmac.new(self._handle_key, target.url.encode(), "sha256").hexdigest()
 
     async def _render(self, request: Request, failed: FailedForm, status: HTTPStatus) -> Response:
-        is_logged_in = get_session(request) is not None
+        is_demo = get_principal(request).is_demo_visitor
+        is_logged_in = get_session(request) is not None and not is_demo
         views = self._context.live_state.all_clusters
         choice = choose_cluster(views, request.query_params)
         return render_page(
@@ -250,7 +251,7 @@ class SettingsPage:
             heartbeats=self._list_heartbeats(is_logged_in),
             has_password_file=bool(self._settings.dashboard_password_file),
             min_length=MIN_SECRET_LENGTH,
-            cluster_choice=choice if views else None,
+            cluster_choice=choice if views and not is_demo else None,
             badge_markdown=self._build_badge(request, choice.view.name) if choice.view else None,
             encryptions=ENCRYPTIONS,
             failed=failed,

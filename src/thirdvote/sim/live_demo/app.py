@@ -9,7 +9,6 @@ from pathlib import Path
 
 from jinja2 import StrictUndefined, Template
 from markupsafe import Markup
-from starlette.datastructures import MutableHeaders
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, RedirectResponse, Response
 from starlette.routing import Route, Router
@@ -17,10 +16,10 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from thirdvote.common.system.formatting import format_iso
 from thirdvote.dashboard.access import credentials
-from thirdvote.dashboard.context import DashboardContext, read_form, safe_redirect_path
+from thirdvote.dashboard.context import DashboardContext, Principal, read_form, safe_redirect_path
 from thirdvote.dashboard.web.actions import FormResult
 from thirdvote.dashboard.web.app import make_app
-from thirdvote.dashboard.web.auth import Authenticator
+from thirdvote.dashboard.web.auth import OPERATOR_PRINCIPAL_NAME, Authenticator, ClientInfo
 from thirdvote.dashboard.web.auth_middleware import SAFE_METHODS, AuthMiddleware
 from thirdvote.sim.live_demo.cluster import LiveCluster
 from thirdvote.sim.live_demo.endpoint import Endpoint
@@ -38,6 +37,19 @@ ALLOWED_FORMS = ("/act/release", "/act/may-be-off", "/act/test-notifications")
 NO_KEY_TEXT = "Open the link that the demo printed in its terminal. It changes at each start.\n"
 
 
+class DemoAuthenticator(Authenticator):
+    """Needs no login, because `DemoApp` has already checked the key."""
+
+    def authenticate(self, scope: Scope, client: ClientInfo) -> Principal:
+        return Principal(
+            OPERATOR_PRINCIPAL_NAME,
+            client.formatted_address,
+            may_read=True,
+            may_act=True,
+            is_demo_visitor=True,
+        )
+
+
 class DemoApp:
     """The demo's ASGI application. Its own routes get the same origin check as the others."""
 
@@ -47,11 +59,11 @@ class DemoApp:
         # Browsers send a host's cookies to all of its ports.
         self._cookie_name = f"thirdvote-demo-{endpoint.port}"
         self._delay_s = context.settings.notify_delay_s
-        self._write_token = credentials.create_write_token(context.data)
         # The dashboard displays the results of forms only in a session.
         self._session = credentials.Session("", "", "", 0.0, 0.0)
         self._notification: dict[str, str] = {}
-        self._dashboard = make_app(context)
+        authenticator = DemoAuthenticator(context)
+        self._dashboard = make_app(context, authenticator)
         routes = [
             Route("/demo/bar.css", lambda _: Response(STYLE, media_type="text/css")),
             Route("/demo/act", self._handle_action, methods=["POST"]),
@@ -59,11 +71,10 @@ class DemoApp:
             Route(endpoint.inbox_path, lambda _: PlainTextResponse("OK")),
             Route("/{other:path}", self._refuse, methods=["POST"]),
         ]
-        self._demo = AuthMiddleware(Router(routes, redirect_slashes=False), Authenticator(context))
+        self._demo = AuthMiddleware(Router(routes, redirect_slashes=False), authenticator)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         app = self._select_app(Request(scope))
-        MutableHeaders(scope=scope)["Authorization"] = f"Bearer {self._write_token}"
         scope["state"] = {"session": self._session, "render_top": self._render_bar}
         await app(scope, receive, send)
 
