@@ -99,18 +99,14 @@ def _draw_bars(state: LaneState, positions: Sequence[tuple[float, float]], heigh
 
 
 def draw_legend(lanes: Iterable[Sequence[Span]], window: TimeWindow) -> Markup:
-    """Draw a list item for each style that is visible, unless everything is online."""
+    """Draw a list item for each style that is visible, unless Online would be the only one."""
     spans = [span for lane in lanes for span in lane]
-    states = [state for state in SPAN_STYLES if _place_bars(spans, state, window)]
-    if states == [LaneState.ONLINE]:
-        return Markup()
     items: dict[BarStyle, Markup] = {}
-    for state in states:
-        style, _ = SPAN_STYLES[state]
-        if style.legend:
+    for state, (style, _) in SPAN_STYLES.items():
+        if style.legend and style not in items and _place_bars(spans, state, window):
             sample = _draw_bars(state, [(0.0, 1.0)], style.height_percent)
-            items.setdefault(style, element("li", element("svg", sample), style.legend))
-    return Markup().join(items.values())
+            items[style] = element("li", element("svg", sample), style.legend)
+    return Markup() if list(items) == [ONLINE_BAR] else Markup().join(items.values())
 
 
 def draw_axis(window: TimeWindow) -> Markup:
