@@ -330,7 +330,8 @@ async def test_boot_without_the_date_adds_no_outage(load):
 
 
 async def test_chart_of_a_new_cluster_begins_at_its_start(load):
-    history = await load(EventScript(NOW - 5).events)
+    started, *joins = EventScript(NOW - 5).events
+    history = await load([replace(started, at=ago(2)), *joins])
     assert history.window.since.timestamp() == pytest.approx(NOW - 5, abs=1)
 
 
