@@ -11,6 +11,7 @@ import pytest
 from tests.support.ports import free_port
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.support.servers.demo import real_demo
+from tests.support.waiting import poll_until
 from thirdvote.errors import UserError
 from thirdvote.sim.live_demo.app import ALLOWED_FORMS
 from thirdvote.sim.live_demo.endpoint import Endpoint
@@ -53,6 +54,10 @@ def test_link_works_under_any_host_name(fetch, link):
     assert "Both nodes are online" in fetch(link, Host="nas.example")
 
 
+def test_demo_opens_ready_for_a_failure(fetch, link):
+    assert 'class="state pill good">Yes' in fetch(link)
+
+
 def test_form_of_another_site_is_refused(fetch, link):
     fetch(link)
     assert fetch("/demo/act", b"", Origin="http://other.example").startswith("403")
@@ -75,7 +80,7 @@ def test_pages_have_no_form_that_is_refused(fetch, link, path):
 def test_visitor_acts_as_the_administrator(fetch, link):
     fetch(link)
     assert "All nodes must be on" in fetch("/act/may-be-off", b"cluster=homelab&node=2")
-    wait_until(lambda: "admin asked to record" in fetch("/events"))
+    poll_until(lambda: "admin asked to record" in fetch("/events"), "the audit event")
 
 
 def test_unusable_address_names_the_option():

@@ -16,7 +16,14 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from thirdvote.common.system.formatting import format_iso
 from thirdvote.dashboard.access import credentials
-from thirdvote.dashboard.context import DashboardContext, Principal, read_form, safe_redirect_path
+from thirdvote.dashboard.context import (
+    DashboardContext,
+    Principal,
+    await_or_default,
+    read_form,
+    safe_redirect_path,
+)
+from thirdvote.dashboard.notify.service import send_test
 from thirdvote.dashboard.web.actions import FormResult
 from thirdvote.dashboard.web.app import make_app
 from thirdvote.dashboard.web.auth import OPERATOR_PRINCIPAL_NAME, Authenticator, ClientInfo
@@ -33,6 +40,9 @@ STYLE = Path(__file__).with_name("bar.css").read_bytes()
 
 # All other writes are refused. With Settings, a visitor could make us send requests to any host.
 ALLOWED_FORMS = ("/act/release", "/act/may-be-off", "/act/test-notifications")
+
+# The Debian package only recommends Apprise.
+CAN_NOTIFY = find_spec("apprise") is not None
 
 NO_KEY_TEXT = "Open the link that the demo printed in its terminal. It changes at each start.\n"
 
@@ -54,11 +64,11 @@ class DemoApp:
     """The demo's ASGI application. Its own routes get the same origin check as the others."""
 
     def __init__(self, context: DashboardContext, cluster: LiveCluster, endpoint: Endpoint) -> None:
+        self._context = context
         self._cluster = cluster
         self._endpoint = endpoint
         # Browsers send a host's cookies to all of its ports.
         self._cookie_name = f"thirdvote-demo-{endpoint.port}"
-        self._delay_s = context.settings.notify_delay_s
         # The dashboard displays the results of forms only in a session.
         self._session = credentials.Session("", "", "", 0.0, 0.0)
         self._notification: dict[str, str] = {}
@@ -77,6 +87,13 @@ class DemoApp:
         app = self._select_app(Request(scope))
         scope["state"] = {"session": self._session, "render_top": self._render_bar}
         await app(scope, receive, send)
+
+    async def test_notifications(self) -> None:
+        """Deliver a test message, without which the cluster is not ready for a failure."""
+        if CAN_NOTIFY:
+            await await_or_default(send_test(self._context), ())
+            # The visitor has not caused this message.
+            self._notification = {}
 
     def _select_app(self, request: Request) -> ASGIApp:
         """Return what answers the request. Without the key, it never reaches a route."""
@@ -100,9 +117,8 @@ class DemoApp:
             suggestion=self._cluster.suggest_next_step(),
             actions=self._cluster.list_actions(),
             notification=self._notification,
-            # The Debian package only recommends Apprise.
-            can_notify=find_spec("apprise") is not None,
-            delay_s=self._delay_s,
+            can_notify=CAN_NOTIFY,
+            delay_s=self._context.settings.notify_delay_s,
         )
         return Markup(html)  # noqa: S704
 

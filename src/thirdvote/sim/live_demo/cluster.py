@@ -164,7 +164,7 @@ class LiveCluster:
             return f"Try this first: cut the power of {NAMES[1]}, and watch {NAMES[2]} take over."
         if schedule.Split not in tried:
             return "Next, cut the link between the nodes. Only one of them may keep running."
-        return "See what History has recorded. Or switch on May be off, and shut that node down."
+        return "See what History has recorded. Or allow a node to be off, and shut it down."
 
     async def act(self, subject: str, label: str) -> None:
         """Inject a fault. An impossible one is ignored, because it may come from a stale page."""

@@ -135,6 +135,7 @@ class DemoService(ArbitratorService):
                 tasks.create_task(http.run(AcceptQueue(self._endpoint.socket)))
                 await _wait_until_healthy(state)
                 tasks.create_task(heartbeat.run(context))
+                await app.test_notifications()
                 self._endpoint.print_link()
         finally:
             await store.close()
