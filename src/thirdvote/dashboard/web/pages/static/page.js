@@ -75,8 +75,10 @@ const TIME_FORMATTERS = {
     return isSameDay(at, began) ? clock.format(at) : TIME_FORMATTERS.dated(at, now);
   },
   range: (at, now, element) => {
-    const days = [at, new Date(element.dataset.until)].map((end) => formatDay(end, now));
-    return [...new Set(days)].join(" – ");
+    const until = new Date(element.dataset.until);
+    if (isSameDay(at, until)) return formatDay(at, now);
+    if (isSameDay(until, now)) return `${day.format(at)}–${formatDay(until, now)}`;
+    return day.formatRange(at, until);
   },
   ago: (at, now) => formatAge((now - at) / 1000),
   left: (at, now) => (at > now ? formatDuration(Math.ceil((at - now) / 1000)) : "a moment"),
