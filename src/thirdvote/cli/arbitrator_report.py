@@ -226,10 +226,11 @@ class ArbitratorReport:
 
     def _format_footer(self, *, has_advice: bool) -> str:
         status = self._status
-        text = f"thirdvote {status['version']}, up {format_duration(status['uptime_s'])}"
+        uptime = format_duration(status["uptime_s"], max_units=1)
+        text = f"thirdvote {status['version']}, up {uptime}"
         dashboard = status.get("dashboard")
         if has_advice:
-            return f"{text}. Advice: `thirdvote status --verbose`"
+            return f"{text}. Add --verbose for advice"
         if dashboard and dashboard["listen"] != "off":
             return f"{text}. Dashboard: `thirdvote dashboard`"
         return text

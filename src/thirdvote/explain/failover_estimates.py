@@ -115,7 +115,7 @@ def _format_report_date(times: ClusterTimes) -> str:
 def describe_next_failure(view: ClusterView) -> str:
     """Describe the effect of the next node failure in a clause, or return "" if it is unknown.
 
-    An example is "if a node fails, the other one regains quorum within 12 s".
+    An example is "if a node fails, the other regains quorum within 12 s".
     """
     cluster = view.cluster
     # How many more nodes can fail without a loss of quorum. It is -1 if quorum is already lost.
@@ -130,6 +130,6 @@ def describe_next_failure(view: ClusterView) -> str:
     if len(view.condition.partitions) > 1 or may_fail < 0:
         return ""
     failure = "a node fails" if may_fail == 1 else f"{may_fail} nodes fail"
-    others = "the other one regains" if len(list_nodes_by_id(view)) == 2 else "the others regain"
+    others = "the other regains" if len(list_nodes_by_id(view)) == 2 else "the others regain"
     time_suffix = failover_time_suffix(cluster)
     return f"if {failure}, {others} quorum{time_suffix}{format_assumption(cluster)}"

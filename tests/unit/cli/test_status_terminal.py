@@ -63,12 +63,31 @@ def test_healthy_cluster_is_named_in_few_words(show, cluster, terminal):
     assert len(screen.split()) <= MAX_HEALTHY_WORDS
 
 
+@pytest.mark.parametrize(
+    ("cluster", "ending"),
+    [
+        (TUNED, "`docker exec -it thirdvote thirdvote dashboard --data /data`"),
+        (replace(TUNED, bounds=replace(TUNED.bounds, advice="lower the timeout")), "advice"),
+        (AFTER_PVECM, "advice"),
+    ],
+    ids=["tuned", "with advice", "after pvecm"],
+)
+def test_container_needs_few_words_too(show, monkeypatch, cluster, ending):
+    program = "docker exec -it thirdvote thirdvote"
+    monkeypatch.setattr("thirdvote.cli.main.format_program_name", lambda: program)
+
+    screen = show([cluster], "--data", "/data", uptime_s=400 * 86_400 + 7_200)
+
+    assert screen.endswith(f"{ending}\n")
+    assert len(screen.split()) <= MAX_HEALTHY_WORDS
+
+
 def test_advice_and_details_need_verbose(show):
     brief = show([AFTER_PVECM])
     verbose = show([AFTER_PVECM], "--verbose")
 
     assert "the node setup is incomplete" in brief
-    assert "`thirdvote status --verbose`" in brief
+    assert "Add --verbose for advice" in brief
     for text in ("crashes its HA guests", "\nprocess ", "\nledger ", "\nhandover "):
         assert text in verbose
         assert text not in brief

@@ -218,5 +218,5 @@ def test_next_failure_is_one_that_needs_the_vote():
     two_nodes = describe_next_failure(build_view(build_cluster()))
     four_nodes = describe_next_failure(build_view(build_four_node_cluster()))
 
-    assert two_nodes == "if a node fails, the other one regains quorum within 17 s"
+    assert two_nodes == "if a node fails, the other regains quorum within 17 s"
     assert four_nodes == "if 2 nodes fail, the others regain quorum within 17 s"
