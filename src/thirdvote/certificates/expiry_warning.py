@@ -27,6 +27,8 @@ class CertificateWarning:
     until: str | None = None
     # Identifies a warning that has no cluster. Alerts are stored under it, and it has no spaces.
     key: str = ""
+    # Whether a certificate of the arbitrator has expired, or will before the next daily check.
+    critical: bool = False
 
     @property
     def text(self) -> str:
@@ -40,6 +42,7 @@ class CertificateWarning:
             "advice": self.advice,
             "until": self.until,
             "key": self.key,
+            "critical": self.critical,
         }
 
 

@@ -39,6 +39,7 @@ from thirdvote.explain.problems import (
 )
 from thirdvote.explain.readiness import advise_on_bounds, advise_on_tuning, check_node_setup
 from thirdvote.explain.rejections import describe_unauthenticated_peers
+from thirdvote.explain.risks import find_risks
 from thirdvote.explain.status_response import StatusResponse
 
 # The limit for text output. `--verbose` and `--json` include all problems.
@@ -111,7 +112,9 @@ class ArbitratorReport:
                 continue
             hint = advise_on_tuning(view.condition, ledger_state, self._status.get("tune_command"))
             setup = ProblemText(check_node_setup(view.cluster).note, hint)
-            for advice in (ProblemText(advise_on_bounds(view.cluster)), setup):
+            # Without a hint, advice leaves the "all well" that scripts look for in place.
+            risks = [ProblemText(risk.sentence) for risk in find_risks(view.cluster).values()]
+            for advice in (*risks, ProblemText(advise_on_bounds(view.cluster)), setup):
                 if advice.sentence:
                     names_by_advice.setdefault(advice, []).append(view.name)
 

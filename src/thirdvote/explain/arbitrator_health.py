@@ -73,7 +73,7 @@ class ArbitratorProblem:
 
     @property
     def is_about_certificate(self) -> bool:
-        return self.kind in (FindingKind.CERTIFICATE_ENDS, FindingKind.CERTIFICATES_DOUBTFUL)
+        return self.until is not None or self.kind is FindingKind.CERTIFICATES_DOUBTFUL
 
     @property
     def is_failure(self) -> bool:
@@ -203,8 +203,9 @@ def parse_certificate_warnings(
     """Convert the certificate warnings in the arbitrator's status to problems."""
     for warning in warnings:
         expiry = warning.get("until")
+        kind = FindingKind.CERTIFICATE_ENDS if expiry else FindingKind.CERTIFICATES_DOUBTFUL
         yield ArbitratorProblem(
-            kind=FindingKind.CERTIFICATE_ENDS if expiry else FindingKind.CERTIFICATES_DOUBTFUL,
+            kind=FindingKind.CERTIFICATE_ENDED if warning.get("critical") else kind,
             text=warning.get("what") or warning["text"],
             hint=warning.get("advice") or "",
             about=warning["cluster"] or "",
@@ -233,6 +234,11 @@ def find_group_problems(group: Group) -> Iterator[ArbitratorProblem]:
 
     for arbitrator in group.members:
         yield from _check_availability(arbitrator, group)
+    # In a larger group, each arbitrator that is down has a problem of its own.
+    if len(group.members) == 1:
+        text = f"only one arbitrator of the group {group.name!r} runs, so none can take over"
+        hint = "to add another one, run `thirdvote enroll arbitrator`"
+        yield ArbitratorProblem(FindingKind.ARBITRATOR_ALONE, text, hint)
     local = next((arbitrator for arbitrator in group.members if arbitrator.is_this), None)
     if local is not None:
         yield from _check_group_keys(local, group)

@@ -130,7 +130,8 @@ class FindingKind(Enum):
     )
     """A certificate file is missing, damaged or does not match the others."""
     CERTIFICATE_ENDED = ("certificate-ended", _FAILURE)
-    """The certificate of the certificate authority or of the server has expired."""
+    """The certificate of the certificate authority or of the server expires within a day, or
+    has expired."""
     CERTIFICATE_ENDS = (
         "certificate-ends",
         _WARNING,
@@ -166,7 +167,7 @@ class FindingKind(Enum):
     """An arbitrator of the group is down or unreachable, or could not take over now. If you no
     longer use it, it stays in the list for a week."""
     ARBITRATOR_ALONE = ("arbitrator-alone", _WARNING)
-    """Only one arbitrator of the group is running, so none can take over."""
+    """The group has only one arbitrator, so none can take over."""
     ARBITRATOR_CLOCKS_DIFFER = ("arbitrator-clocks-differ", _WARNING)
     """The clocks of two arbitrators differ by more than a second, so their events are hard to
     compare. Votes do not depend on the clocks."""
@@ -432,16 +433,16 @@ class Finding:
     remedy: tuple[str, ...] = ()
     # The command that `--fix` runs on `where`. Empty if the repair needs human judgement.
     fix: tuple[str, ...] = ()
-    # The severity of the cluster's problem that this finding reports. It can raise `level`.
-    cluster_level: Severity = Severity.OK
+    # The severity that `status` and the dashboard show for the same fact. It overrides the kind's.
+    assessed_level: Severity | None = None
 
     @property
     def level(self) -> Severity:
-        return max(self.kind.level, self.cluster_level)
+        return self.kind.level if self.assessed_level is None else self.assessed_level
 
     def as_json(self) -> dict[str, Any]:
         fields = asdict(self)
-        del fields["kind"], fields["cluster_level"]
+        del fields["kind"], fields["assessed_level"]
         return {"id": self.kind.id, "level": self.level.word} | fields
 
 

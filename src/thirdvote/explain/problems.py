@@ -21,6 +21,9 @@ from thirdvote.explain.status_response import StatusResponse
 
 SEVERITIES = {Health.GOOD: Severity.OK, Health.ODD: Severity.WARNING, Health.BAD: Severity.FAILURE}
 
+# Advice and remarks about unauthenticated peers change neither the health nor an exit status.
+ADVICE_SEVERITY = Severity.NOTE
+
 FINDINGS_BY_CAUSE = {
     Hazard.STALE_NODE: FindingKind.TAKEOVER_UNFINISHED,
     Hazard.GUEST_RUNS_TWICE: FindingKind.GUEST_MAY_RUN_TWICE,

@@ -23,6 +23,7 @@ from thirdvote.explain.failover_estimates import (
     describe_outdated_timeouts,
     failover_time_suffix,
 )
+from thirdvote.explain.findings import FindingKind
 from thirdvote.explain.node_commands import NO_HELPER_FILES_TEXT, describe_tuning
 from thirdvote.explain.plan.failures import find_indispensable_nodes, needs_arbitrator
 from thirdvote.explain.plan.plans import format_nodes_of
@@ -33,7 +34,7 @@ from thirdvote.explain.pmxcfs_divergence import (
     is_proxmox,
     needs_file_update,
 )
-from thirdvote.explain.proxies import describe_proxy_risk
+from thirdvote.explain.risks import find_risks
 from thirdvote.explain.steps import capitalize
 
 GUESTS_TEXT = "its HA guests need 2 to 3 minutes to restart. Others stay down"
@@ -134,7 +135,7 @@ def _check_cluster(view: ClusterView, cluster: Cluster, status: Status) -> list[
     return [
         _check_votes(view),
         *_check_next_failure(view, cluster, status),
-        *_check_overlap(cluster),
+        *_check_risks(cluster),
         check_node_setup(cluster),
     ]
 
@@ -213,15 +214,18 @@ def _list_fatal_failures(view: ClusterView, cluster: Cluster) -> Iterator[Check]
     yield Check(f"If {needed} fails", Mark.NOTE, "Quorum is lost", note=note)
 
 
-def _check_overlap(cluster: Cluster) -> Iterator[Check]:
-    # An overlap of None has no limit.
-    if (overlap_s := cluster.bounds.overlap_s) != 0:
+def _check_risks(cluster: Cluster) -> Iterator[Check]:
+    risks = find_risks(cluster)
+    if FindingKind.OVERLAP_POSSIBLE in risks:
+        overlap_s = cluster.bounds.overlap_s
         limit = "" if overlap_s is None else f" for {round(overlap_s, 1):g} s"
         note = f"both sides can have quorum{limit}"
         yield Check("If the nodes lose contact", Mark.WARNING, note=note)
-    elif describe_proxy_risk(cluster):
+    elif FindingKind.NODES_BEHIND_PROXY in risks:
         note = "if a daemon hangs during a split, both sides can have quorum"
         yield Check("Proxy or NAT", Mark.NOTE, note=note)
+    if slow_path := risks.get(FindingKind.PATH_SLOW):
+        yield Check("Network", Mark.NOTE, note=slow_path.sentence)
 
 
 def check_node_setup(cluster: Cluster) -> Check:

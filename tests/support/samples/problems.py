@@ -45,6 +45,9 @@ STATUS_BY_FINDING: dict[FindingKind, dict[str, Any]] = {
         FindingKind.ARBITRATOR_CERTIFICATES_DIFFER: {
             "group": to_json(with_third_arbitrator(state="stands_by", authority="of-c"))
         },
+        FindingKind.ARBITRATOR_ALONE: {
+            "group": to_json(replace(HEALTHY_GROUP, members=HEALTHY_GROUP.members[:1]))
+        },
         FindingKind.ETCD_GROWS: {"group": to_json(replace(HEALTHY_GROUP, etcd_grows=True))},
         FindingKind.LEDGER_FAILING: {
             "ledger": STATUS["ledger"]
@@ -84,6 +87,13 @@ STATUS_BY_FINDING: dict[FindingKind, dict[str, Any]] = {
         FindingKind.CERTIFICATE_ENDS: {
             "certificates": {
                 "warnings": [EXPIRY_WARNING | {"cluster": "web", "until": "2026-12-24"}]
+            }
+        },
+        FindingKind.CERTIFICATE_ENDED: {
+            "certificates": {
+                "warnings": [
+                    EXPIRY_WARNING | {"cluster": None, "until": "2026-12-24", "critical": True}
+                ]
             }
         },
         FindingKind.CERTIFICATES_DOUBTFUL: {

@@ -29,18 +29,20 @@ from thirdvote.core.model.node_names import (
 from thirdvote.core.model.reasons import SERVER_CERTIFICATE_REJECTED
 from thirdvote.core.portable.parsing import is_loopback
 from thirdvote.core.portable.quorum_device import ARBITRATOR, Dependency
-from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings.options import specific_address
 from thirdvote.explain.cluster_health import assess_cluster
 from thirdvote.explain.findings import Finding, FindingKind
 from thirdvote.explain.pmxcfs_divergence import REJOINED_TEXT, remind_of_replication
-from thirdvote.explain.problems import SEVERITIES, build_view, classify_problem, is_awaited
-from thirdvote.explain.proxies import describe_proxy_risk, get_proxy_remedy
+from thirdvote.explain.problems import (
+    ADVICE_SEVERITY,
+    SEVERITIES,
+    build_view,
+    classify_problem,
+    is_awaited,
+)
 from thirdvote.explain.readiness import advise_on_tuning, check_node_setup
+from thirdvote.explain.risks import find_risks
 from thirdvote.types import format_cluster_name, strip_port
-
-# Far above the latency of any network on which one-second heartbeats work.
-MAX_ROUND_TRIP_S = 0.5
 
 MAX_LISTED_CLUSTERS = 4
 
@@ -132,7 +134,7 @@ def _check_condition(view: ClusterView) -> Iterator[Finding]:
             yield Finding(FindingKind.CLUSTER_AWAITED, where, sentence, remedy=remedy)
     # Each dependency and each refused node has a finding of its own.
     elif kind not in (FindingKind.ARBITRATOR_ON_ITS_NODE, FindingKind.NODE_REFUSED):
-        yield Finding(kind, where, sentence, remedy=STATUS_REMEDY, cluster_level=level)
+        yield Finding(kind, where, sentence, remedy=STATUS_REMEDY, assessed_level=level)
 
 
 def _check_connected_cluster(cluster: Cluster) -> Iterator[Finding]:
@@ -142,38 +144,11 @@ def _check_connected_cluster(cluster: Cluster) -> Iterator[Finding]:
     if remind_of_replication(cluster):
         yield Finding(FindingKind.REPLICATION_DISABLED, where, REJOINED_TEXT, remedy=STATUS_REMEDY)
     for finding in check_dependencies(where, cluster.dependencies or (), names):
-        yield replace(finding, cluster_level=SEVERITIES[Health.ODD])
+        yield replace(finding, assessed_level=SEVERITIES[Health.ODD])
 
-    for node in cluster.nodes:
-        if node.round_trip_s is not None and node.round_trip_s > MAX_ROUND_TRIP_S:
-            yield Finding(
-                FindingKind.PATH_SLOW,
-                where,
-                f"the network between {format_node(node.node, names)} and the arbitrator is slow, "
-                "so votes move late",
-                evidence=f"round trip {1000 * node.round_trip_s:.0f} ms",
-                remedy=(format_command("ping", strip_port(node.address)),),
-            )
-
-    yield from _check_overlap(cluster)
-    yield from _check_proxy(cluster)
-
-
-def _check_overlap(cluster: Cluster) -> Iterator[Finding]:
-    """Report a possible overlap.
-
-    An *overlap* is a time in which two partitions are quorate. None means that it has no limit.
-    """
-    where = _cluster_location(cluster.name)
-    overlap_s = cluster.bounds.overlap_s
-    if overlap_s is None or overlap_s > 0:
-        duration = "without a time limit" if overlap_s is None else f"for {overlap_s:.1f} s"
-        yield Finding(
-            FindingKind.OVERLAP_POSSIBLE,
-            where,
-            f"when a node is cut off, both sides can have quorum {duration}",
-            remedy=hint_to_remedy(cluster.bounds.advice),
-        )
+    for kind, risk in find_risks(cluster).items():
+        remedy = hint_to_remedy(risk.hint)
+        yield Finding(kind, where, risk.sentence, remedy=remedy, assessed_level=ADVICE_SEVERITY)
 
 
 def check_setups(arbitrator: ArbitratorFacts, nodes: Iterable[NodeFacts]) -> Iterator[Finding]:
@@ -211,22 +186,6 @@ def _find_report_conflicts(cluster: Cluster) -> Iterator[FindingKind]:
         yield FindingKind.TIMES_OUTDATED
     if cluster.times is not None and cluster.times.contradicting_settings:
         yield FindingKind.SETTINGS_CONTRADICT_CLUSTER
-
-
-def _check_proxy(cluster: Cluster) -> Iterator[Finding]:
-    if message := describe_proxy_risk(cluster):
-        names = names_by_id(cluster.names)
-        sources = [
-            f"{format_node(node.node, names)} connects from {strip_port(node.address)}"
-            for node in cluster.nodes
-        ]
-        yield Finding(
-            FindingKind.NODES_BEHIND_PROXY,
-            _cluster_location(cluster.name),
-            message,
-            evidence=", ".join(sources),
-            remedy=hint_to_remedy(get_proxy_remedy(cluster)),
-        )
 
 
 def _check_stock_cluster(cluster: StockCluster) -> Iterator[Finding]:
@@ -287,26 +246,24 @@ def _check_cluster_settings(arbitrator: ArbitratorFacts) -> Iterator[Finding]:
 
 
 def _check_refused_nodes(arbitrator: ArbitratorFacts) -> Iterator[Finding]:
-    records = list(arbitrator.status.get("refused", ()))
+    for record in arbitrator.status.get("refused", ()):
+        yield _refusal_finding(arbitrator.where, from_json(Refused, record))
     # "Strangers" are unauthenticated peers, including port scanners. The latest one is reported
     # only if it rejected the arbitrator's certificate.
     strangers = arbitrator.status.get("strangers")
     if strangers and strangers["latest"].get("why") in SERVER_CERTIFICATE_REJECTED:
-        records.append(strangers["latest"])
+        finding = _refusal_finding(arbitrator.where, from_json(Refused, strangers["latest"]))
+        yield replace(finding, assessed_level=ADVICE_SEVERITY)
 
-    for record in records:
-        refused = from_json(Refused, record)
-        as_node = "" if refused.node is None else f" as node {refused.node}"
-        if refused.count == 1:
-            evidence = f"tried once, at {refused.last}"
-        else:
-            evidence = f"tried {refused.count} times, last at {refused.last}"
-        if refused.rival:
-            evidence += f"; {refused.rival} is connected as that node"
-        yield Finding(
-            FindingKind.NODE_REFUSED,
-            arbitrator.where if refused.cluster is None else _cluster_location(refused.cluster),
-            f"{refused.address} is refused{as_node}: {refused.text}",
-            evidence=evidence,
-            remedy=hint_to_remedy(refused.remedy),
-        )
+
+def _refusal_finding(host: str, refused: Refused) -> Finding:
+    as_node = "" if refused.node is None else f" as node {refused.node}"
+    attempts = "once," if refused.count == 1 else f"{refused.count} times, last"
+    rival = f"; {refused.rival} is connected as that node" if refused.rival else ""
+    return Finding(
+        FindingKind.NODE_REFUSED,
+        host if refused.cluster is None else _cluster_location(refused.cluster),
+        f"{refused.address} is refused{as_node}: {refused.text}",
+        evidence=f"tried {attempts} at {refused.last}{rival}",
+        remedy=hint_to_remedy(refused.remedy),
+    )
