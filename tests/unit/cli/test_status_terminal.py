@@ -22,6 +22,7 @@ MAX_HEALTHY_WORDS = 40
 
 NAMES = tuple(NodeName(node=node, name=f"pve{node}", source="cluster") for node in (1, 2))
 TUNED = build_cluster(name="homelab", names=NAMES, ha_guests="possible", times=BOOT_GUARD_TIMEOUTS)
+WITHOUT_ADVICE = replace(TUNED, bounds=replace(TUNED.bounds, advice=""))
 AFTER_PVECM = replace(TUNED, times=None, bounds=replace(TUNED.bounds, assumed_token_ms=3_000))
 
 
@@ -66,8 +67,8 @@ def test_healthy_cluster_is_named_in_few_words(show, cluster, terminal):
 @pytest.mark.parametrize(
     ("cluster", "ending"),
     [
-        (TUNED, "`docker exec -it thirdvote thirdvote dashboard --data /data`"),
-        (replace(TUNED, bounds=replace(TUNED.bounds, advice="lower the timeout")), "advice"),
+        (WITHOUT_ADVICE, "`docker exec -it thirdvote thirdvote dashboard --data /data`"),
+        (TUNED, "advice"),
         (AFTER_PVECM, "advice"),
     ],
     ids=["tuned", "with advice", "after pvecm"],
