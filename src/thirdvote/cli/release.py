@@ -41,13 +41,14 @@ from thirdvote.control_client import ControlClient
 from thirdvote.core.model.node_names import NodeNames, authoritative_names, join_words
 from thirdvote.core.model.reasons import HA_GUEST_REASONS
 from thirdvote.core.portable.grammar import is_or_are
-from thirdvote.core.portable.quoting import format_command
 from thirdvote.errors import UsageError, UserError
 from thirdvote.explain.pmxcfs_divergence import (
     LOST_CHANGES_WARNING,
     advise_after_release,
     recommend_take_over,
 )
+
+NEXT_STEP_TEXT = "`thirdvote status` shows the next step"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -238,10 +239,9 @@ def _show_result(preview: _Preview, waiting_s: float | None, stale_cluster: Clus
         output.line(f"the vote moves in {format_duration(waiting_s)}")
 
     advice = "" if stale_cluster is None else advise_after_release(stale_cluster, preview.node_ids)
-    next_step = f"`{format_command('thirdvote', 'clusters', preview.cluster)}` shows the next step"
     if advice:
         output.line((advice, output.STYLE_BOLD))
     elif preview.has_connected_node:
-        output.line(next_step)
+        output.line(NEXT_STEP_TEXT)
     else:
-        output.line(f"leave {preview.full_labels} off for now: {next_step}")
+        output.line(f"leave {preview.full_labels} off for now: {NEXT_STEP_TEXT}")
