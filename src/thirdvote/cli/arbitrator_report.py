@@ -16,17 +16,18 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from thirdvote.api.codec import from_json
-from thirdvote.api.shapes import ClusterView, Strangers
+from thirdvote.api.shapes import ClusterView, Group, Strangers
 from thirdvote.cli import output
 from thirdvote.cli.clusters import draw_cluster
 from thirdvote.cli.output import format_count, format_duration, format_name
 from thirdvote.common.group_backend import backend_for_status
 from thirdvote.common.system.formatting import format_datetime
 from thirdvote.explain import ProblemText, banner
-from thirdvote.explain.arbitrator_health import is_child_down
+from thirdvote.explain.arbitrator_health import advise_on_addresses, is_child_down
 from thirdvote.explain.cluster_health import list_nodes_by_id
 from thirdvote.explain.failover_estimates import describe_next_failure
 from thirdvote.explain.findings import Severity
+from thirdvote.explain.leader import describe_leader
 from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.pmxcfs_divergence import REJOINED_TEXT, remind_of_replication
 from thirdvote.explain.problems import (
@@ -37,7 +38,7 @@ from thirdvote.explain.problems import (
     needs_attention,
     parse_offline_clusters,
 )
-from thirdvote.explain.readiness import advise_on_bounds, advise_on_tuning, check_node_setup
+from thirdvote.explain.readiness import advise_on_bounds, advise_on_setup, check_node_setup
 from thirdvote.explain.rejections import describe_unauthenticated_peers
 from thirdvote.explain.risks import find_risks
 from thirdvote.explain.status_response import StatusResponse
@@ -48,11 +49,17 @@ MAX_LISTED_PROBLEMS = 20
 # More names of healthy clusters would not fit on one line.
 MAX_NAMED_CLUSTERS = 4
 
+# This is below the arbitrator's own limit, so a list that it has truncated is shown as incomplete.
+MAX_OFFLINE_LISTED = 10
+
 HANDOVER_TEXTS = {
     "safe": "safe: the vote moves after the other side has lost quorum",
     "fast": "fast: the vote moves as soon as the remaining nodes notice a failure",
     "stock": "stock: the vote moves as it does with corosync-qnetd",
 }
+
+# The table below the summary, as (heading, text) pairs.
+Details = list[tuple[str, str]]
 
 
 class ArbitratorReport:
@@ -78,40 +85,42 @@ class ArbitratorReport:
         return document
 
     def show(self, *, is_verbose: bool) -> None:
-        is_brief = output.is_terminal() and not is_verbose
-
-        def print_status(
-            group_advice: Sequence[ProblemText], group_details: Sequence[tuple[str, str]]
-        ) -> None:
-            advice = [*self._collect_advice(), *group_advice]
-            details = group_details
-            if not self._is_standby:
-                self._show_summary(advice, is_verbose=is_verbose)
-                details = _describe_arbitrator(self._status, group_details)
-            # Advice would distract from a problem's steps.
-            if self.problems:
-                advice = []
-            if is_brief:
-                output.paragraph((self._format_footer(has_advice=bool(advice)), output.STYLE_DIM))
-                return
+        backend = backend_for_status(self._status)
+        advice = list(self._collect_advice())
+        if self._is_standby:
+            self._show_standby()
+        else:
+            self._show_summary(advice, is_verbose=is_verbose)
+        # Advice would distract from a problem's steps.
+        if self.problems:
+            advice = []
+        if output.is_terminal() and not is_verbose:
+            output.paragraph((self._format_footer(has_advice=bool(advice)), output.STYLE_DIM))
+        else:
             for text in advice:
                 output.line(text.sentence)
-                output.remedy(text.hint)
+                output.what_to_do(text)
+            describe = _describe_standby if self._is_standby else _describe_arbitrator
+            details = describe(self._status, backend.list_status_rows(self._status))
             output.line()
             output.columns([((name, output.STYLE_BOLD), text) for name, text in details])
+        backend.show_members(self._status)
 
-        texts = [problem.text for problem in self.problems]
-        backend_for_status(self._status).show_status(self._status, texts, print_status)
+    def _show_standby(self) -> None:
+        group = self._status["group"]
+        style = output.STYLE_OK if group["leader"] else output.STYLE_WARNING
+        leader = describe_leader(group, format_datetime)
+        output.line((f"this arbitrator is a standby: {leader}", style))
+        for problem in self.problems:
+            output.problem(problem.text)
 
     def _collect_advice(self) -> Iterator[ProblemText]:
         """Yield the advice for the clusters, merging those that need the same advice."""
         names_by_advice: dict[ProblemText, list[str]] = {}
-        ledger_state = self._status.get("ledger", {}).get("state")
         for view in self._views:
             if view.cluster is None:
                 continue
-            hint = advise_on_tuning(view.condition, ledger_state, self._status.get("tune_command"))
-            setup = ProblemText(check_node_setup(view.cluster).note, hint)
+            setup = advise_on_setup(view.cluster, view.condition, self._status)
             # Without a hint, advice leaves the "all well" that scripts look for in place.
             risks = [ProblemText(risk.sentence) for risk in find_risks(view.cluster).values()]
             for advice in (*risks, ProblemText(advise_on_bounds(view.cluster)), setup):
@@ -122,6 +131,8 @@ class ArbitratorReport:
             others = f" and {len(names) - 1} more" if len(names) > 1 else ""
             sentence = f"advice for {format_name(names[0])}{others}: {advice.sentence}"
             yield ProblemText(sentence, advice.hint)
+        if "group" in self._status and self._snapshot["clusters"]:
+            yield from filter(None, [advise_on_addresses(from_json(Group, self._status["group"]))])
 
     def _collect_reminders(self) -> Iterator[ProblemText]:
         """Yield the steps that belong to no problem, such as the last step of a takeover."""
@@ -151,11 +162,19 @@ class ArbitratorReport:
 
         for reminder in reminders[:limit]:
             output.line(reminder.sentence)
-            output.advice(reminder.steps)
+            output.what_to_do(reminder)
         if self._awaited:
-            output.line((output.format_awaited_clusters(self._awaited), output.STYLE_WARNING))
+            names = output.join_truncated(list(map(format_name, self._awaited)), MAX_OFFLINE_LISTED)
+            advice_text = "The arbitrator has just started, so look again in a few seconds"
+            output.line((f"not back yet: {names}. {advice_text}", output.STYLE_WARNING))
         if self._off:
-            output.line(output.format_shut_down_clusters(self._off))
+            items = [
+                f"{format_name(entry['cluster'])} since {format_datetime(entry['since'])}"
+                for entry in self._off
+            ]
+            if len(items) > MAX_OFFLINE_LISTED:
+                items[MAX_OFFLINE_LISTED:] = ["more"]
+            output.line(f"off: {output.join_words(items)}")
         if is_replacing_ca:
             output.line(
                 "a new certificate authority is taking over. "
@@ -171,7 +190,7 @@ class ArbitratorReport:
         if peers:
             text = describe_unauthenticated_peers(from_json(Strangers, peers))
             output.line(f"refused: {text.sentence}")
-            output.remedy(text.hint)
+            output.what_to_do(text)
 
     def _show_problems(self, listed: Sequence[Problem]) -> None:
         if listed and not output.is_terminal():
@@ -255,10 +274,7 @@ def _show_problem(problem: Problem) -> None:
         _show_nodes(view)
     if reason:
         output.line(f"  {reason}")
-    if problem.text.steps:
-        output.advice(problem.text.steps)
-    else:
-        output.remedy(problem.text.hint)
+    output.what_to_do(problem.text)
 
 
 def _show_nodes(view: ClusterView) -> None:
@@ -283,25 +299,28 @@ def _show_outlook(view: ClusterView) -> None:
         output.line(f"  {forecast}")
 
 
-def _describe_arbitrator(
-    status: StatusResponse, group_details: Sequence[tuple[str, str]]
-) -> list[tuple[str, str]]:
-    """Return the table below the summary, as (heading, text) pairs."""
-    uptime = f"for {format_duration(status['uptime_s'])}"
-    if "group" in status:
+def _describe_process(status: StatusResponse) -> Details:
+    running = f"thirdvote {status['version']} for {format_duration(status['uptime_s'])}"
+    if status.get("group", {}).get("leads"):
         # The process may have been running for longer, as a standby.
-        uptime += " as the leader"
+        running += " as the leader"
     else:
-        uptime += f", since {format_datetime(status['started_at'])}"
+        running += f", since {format_datetime(status['started_at'])}"
+    return [("running", running), ("process", str(status["pid"]))]
 
+
+def _describe_standby(status: StatusResponse, group_details: Details) -> Details:
+    return [*_describe_process(status), ("data", status["data"]), *group_details]
+
+
+def _describe_arbitrator(status: StatusResponse, group_details: Details) -> Details:
     ledger = status["ledger"]
     ledger_state = "cannot be written"
     if ledger["state"] == "ok":
         ledger_state = format_count(ledger["records"], "vote record")
 
     details = [
-        ("running", f"thirdvote {status['version']} {uptime}"),
-        ("process", str(status["pid"])),
+        *_describe_process(status),
         ("listening", f"{status['listen']}, {_describe_tls(status)}"),
         ("connected", _describe_connections(status)),
         ("handover", HANDOVER_TEXTS.get(status["handover"], status["handover"])),

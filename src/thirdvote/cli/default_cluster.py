@@ -10,7 +10,7 @@ from typing import Any
 
 from thirdvote.api.codec import from_json
 from thirdvote.control_client import ControlClient
-from thirdvote.core.model.cluster import NodeName
+from thirdvote.core.model.cluster import Cluster, NodeName
 from thirdvote.core.model.node_names import find_nodes
 from thirdvote.errors import UsageError, UserError
 
@@ -26,6 +26,12 @@ def fetch_only_cluster(client: ControlClient) -> str:
             "`thirdvote clusters` lists them",
         )
     return names[0]
+
+
+def fetch_cluster(client: ControlClient, name: str) -> Cluster | None:
+    """Return the cluster, or None if none of its nodes is connected."""
+    connected = client.request({"command": "snapshot", "cluster": name})["snapshot"]["clusters"]
+    return from_json(Cluster, connected[0]) if connected else None
 
 
 def resolve_cluster_and_node(

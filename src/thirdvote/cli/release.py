@@ -25,7 +25,7 @@ from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Cluster, Holder, NodeName
 from thirdvote.cli import output
 from thirdvote.cli.clusters import format_holders_heading
-from thirdvote.cli.default_cluster import resolve_cluster_and_node
+from thirdvote.cli.default_cluster import fetch_cluster, resolve_cluster_and_node
 from thirdvote.cli.names import resolve_node_id
 from thirdvote.cli.options import (
     Command,
@@ -157,7 +157,7 @@ def release(cluster: str | None, node: str | None, is_sure: bool, **parameters: 
         # If the vote waits because of HA guests, the remaining nodes' configuration may be stale.
         stale_cluster = None
         if preview.waits_for_ha_guests:
-            stale_cluster = _fetch_cluster(client, cluster)
+            stale_cluster = fetch_cluster(client, cluster)
             output.line(LOST_CHANGES_WARNING.format(old=preview.short_labels))
         if stale_cluster is not None and (recommendation := recommend_take_over(stale_cluster)):
             output.line((recommendation, output.STYLE_BOLD))
@@ -187,12 +187,6 @@ def _fetch_authoritative_names(client: ControlClient, cluster: str) -> NodeNames
     """
     response = client.request({"command": "name-nodes", "cluster": cluster, "names": []})
     return authoritative_names(from_json(NodeName, entry) for entry in response["names"])
-
-
-def _fetch_cluster(client: ControlClient, name: str) -> Cluster | None:
-    """Return the cluster, or None if none of its nodes is connected."""
-    connected = client.request({"command": "snapshot", "cluster": name})["snapshot"]["clusters"]
-    return from_json(Cluster, connected[0]) if connected else None
 
 
 def _show_preview(preview: _Preview) -> None:

@@ -23,11 +23,7 @@ if TYPE_CHECKING:
     from thirdvote.api.group import Group
     from thirdvote.control_client import ControlClient
     from thirdvote.core.settings.sources import ResolvedSettings
-    from thirdvote.explain import ProblemText
     from thirdvote.explain.status_response import StatusResponse
-
-# Prints the status of an arbitrator, given additional advice and (label, text) rows.
-StatusPrinter = Callable[[Sequence["ProblemText"], Sequence[tuple[str, str]]], None]
 
 
 class GroupBackend(Protocol):
@@ -69,13 +65,11 @@ class GroupBackend(Protocol):
     ) -> ControlClient | None:
         """Return a client for the leader's enrolment, or None once the local arbitrator leads."""
 
-    def show_status(
-        self,
-        status: StatusResponse,
-        problems: Sequence[ProblemText],
-        print_status: StatusPrinter,
-    ) -> None:
-        """Print the arbitrator's part of `thirdvote status`, with the help of `print_status`."""
+    def list_status_rows(self, status: StatusResponse) -> list[tuple[str, str]]:
+        """Return the (label, text) rows that the group adds to `thirdvote status`."""
+
+    def show_members(self, status: StatusResponse) -> None:
+        """Print a line for each arbitrator of the group."""
 
     def get_members(self, data: Path, control: Path) -> Group | None:
         """Return the group as the running arbitrator sees it, or None if it is not a member."""
@@ -121,13 +115,11 @@ class NoGroup(GroupBackend):
     def wait_for_leader(self, control: str | Path, data_dirs: Sequence[Path]) -> None:
         return None
 
-    def show_status(
-        self,
-        status: StatusResponse,
-        problems: Sequence[ProblemText],
-        print_status: StatusPrinter,
-    ) -> None:
-        print_status([], [])
+    def list_status_rows(self, status: StatusResponse) -> list[tuple[str, str]]:
+        return []
+
+    def show_members(self, status: StatusResponse) -> None:
+        pass
 
     def get_members(self, data: Path, control: Path) -> None:
         return None

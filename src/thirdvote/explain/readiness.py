@@ -17,6 +17,7 @@ from typing import Literal, NamedTuple
 from thirdvote.api.group import RUNNING
 from thirdvote.api.shapes import Cluster, ClusterView, Condition, Health, Status
 from thirdvote.core.model.node_names import format_count
+from thirdvote.explain import ProblemText
 from thirdvote.explain.failover_estimates import (
     are_timeouts_confirmed,
     describe_contradicting_settings,
@@ -35,6 +36,7 @@ from thirdvote.explain.pmxcfs_divergence import (
     needs_file_update,
 )
 from thirdvote.explain.risks import find_risks
+from thirdvote.explain.status_response import StatusResponse
 from thirdvote.explain.steps import capitalize
 
 GUESTS_TEXT = "its HA guests need 2 to 3 minutes to restart. Others stay down"
@@ -278,6 +280,13 @@ def advise_on_tuning(
     if tune_command is None:
         instruction = f"{NO_HTTPS_HINT}. {capitalize(instruction)}"
     return f"{instruction} `{command}`"
+
+
+def advise_on_setup(cluster: Cluster, condition: Condition, status: StatusResponse) -> ProblemText:
+    """Describe an incomplete node setup and its remedy. Otherwise, the sentence is empty."""
+    ledger_state = status.get("ledger", {}).get("state")
+    hint = advise_on_tuning(condition, ledger_state, status.get("tune_command"))
+    return ProblemText(check_node_setup(cluster).note, hint)
 
 
 def advise_on_bounds(cluster: Cluster) -> str:

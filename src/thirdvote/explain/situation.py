@@ -61,7 +61,7 @@ def _describe_complete_cluster(view: ClusterView, cluster: Cluster) -> str:
         return f"no quorum, although {online}"
     if cluster.missing:
         nodes_are = f"{format_nodes_of(view, cluster.missing)} {is_or_are(cluster.missing)}"
-        if view.condition.health is Health.GOOD and view.condition.problems:
+        if view.condition.health is Health.GOOD:
             return f"{nodes_are} shutting down, starting or without a daemon"
         return f"{nodes_are} not connected to the arbitrator"
     if view.condition.health is Health.GOOD or view.condition.warning:

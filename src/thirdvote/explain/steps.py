@@ -51,33 +51,21 @@ def format_short_paragraph(steps: Steps, max_length: int) -> str:
     return next((text for text in texts if len(text) <= max_length), TOO_LONG_TEXT)
 
 
-def _format_instructions(steps: Steps) -> list[str]:
-    """Return one line for each step, without its command. Several steps are numbered."""
-    lines = []
-    for number, step in enumerate(steps, start=1):
-        line = f"{_format_prose(step)}."
-        if step.command:
-            line += f" Run this on {_format_host(step)}:"
-        lines.append(f"{number}. {capitalize(line)}" if len(steps) > 1 else line)
-    return lines
-
-
 def format_blocks(steps: Steps, label: str) -> list[str]:
     """Return a block of lines for each step, and the footer. The first starts with `label`."""
-    blocks = [
-        f"{instruction}\n   {step.command}" if step.command else instruction
-        for step, instruction in zip(steps, _format_instructions(steps), strict=True)
-    ]
+    blocks = []
+    for number, step in enumerate(steps, start=1):
+        block = f"{_format_prose(step)}."
+        if step.command:
+            block += f" Run this on {_format_host(step)}:\n   {step.command}"
+        blocks.append(f"{number}. {capitalize(block)}" if len(steps) > 1 else block)
     if blocks:
         separator = "\n" if len(blocks) > 1 else " "
         blocks[0] = f"{label}{separator}{blocks[0]}"
-    return blocks + _format_footer(steps)
-
-
-def _format_footer(steps: Steps) -> list[str]:
-    """Return the line that refers to the manual, if any. It is last, so it is dropped first."""
-    reference = _format_reference(steps)
-    return [f"{capitalize(reference)}."] if reference else []
+    # The reference to the manual is last, so it is dropped first.
+    if reference := _format_reference(steps):
+        blocks.append(f"{capitalize(reference)}.")
+    return blocks
 
 
 def _format_reference(steps: Steps) -> str:

@@ -40,7 +40,7 @@ from thirdvote.explain.problems import (
     classify_problem,
     is_awaited,
 )
-from thirdvote.explain.readiness import advise_on_tuning, check_node_setup
+from thirdvote.explain.readiness import advise_on_setup
 from thirdvote.explain.risks import find_risks
 from thirdvote.types import format_cluster_name, strip_port
 
@@ -155,25 +155,21 @@ def check_setups(arbitrator: ArbitratorFacts, nodes: Iterable[NodeFacts]) -> Ite
     """Report the clusters that need `tune`. Each cause keeps the ID that it was released with."""
     documents = [node.document for node in nodes if node.document is not None]
     examined = {document.value("totem.cluster_name") for document in documents}
-    status = arbitrator.status
     names_by_finding: dict[Finding, list[str]] = {}
     for cluster in arbitrator.clusters:
-        setup = check_node_setup(cluster)
-        if not setup.needs_tuning:
+        setup = advise_on_setup(cluster, assess_cluster(cluster), arbitrator.status)
+        if not setup.sentence:
             continue
-        hint = advise_on_tuning(
-            assess_cluster(cluster), status["ledger"]["state"], status.get("tune_command")
-        )
-        remedy = hint_to_remedy(hint)
+        remedy = hint_to_remedy(setup.hint)
         conflicts = list(_find_report_conflicts(cluster))
         for kind in conflicts:
-            yield Finding(kind, _cluster_location(cluster.name), setup.note, remedy=remedy)
+            yield Finding(kind, _cluster_location(cluster.name), setup.sentence, remedy=remedy)
         # An examined node shows its real files and timeouts, and has its own findings.
         if conflicts or cluster.name in examined:
             continue
         is_unreported = cluster.times is None and cluster.bounds.assumed_token_ms
         kind = FindingKind.ARBITRATOR_TO_BE_TOLD if is_unreported else FindingKind.BOOT_GUARD_FILES
-        finding = Finding(kind, arbitrator.where, setup.note, remedy=remedy)
+        finding = Finding(kind, arbitrator.where, setup.sentence, remedy=remedy)
         names_by_finding.setdefault(finding, []).append(repr(cluster.name))
 
     for finding, names in names_by_finding.items():

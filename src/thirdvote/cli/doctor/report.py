@@ -114,11 +114,7 @@ def _print_finding(finding: Finding) -> None:
         return
     if finding.evidence:
         output.columns([(("seen", output.STYLE_DIM), finding.evidence)], indent=8)
-    rows = []
-    for index, command in enumerate(finding.remedy):
-        heading = "do  " if index == 0 else "    "
-        rows.append(((heading, output.STYLE_DIM), command))
-    output.columns(rows, indent=8)
+    output.shell_remedy(finding.remedy, indent=8, heading="do  ")
 
 
 def _print_summary(findings: list[Finding]) -> None:

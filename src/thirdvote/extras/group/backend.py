@@ -10,14 +10,13 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from thirdvote.common.group_backend import GroupBackend, StatusPrinter
+from thirdvote.common.group_backend import GroupBackend
 from thirdvote.core.settings import GROUP_KEY_FILE, Settings
 
 if TYPE_CHECKING:
     from thirdvote.api.group import Group
     from thirdvote.control_client import ControlClient
     from thirdvote.core.settings.sources import ResolvedSettings
-    from thirdvote.explain import ProblemText
     from thirdvote.explain.status_response import StatusResponse
 
 
@@ -62,22 +61,15 @@ class EtcdGroup(GroupBackend):
 
         return for_commands.wait_for_leader(control, data_dirs)
 
-    def show_status(
-        self,
-        status: StatusResponse,
-        problems: Sequence[ProblemText],
-        print_status: StatusPrinter,
-    ) -> None:
+    def list_status_rows(self, status: StatusResponse) -> list[tuple[str, str]]:
         from thirdvote.extras.group import for_commands
 
-        group = status["group"]
-        if group["leads"]:
-            advice = for_commands.advice_for_group(group) if status["clusters"] else []
-            print_status(advice, for_commands.leader_rows(group))
-        else:
-            for_commands.show_standby(status, problems)
-            print_status([], for_commands.standby_rows(status))
-        for_commands.show_members(group)
+        return for_commands.list_status_rows(status["group"])
+
+    def show_members(self, status: StatusResponse) -> None:
+        from thirdvote.extras.group import for_commands
+
+        for_commands.show_members(status["group"])
 
     def get_members(self, data: Path, control: Path) -> Group | None:
         from thirdvote.extras.group import for_commands

@@ -12,8 +12,10 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from thirdvote.api.codec import from_json
+from thirdvote.api.group import Arbitrator, Group
 from thirdvote.cli import output
 from thirdvote.cli.options import POLL_INTERVAL_S, fetch_status
 from thirdvote.common.system.formatting import format_datetime
@@ -21,11 +23,6 @@ from thirdvote.control_client import ControlClient, NotRunning
 from thirdvote.core.settings import GROUP_FILE
 from thirdvote.errors import UserError
 from thirdvote.explain.leader import describe_etcd_members, describe_leader
-
-if TYPE_CHECKING:
-    from thirdvote.api.shapes import Arbitrator, Group
-    from thirdvote.explain import ProblemText
-    from thirdvote.explain.status_response import StatusResponse
 
 # The text and style for each state of an arbitrator.
 STATE_LABELS = {
@@ -78,7 +75,7 @@ def read_group_status(data_dir: Path, control: Path) -> Group | None:
 
     with suppress(NotRunning), ControlClient(control) as client:
         group_json = client.request({"command": "status"})["status"].get("group")
-        return None if group_json is None else _parse_group(group_json)
+        return None if group_json is None else from_json(Group, group_json)
     state = membership.read(data_dir)
     if state is not None and not state.has_left:
         text = (
@@ -100,44 +97,22 @@ class NotLeaderError(UserError):
         )
 
 
-def show_standby(status: StatusResponse, problems: Sequence[ProblemText]) -> None:
-    """Print the start of `thirdvote status` for a standby."""
-    group_json = status["group"]
-    style = output.STYLE_OK if group_json["leader"] else output.STYLE_WARNING
-    leader_text = describe_leader(group_json, format_datetime)
-    output.line((f"this arbitrator is a standby: {leader_text}", style))
-    for problem in problems:
-        output.problem(problem)
-
-
-def standby_rows(status: StatusResponse) -> list[tuple[str, str]]:
-    """Return the (label, text) rows of a standby's status."""
-    group_json = status["group"]
-    since = format_datetime(status["started_at"])
-    uptime = output.format_duration(status["uptime_s"])
-    return [
-        ("running", f"thirdvote {status['version']} for {uptime}, since {since}"),
-        ("process", str(status["pid"])),
-        ("data", status["data"]),
-        ("group", group_json["name"]),
-        ("etcd", _describe_etcd(group_json)),
-        *_outdated_settings_rows(group_json),
-    ]
-
-
-def leader_rows(group_json: dict[str, Any]) -> list[tuple[str, str]]:
-    """Return the (label, text) rows that the group adds to a leader's status."""
-    since = format_datetime(group_json["since"])
-    return [
-        ("group", f"{group_json['name']}: this arbitrator has led since {since}"),
-        ("etcd", _describe_etcd(group_json)),
-        *_outdated_settings_rows(group_json),
-    ]
+def list_status_rows(group_json: dict[str, Any]) -> list[tuple[str, str]]:
+    """Return the (label, text) rows that the group adds to `thirdvote status`."""
+    name = group_json["name"]
+    if group_json["leads"]:
+        name += f": this arbitrator has led since {format_datetime(group_json['since'])}"
+    rows = [("group", name), ("etcd", _describe_etcd(group_json))]
+    if outdated := group_json.get("outdated_settings"):
+        subject = "1 was" if len(outdated) == 1 else f"{len(outdated)} were"
+        text = f"{subject} changed later on another arbitrator, whose value applies"
+        rows.append(("settings", f"{text}. `thirdvote config` shows it"))
+    return rows
 
 
 def show_members(group_json: dict[str, Any]) -> None:
     """Print a line for each arbitrator."""
-    group = _parse_group(group_json)
+    group = from_json(Group, group_json)
     if not group.members:
         return
     output.line()
@@ -182,31 +157,3 @@ def _describe_etcd(group_json: dict[str, Any]) -> str:
     if versions := sorted({member["version"] for member in members if member["version"]}):
         text += f", version {output.join_words(versions)}"
     return text
-
-
-def advice_for_group(group_json: dict[str, Any]) -> list[ProblemText]:
-    """Return the recommendation about the arbitrators' addresses, if there is one."""
-    from thirdvote.explain.arbitrator_health import advise_on_addresses
-
-    advice = advise_on_addresses(_parse_group(group_json))
-    return [] if advice is None else [advice]
-
-
-def _outdated_settings_rows(group_json: dict[str, Any]) -> list[tuple[str, str]]:
-    """Return a status row if the group overrides any local settings."""
-    names = group_json.get("outdated_settings")
-    if not names:
-        return []
-    subject = "1 was" if len(names) == 1 else f"{len(names)} were"
-    text = (
-        f"{subject} changed later on another arbitrator, "
-        "whose value applies. `thirdvote config` shows it"
-    )
-    return [("settings", text)]
-
-
-def _parse_group(group_json: dict[str, Any]) -> Group:
-    from thirdvote.api.codec import from_json
-    from thirdvote.api.shapes import Group
-
-    return from_json(Group, group_json)
