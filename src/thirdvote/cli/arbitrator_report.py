@@ -111,8 +111,7 @@ class ArbitratorReport:
         style = output.STYLE_OK if group["leader"] else output.STYLE_WARNING
         leader = describe_leader(group, format_datetime)
         output.line((f"this arbitrator is a standby: {leader}", style))
-        for problem in self.problems:
-            output.problem(problem.text)
+        self._show_problems(self.problems)
 
     def _collect_advice(self) -> Iterator[ProblemText]:
         """Yield the advice for the clusters, merging those that need the same advice."""

@@ -116,6 +116,11 @@ def test_control_characters_are_escaped(show, build, count):
     assert screen.replace("\n", "").isprintable()
 
 
+def test_standby_rates_its_problems(show):
+    screen = show([], group=to_json(replace(as_standby(), etcd_grows=True)))
+    assert "full in a few months [warning]\n" in screen
+
+
 def test_standby_lists_its_group_without_details(show):
     screen = show([], group=to_json(as_standby()))
 
