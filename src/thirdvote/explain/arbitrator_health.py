@@ -234,8 +234,8 @@ def find_group_problems(group: Group) -> Iterator[ArbitratorProblem]:
 
     for arbitrator in group.members:
         yield from _check_availability(arbitrator, group)
-    # In a larger group, each arbitrator that is down has a problem of its own.
-    if len(group.members) == 1:
+    # Each arbitrator that is down has a problem of its own. A new standby may not be listed yet.
+    if group.leads and len(group.members) == 1:
         text = f"only one arbitrator of the group {group.name!r} runs, so none can take over"
         hint = "to add another one, run `thirdvote enroll arbitrator`"
         yield ArbitratorProblem(FindingKind.ARBITRATOR_ALONE, text, hint)
