@@ -151,8 +151,8 @@ class ArbitratorReport:
         self._show_problems(self.problems[:limit])
         if output.is_terminal():
             self._show_healthy_clusters()
-        # On a terminal, a cluster that is off as planned has its own headline.
-        has_headline = self.problems or (output.is_terminal() and reminders)
+        # On a terminal, a cluster that is awaited, or off as planned, has its own headline.
+        has_headline = self.problems or (output.is_terminal() and (reminders or self._awaited))
         if not has_headline and not status["clusters"]:
             self._show_no_cluster()
         elif not has_headline and not output.is_terminal():
@@ -181,7 +181,7 @@ class ArbitratorReport:
             )
         # The ledger is the durable record of votes, so records show that there have been clusters.
         are_all_offline = status["ledger"]["records"] and not status["clusters"]
-        if are_all_offline and not (self.problems or self._off):
+        if are_all_offline and not (has_headline or self._off):
             output.line(
                 "`thirdvote history` shows what happened, and "
                 "`thirdvote doctor` how to check a node that should be connected"
@@ -292,8 +292,10 @@ def _show_outlook(view: ClusterView) -> None:
     """Print what the next failure does to a healthy cluster, if its setup lets us predict that."""
     assert view.cluster is not None
     is_overlap_possible = view.cluster.bounds.overlap_s != 0
-    if check_node_setup(view.cluster).needs_tuning and not is_overlap_possible:
-        output.line(("  the node setup is incomplete", output.STYLE_WARNING))
+    if banner.rate_cluster(view) is banner.State.OFF:
+        output.line("  as planned. Keep the arbitrator running until all nodes are back")
+    elif check_node_setup(view.cluster).needs_tuning and not is_overlap_possible:
+        output.line(("  the node setup may be incomplete", output.STYLE_WARNING))
     elif forecast := describe_next_failure(view):
         output.line(f"  {forecast}")
 

@@ -17,6 +17,7 @@ from tests.support.samples.clusters import (
 from tests.support.samples.groups import as_standby
 from thirdvote.api.codec import to_json
 from thirdvote.api.shapes import NodeName
+from thirdvote.core.model.cluster import KnownNode
 
 MAX_HEALTHY_WORDS = 40
 
@@ -87,7 +88,7 @@ def test_advice_and_details_need_verbose(show):
     brief = show([AFTER_PVECM])
     verbose = show([AFTER_PVECM], "--verbose")
 
-    assert "the node setup is incomplete" in brief
+    assert "the node setup may be incomplete" in brief
     assert "Add --verbose for advice" in brief
     for text in ("crashes its HA guests", "\nprocess ", "\nledger ", "\nhandover "):
         assert text in verbose
@@ -127,3 +128,9 @@ def test_standby_lists_its_group_without_details(show):
     assert screen.startswith("this arbitrator is a standby: ")
     assert "this one" in screen
     assert "\nprocess " not in screen
+
+
+def test_planned_absence_says_to_keep_the_arbitrator_on(show):
+    off = KnownNode(node=2, stopped_cleanly=True)
+    cluster = build_degraded_cluster(names=NAMES, may_be_off=(2,), unconnected=(off,))
+    assert "as planned. Keep the arbitrator running" in show([cluster])
