@@ -3,6 +3,8 @@
 The limits come from the manual, and are not imported: a changed constant must not change the test.
 """
 
+from itertools import pairwise
+
 from tests.sim.reports import claims
 from tests.sim.reports.periods import (
     LAG_S,
@@ -147,6 +149,38 @@ def check_outages(recording):
             yield f"outage is not reported: {kind}", f"from {outage.start} to {outage.stop}"
 
 
+def check_splits(recording):
+    """A split that both nodes can tell the arbitrator about is reported, and is in the history."""
+
+    def is_visible_split(truth):
+        return not truth.have_contact and all(node.is_connected for node in truth.nodes.values())
+
+    lines = recording.looks[-1].history_command
+    for span in find_periods(recording, is_visible_split):
+        if len(span) > LAG_S:
+            example = f"from {span.start} to {span.stop}"
+            if not _is_reported(recording, span.start, span.start + LAG_S):
+                yield "split is not reported", example
+            if not any("lost contact" in text and at < span.stop for at, text in lines):
+                yield "split is not in history", example
+
+
+def check_repeats(recording):
+    """An alert is not sent again while nothing changes."""
+    for earlier, later in pairwise(recording.list_alerts()):
+        truths = recording.truths[max(0, earlier.at - LAG_S) : later.at]
+        if earlier.title == later.title and all(truth == truths[0] for truth in truths):
+            yield "repeated", f"{later.at}: {later.title}"
+
+
+def check_recoveries(recording):
+    """The return of the first node does not cause an urgent alert about a short wait."""
+    for message in (item for item in recording.messages if item.is_emergency):
+        was_blind = find_periods(recording, is_blind, message.at - RECONNECT_S, message.at)
+        if was_blind and "for a moment" in message.title:
+            yield "urgent during a recovery", f"{message.at}: {message.title}"
+
+
 def check_incidents(recording):
     """Whatever the history shows as an outage or a failover has had a message."""
     final = recording.looks[-1]
@@ -246,6 +280,9 @@ def check_alerts(recording):
         check_absent_nodes,
         check_absent_cluster,
         check_outages,
+        check_splits,
+        check_repeats,
+        check_recoveries,
         check_incidents,
         check_ends,
         check_silence,

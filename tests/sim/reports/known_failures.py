@@ -6,6 +6,8 @@ A story must have exactly these, so delete an entry with its fix. Every listed s
 KNOWN_FAILURES = {
     # The last node to have the vote is blamed, although it was shut down.
     "stale node loses the arbitrator": {"alert: urgent without an outage"},
+    # A node boots without its daemon. Its alert loses the mark of a clean stop, and counts as new.
+    10: {"alert: repeated"},
     # The events cannot show that a node has started and failed.
     23: {"false now: N was shut down", "false lane: planned"},
 }
