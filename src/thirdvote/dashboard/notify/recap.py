@@ -40,6 +40,9 @@ def select_entries(timeline: Timeline, since: float) -> list[TimelineEntry]:
     causes = [entry for entry in timeline if entry.kind in _CAUSES]
     # An incident lasts for as long as a node is off, so it can include failures of weeks ago.
     causes = [entry for entry in causes if (entry.until or inf) >= since] or causes[-1:]
+    # The reboot of a fenced node is part of its split.
+    for split in [entry for entry in causes if entry.kind is IncidentKind.SPLIT]:
+        causes = [entry for entry in causes if not _has_ended_within(entry, split)]
     if not causes:
         return []
     latest = max(causes, key=lambda entry: (entry.is_problem, entry.at))
@@ -52,6 +55,12 @@ def select_entries(timeline: Timeline, since: float) -> list[TimelineEntry]:
     is_clear = regained and regained == changes[-1:]
     took_time = is_clear and regained[0].seconds >= IMMEDIATE_THRESHOLD_S
     return [latest, *lasting[-1:], *outcomes[-1:], *(regained if took_time else [])]
+
+
+def _has_ended_within(entry: TimelineEntry, split: TimelineEntry) -> bool:
+    # A node rejoins its ring a moment before it connects.
+    ends_before = (split.until or inf) + SETTLE_TIME_S
+    return split.at < entry.at and (entry.until or inf) < ends_before
 
 
 def describe_entry(view: ClusterView, entry: TimelineEntry, format_time: TimeFormatter) -> str:

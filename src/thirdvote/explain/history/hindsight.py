@@ -54,6 +54,8 @@ USUAL_SHUTDOWN_S = 100.0
 # Corosync's ring number grows by 4 with each new ring, and by 1 more with a reboot.
 TWO_RINGS = 8
 
+_FAILURES = frozenset(OutageCause) - IN_RING - PLANNED
+
 # What a state turns out to have been if the node is still in the same ring afterwards.
 _STATES_OF_SURVIVORS: dict[NodeState, NodeState] = {
     Presence.UNKNOWN: Presence.RUNNING,
@@ -79,11 +81,22 @@ def correct(states: Sequence[State], now: float) -> None:
                     state.nodes[node] = settled
 
     for split in find_runs(states, lambda state: state.split):
+        _correct_split(split, now)
+
+
+def _correct_split(run: Run[frozenset[int]], now: float) -> None:
+    earlier = frozenset() if run.before is None else run.before.split
+    follows_start = run.before is None or not run.value <= run.before.reachable
+    if not run.value:
+        # The side without quorum fences itself, which does not end the split.
+        for state in run.states:
+            if _FAILURES.isdisjoint(map(state.nodes.get, earlier - state.reachable)):
+                break
+            state.split = earlier
+    elif follows_start and run.value != earlier and run.length_s(now) < SETTLE_TIME_S:
         # Every node is briefly alone when it starts.
-        follows_start = split.before is None or not split.value <= split.before.reachable
-        if follows_start and split.length_s(now) < SETTLE_TIME_S:
-            for state in split.states:
-                state.split = frozenset()
+        for state in run.states:
+            state.split = frozenset()
 
 
 def _judge_blind_period(blind: Run[bool], seen: Run[bool] | None, now: float) -> None:

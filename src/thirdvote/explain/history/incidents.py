@@ -214,25 +214,14 @@ def _describe_nodes(record: Record) -> Iterator[TimelineEntry]:
 
 
 def _describe_splits(record: Record) -> Iterator[TimelineEntry]:
-    entries: list[TimelineEntry] = []
-    # The nodes of the last split, until they are together again.
-    apart: frozenset[int] = frozenset()
     for run in find_runs(record.states, lambda state: state.split):
         if not run.value:
-            if any(apart <= state.reachable for state in run.states):
-                apart = frozenset()
             continue
         nodes = tuple(sorted(run.value))
-        if run.value == apart:
-            # The side without quorum has fenced itself, and is back.
-            entries[-1] = entries[-1]._replace(until=run.until)
-        else:
-            entries.append(TimelineEntry(run.since, IncidentKind.SPLIT, nodes, until=run.until))
-        apart = frozenset(run.value)
-        # A split also ends when one side is lost.
+        yield TimelineEntry(run.since, IncidentKind.SPLIT, nodes, until=run.until)
+        # A split also ends when one side is shut down.
         if run.after is not None and not run.after.split and run.value <= run.after.reachable:
-            entries.append(TimelineEntry(run.until, IncidentKind.REUNITED, nodes))
-    yield from entries
+            yield TimelineEntry(run.until, IncidentKind.REUNITED, nodes)
 
 
 def _describe_kept_quorum(record: Record) -> Iterator[TimelineEntry]:
