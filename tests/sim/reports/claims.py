@@ -241,6 +241,7 @@ PAST = {
     "an administrator completed a takeover on N": is_taking_over,
     "N can reach": has_contact,
     "the cluster (lost|waited for) quorum": has_no_quorum,
+    "(?<!Then )N waited T for quorum": is_waiting,
     "N (kept|regained) quorum": is_quorate,
     "N (is|are) back": is_running,
     "the same thing happened again": is_anything,
@@ -269,6 +270,8 @@ OUTCOMES = {
 # The endings of the clauses above. Durations and "or later" have their own checks.
 PAST_REMARKS = (
     "(for|(It was back )?after) (up to )?T",
+    # The history command has the same words at their own time, where they are checked.
+    "Then N waited T for quorum",
     "at this time or later",
     "lost power or (its|their) network( connection)?",
     "or (its|their) (daemons? (was|were)|Corosync) stopped",

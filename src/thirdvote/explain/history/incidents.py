@@ -70,6 +70,8 @@ class IncidentKind(Enum):
     NO_QUORUM = "the cluster lost quorum"
     QUORUM_UNKNOWN = "the cluster may have lost quorum"
     WAITING = "the cluster waited for quorum"
+    # A wait after a start that is too short for an incident, but may have caused a warning.
+    WAITED = "{nodes} waited {length} for quorum"
     QUORATE = "{nodes} kept quorum"
     RECURRED = "the same thing happened again"
     RELEASED = "an administrator released {nodes}"
@@ -260,6 +262,8 @@ def _describe_quorum_loss(run: Run[bool], record: Record) -> Iterator[TimelineEn
         needed_vote = run.before is not None and run.before.needs_vote
         is_dated = bool(first.reports) or (needed_vote and first.arbitrator not in UNDATED_ABSENCES)
         yield TimelineEntry(run.since, kind, (), seconds, run.until, is_exact, is_dated)
+    elif kind is IncidentKind.WAITING and seconds >= SETTLE_TIME_S:
+        yield TimelineEntry(run.since, IncidentKind.WAITED, tuple(sorted(first.reports)), seconds)
 
     quorate = frozenset() if run.after is None else run.after.quorate
     departed = had_quorum - quorate if was_seen else frozenset()

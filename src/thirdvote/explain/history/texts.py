@@ -23,10 +23,12 @@ def format_entry(entry: TimelineEntry, names: NodeNames) -> str:
     if entry.kind is IncidentKind.QUORATE and entry.seconds >= IMMEDIATE_THRESHOLD_S:
         return f"{nodes} regained quorum after {format_length(entry)}"
 
+    template = entry.kind.value
+    words = _SINGULAR_WORDS
     if len(entry.nodes) > 1:
-        text = _PLURAL_TEXTS.get(entry.kind, entry.kind.value).format(nodes=nodes, **_PLURAL_WORDS)
-    else:
-        text = entry.kind.value.format(nodes=nodes, **_SINGULAR_WORDS)
+        template = _PLURAL_TEXTS.get(entry.kind, template)
+        words = _PLURAL_WORDS
+    text = template.format(nodes=nodes, length=format_length(entry), **words)
     if entry.kind is IncidentKind.RECURRED:
         return f"{text}, for the {_format_ordinal(entry.occurrences)} time"
     return text if entry.is_dated else f"{text}, at this time or later"

@@ -252,6 +252,9 @@ class ClusterHistory:
     def describe_shutdown(self, shutdown: TimelineEntry) -> str:
         # How long it was off is unknown, because it may have started without a network.
         ending = "" if shutdown.until == inf else f" It was back after {format_length(shutdown)}."
+        for wait in self.timeline.waits:
+            if shutdown.nodes[0] in wait.nodes and abs(wait.at - (shutdown.until or inf)) < 1:
+                ending += f" Then {format_entry(wait, self.names)}."
         return f"{capitalize(format_entry(shutdown, self.names), self.names)}.{ending}"
 
     def format_nodes(self, nodes: Sequence[int]) -> str:

@@ -22,6 +22,7 @@ from thirdvote.explain.cluster_state import OutageCause
 from thirdvote.explain.history.incidents import (
     MAX_FAILOVER_S,
     Incident,
+    IncidentKind,
     TimelineEntry,
     list_entries,
     list_incidents,
@@ -129,6 +130,7 @@ class Timeline:
     known_since: float
     incidents: Sequence[Incident]
     shutdowns: Sequence[TimelineEntry]
+    waits: Sequence[TimelineEntry]
     gaps: Sequence[HistoryGap]
     # By node ID. The key None is the arbitrator.
     lanes: Mapping[int | None, Lane]
@@ -154,6 +156,7 @@ def build_timeline(
         known_since=known_since,
         incidents=list_incidents(record, entries),
         shutdowns=[to_clock_times(record, entry) for entry in entries if entry.is_shutdown],
+        waits=[to_clock_times(record, item) for item in entries if item.kind is IncidentKind.WAITED],
         gaps=sorted([*stored.gaps, *crashes], key=lambda gap: gap.until),
         lanes=lanes,
         last_seen=record.last_seen,
