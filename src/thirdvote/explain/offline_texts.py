@@ -13,7 +13,6 @@ from typing import NamedTuple
 from thirdvote.api.shapes import Absent, Step
 from thirdvote.core.model.event_details import DisconnectKind
 from thirdvote.core.model.node_names import join_words
-from thirdvote.core.portable.grammar import is_or_are
 from thirdvote.explain import manual, node_advice, pmxcfs_divergence
 from thirdvote.explain.cluster_state import (
     OfflineState,
@@ -155,11 +154,15 @@ def _describe_inquorate_cluster(cluster: Absent) -> Description:
     other_nodes = set(cluster.nodes) - set(cluster.last)
     others = format_nodes_of(cluster, other_nodes, "or") if other_nodes else "another node"
     start_order = Step(title=f"start {last}"), node_advice.fallback_step(last, others)
-    return Description(
-        f"{last} {is_or_are(cluster.last)} not connected, so the cluster has no quorum, unless "
-        "another node has started",
-        _advise_on_node_check(cluster) + start_order,
-    )
+    endings = {node.ending for node in cluster.unconnected if node.node in cluster.last}
+    has_failed = bool(endings) and endings.isdisjoint({None, DisconnectKind.STOPPED})
+    sentence = f"probably down: {last} {'failed' if has_failed else 'disconnected'}"
+    if other_nodes:
+        known = (node for node in cluster.unconnected if not node.unwitnessed)
+        are_off = other_nodes <= {node.node for node in known if node.stopped_cleanly}
+        sentence += f" while {format_nodes_of(cluster, other_nodes)} {was_or_were(other_nodes)} "
+        sentence += "off" if are_off else "offline"
+    return Description(sentence, _advise_on_node_check(cluster) + start_order)
 
 
 def _advise_on_node_check(cluster: Absent) -> Steps:

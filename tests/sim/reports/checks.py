@@ -82,9 +82,8 @@ def check_present(recording):
 
 def check_recollections(recording):
     """A text about the present is also right about the last connection."""
-    was_running = {claims.WAS_RUNNING_PATTERN: claims.is_running}
     for at, text in recording.list_statements():
-        for pattern, condition, node in claims.find_claims(was_running, text):
+        for pattern, condition, node in claims.find_claims(claims.RECOLLECTIONS, text):
             ended_at = find_periods(recording, is_blind, 0, at + 1)[-1].start
             if not find_periods(recording, about(node, condition), ended_at - LAG_S, ended_at + 1):
                 yield f"false now: {pattern}", f"{at}: {text}"
@@ -226,7 +225,7 @@ def check_agreement(recording):
             continue
         example = f"{look.at}: {look.headline}"
         is_well = look.state in (State.GOOD, State.OFF)
-        lacks_quorum = "no quorum" in look.sentence or "failing over" in look.sentence
+        lacks_quorum = bool(re.search("no quorum|probably down|failing over", look.sentence))
         ongoing = [row for row in look.rows if row.is_ongoing]
         if bool(look.status_command) != (look.mqtt["problem"] == "ON"):
             yield "disagreement: status and MQTT", example

@@ -18,7 +18,6 @@ from thirdvote.dashboard.web.pages.timeline import LaneState
 
 NODES_PATTERN = r"(?P<nodes>pve\d(?: and pve\d)?)"
 DURATION_PATTERN = r"[\d.]+ (?:d|h|min|s)\b(?: \d+ (?:h|min|s)\b)?"
-WAS_RUNNING_PATTERN = "N (was|were) running when the last connection ended"
 
 CONNECTIVES = {"and", "but", "so", "because", "although"}
 
@@ -124,8 +123,8 @@ PRESENT = {
     "N has just connected, and has not joined the others yet": is_running,
     "until N is back": lambda truth, node: not is_healthy(truth, node),
     "the nodes cannot reach each other": is_split,
-    "(^|has |have )no quorum(?!, unless)": has_no_quorum,
-    "N is not connected, so the cluster has no quorum, unless another node has started": (
+    "(^|has |have )no quorum": has_no_quorum,
+    "(is )?probably down: N (failed|disconnected)": (
         lambda truth, node: not node.is_quorate or truth.have_contact
     ),
     "probably no quorum|the cluster may be running without the arbitrator's vote": is_disconnected,
@@ -161,6 +160,13 @@ PRESENT = {
     "N has a stale configuration": is_waiting,
 }
 
+# Clauses about the end of the last connection.
+RECOLLECTIONS = {
+    "N (was|were) running when the last connection ended": is_running,
+    r"while N (was|were) off\b": is_shut_down,
+    "while N (was|were) offline": is_offline,
+}
+
 # Texts that the truth cannot confirm or refute.
 PRESENT_REMARKS = (
     f"^{CLUSTER_NAME}:? ",
@@ -177,8 +183,8 @@ PRESENT_REMARKS = (
     "Then it gets the vote: the other half is not connected",
     # The simulator has no guests.
     "a guest may be running on two nodes|check that no guest runs on two nodes",
-    # This is about an earlier time, and `check_recollections` compares it with that.
-    WAS_RUNNING_PATTERN,
+    # These are about an earlier time, and `check_recollections` compares them with that.
+    *RECOLLECTIONS,
     # Forecasts and settings, which have their own tests.
     "if (N|another node)( or the arbitrator)? fails, the cluster loses quorum",
     "^If (N|another node|the arbitrator) fails: Quorum is lost",
@@ -261,6 +267,7 @@ PAST_IN_MESSAGES = {
 OUTCOMES = {
     "^no quorum for": has_no_quorum,
     "^possibly no quorum for": is_disconnected,
+    "after the arbitrator (was stopped|failed)": lambda truth, _: not truth.is_arbitrator_running,
     "^failover in T": lambda truth, _: truth.has_quorum and not truth.have_contact,
     "N (kept|regained) quorum": is_quorate,
     "^takeover on N": is_taking_over,

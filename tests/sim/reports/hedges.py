@@ -153,7 +153,7 @@ def check_past_hedges(recording):
 def check_present_hedges(recording):
     """While a node is connected and nothing changes, the state of the cluster is known."""
     for at, text in recording.list_statements():
-        if re.search("unknown|may be down|cannot tell|unless another|probably", text):
+        if re.search("unknown|may be down|cannot tell|probably", text):
             recent = recording.truths[max(0, at - LAG_S) : at + 1]
             if not is_blind(recent[0]) and all(truth == recent[0] for truth in recent):
                 yield "needless hedge: now", f"{at}: {text}"

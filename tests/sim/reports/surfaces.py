@@ -27,7 +27,7 @@ PERIOD_RE = re.compile(rf"The problem lasted from ({TIME_PATTERN}) to ({TIME_PAT
 UNDATED_PAST_RE = re.compile("regained quorum|restarted (itself|themselves)")
 PAST_TITLE_RE = re.compile(
     rf"(?:{CLUSTER_NAME}: )?(?P<warning>.*; |)"
-    r"(?P<event>(?P<subject>.*?) (had no quorum|(was|were) offline)[^,;]*)"
+    r"(?P<event>(?P<subject>(?!.*probably down).*?) (had no quorum|(was|were) offline)[^,;]*)"
     r"(, and (?P<back>\w+ back))?"
 )
 

@@ -312,9 +312,7 @@ def test_losing_last_node_reports_lost_quorum():
     assert result.health == Health.BAD
     assert result.lost == (2,)
     assert [partition.quorate for partition in result.partitions] == [False]
-    assert result.sentence == (
-        "node 1 is not connected, so the cluster has no quorum, unless another node has started"
-    )
+    assert result.sentence == "probably down: node 1 disconnected while node 2 was offline"
     assert result.expected_votes == 3
     assert result.quorum == 2
     assert problem_kinds(result) == [ProblemKind.QUORUM]

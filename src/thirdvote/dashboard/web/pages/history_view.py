@@ -25,6 +25,7 @@ from thirdvote.dashboard.web.pages.timeline import Lane, LaneState, Span, Timeli
 from thirdvote.dashboard.web.pages.window import TimeWindow
 from thirdvote.explain.cluster_health import list_nodes_by_id
 from thirdvote.explain.history.incidents import (
+    ARBITRATOR_ABSENCES,
     INTERVENTIONS,
     QUORUM_LOSSES,
     Incident,
@@ -231,9 +232,14 @@ class ClusterHistory:
         if release := by_kind.get(IncidentKind.RELEASED):
             return f"{self.format_nodes(release.nodes)} was released"
         if longest := self._find_longest(incident.outages):
-            if longest.kind is IncidentKind.QUORUM_UNKNOWN:
-                return f"possibly no quorum for {format_length(longest)}"
-            return f"no quorum for {format_length(longest)}"
+            doubt = "possibly " if longest.kind is IncidentKind.QUORUM_UNKNOWN else ""
+            outcome = f"{doubt}no quorum for {format_length(longest)}"
+            # The title names the first problem, which need not be the one that cost quorum.
+            _, *later = (entry for entry in incident.timeline if entry.is_problem)
+            for entry in later:
+                if entry.kind in ARBITRATOR_ABSENCES and entry.at == longest.at:
+                    return f"{outcome} after {format_title(entry, self.names)}"
+            return outcome
         failover = incident.failover
         if failover is not None and failover.seconds >= IMMEDIATE_THRESHOLD_S:
             return f"failover in {failover.seconds:.0f} s"
