@@ -88,9 +88,12 @@ def _correct_split(run: Run[frozenset[int]], now: float) -> None:
     earlier = frozenset() if run.before is None else run.before.split
     follows_start = run.before is None or not run.value <= run.before.reachable
     if not run.value:
-        # The side without quorum fences itself, which does not end the split.
+        # The side without quorum fences itself or is rebooted, which does not end the split.
+        resumes = run.after is not None and run.after.split == earlier
+        is_reboot = resumes and run.length_s(now) < MAX_SHUTDOWN_S
         for state in run.states:
-            if _FAILURES.isdisjoint(map(state.nodes.get, earlier - state.reachable)):
+            absences = {state.nodes.get(node) for node in earlier - state.reachable}
+            if not (absences if is_reboot else absences & _FAILURES):
                 break
             state.split = earlier
     elif follows_start and run.value != earlier and run.length_s(now) < SETTLE_TIME_S:
