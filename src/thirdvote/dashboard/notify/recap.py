@@ -40,8 +40,11 @@ def select_entries(timeline: Timeline, since: float) -> list[TimelineEntry]:
     causes = [entry for entry in timeline if entry.kind in _CAUSES]
     # An incident lasts for as long as a node is off, so it can include failures of weeks ago.
     causes = [entry for entry in causes if (entry.until or inf) >= since] or causes[-1:]
-    # The reboot of a fenced node is part of its split.
-    for split in [entry for entry in causes if entry.kind is IncidentKind.SPLIT]:
+    # The reboot of a fenced node is part of its split. A failure that has cost quorum is not.
+    outages = (entry.at for entry in timeline if entry.kind in incidents.QUORUM_LOSSES)
+    last_outage_at = max(outages, default=-inf)
+    splits = [entry for entry in causes if entry.kind is IncidentKind.SPLIT]
+    for split in (entry for entry in splits if entry.at >= last_outage_at):
         causes = [entry for entry in causes if not _has_ended_within(entry, split)]
     if not causes:
         return []

@@ -156,7 +156,9 @@ def build_timeline(
         known_since=known_since,
         incidents=list_incidents(record, entries),
         shutdowns=[to_clock_times(record, entry) for entry in entries if entry.is_shutdown],
-        waits=[to_clock_times(record, item) for item in entries if item.kind is IncidentKind.WAITED],
+        waits=[
+            to_clock_times(record, item) for item in entries if item.kind is IncidentKind.WAITED
+        ],
         gaps=sorted([*stored.gaps, *crashes], key=lambda gap: gap.until),
         lanes=lanes,
         last_seen=record.last_seen,
