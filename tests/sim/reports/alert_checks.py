@@ -3,6 +3,7 @@
 The limits come from the manual, and are not imported: a changed constant must not change the test.
 """
 
+import re
 from itertools import pairwise
 
 from tests.sim.reports import claims
@@ -19,7 +20,7 @@ from tests.sim.reports.periods import (
     is_outage,
     measure_longest_s,
 )
-from tests.sim.reports.stories import NODES
+from tests.sim.reports.stories import NODES, Kind
 from thirdvote.api.shapes import Health
 
 MINUTE_S = 60
@@ -31,6 +32,10 @@ DETECTION_S = 20
 
 # After this many failures, one alert stays open until they have stopped.
 FLAP_COUNT = 4
+FLAP_WINDOW_S = 3_600
+
+SPLIT_PATTERN = "cannot reach each other"
+NO_NODE_PATTERN = "no node is connected|the cluster is not connected|probably down"
 
 # The name of each class of violation starts with this. All other classes are false statements.
 PREFIX = "alert: "
@@ -41,11 +46,25 @@ def _list_messages(recording, since, until):
     return [item for item in messages if since <= item.at <= until]
 
 
-def _is_reported(recording, since, until):
-    """Return whether a message was sent in a period, or an earlier one was still open."""
+def _is_reported(recording, since, until, pattern):
+    """Return whether a message was sent in a period, or the open alert matches a pattern."""
     earlier = [item for item in recording.list_alerts() if item.at < since]
-    was_open = bool(earlier) and not earlier[-1].is_good_news
+    open_texts = [text for item in earlier[-1:] if not item.is_good_news for text in item.present]
+    was_open = any(re.search(pattern, text) for text in open_texts)
     return was_open or bool(_list_messages(recording, since, until))
+
+
+def _absence_pattern(node):
+    states = "is offline|is not connected|is shutting down|was shut down|may be down"
+    return f"pve{node} ({states})|{NO_NODE_PATTERN}"
+
+
+def _has_lost_split(truth, node):
+    return _is_visible_split(truth) and truth.has_quorum and not truth.nodes[node].is_quorate
+
+
+def _is_visible_split(truth):
+    return not truth.have_contact and all(node.is_connected for node in truth.nodes.values())
 
 
 def _has_left_cleanly(recording, node, at):
@@ -79,7 +98,12 @@ def check_failed_nodes(recording):
             is_overtaken = find_periods(recording, is_blind, span.start, due_at)
             if not is_noticed or is_overtaken or _has_left_cleanly(recording, node, span.start):
                 continue
-            if not _is_reported(recording, span.start, due_at):
+            pattern = _absence_pattern(node)
+            if _has_lost_split(before, node):
+                # It has probably fenced itself, and has the usual time to reboot.
+                due_at = span.start + NOTIFY_S
+                pattern += f"|{SPLIT_PATTERN}" if span.stop < due_at else ""
+            if not _is_reported(recording, span.start, due_at, pattern):
                 yield "failed node is not reported", f"pve{node} from {span.start} to {span.stop}"
 
 
@@ -99,7 +123,10 @@ def check_absent_nodes(recording):
                     due_at = span.start + NOTIFY_S
                     if condition is is_unconnected and len(span) > NOTIFY_S:
                         due_at += SHUTDOWN_S * _has_left_cleanly(recording, node, span.start)
-                    if due_at < span.stop and not _is_reported(recording, span.start, due_at):
+                    is_reported = _is_reported(
+                        recording, span.start, due_at, _absence_pattern(node)
+                    )
+                    if due_at < span.stop and not is_reported:
                         yield "absent node is not reported", f"pve{node} from {span.start}"
 
 
@@ -111,7 +138,7 @@ def check_absent_cluster(recording):
         due_at = span.start + NOTIFY_S + LAG_S
         are_clean = [_has_left_cleanly(recording, node, span.start) for node in NODES]
         is_planned = all(are_clean) and recording.story.nodes_that_may_be_off == NODES
-        if not is_planned and not _is_reported(recording, span.start, due_at):
+        if not is_planned and not _is_reported(recording, span.start, due_at, NO_NODE_PATTERN):
             yield "absent cluster is not reported", f"from {span.start}"
         elif not any(are_clean) and not _is_urgently_reported(recording, span.start, due_at):
             yield "absent cluster is not urgent", f"from {span.start}"
@@ -151,18 +178,56 @@ def check_outages(recording):
 
 def check_splits(recording):
     """A split that both nodes can tell the arbitrator about is reported, and is in the history."""
-
-    def is_visible_split(truth):
-        return not truth.have_contact and all(node.is_connected for node in truth.nodes.values())
-
     lines = recording.looks[-1].history_command
-    for span in find_periods(recording, is_visible_split):
+    for span in find_periods(recording, _is_visible_split):
         if len(span) > LAG_S:
             example = f"from {span.start} to {span.stop}"
-            if not _is_reported(recording, span.start, span.start + LAG_S):
+            if not _is_reported(recording, span.start, span.start + LAG_S, SPLIT_PATTERN):
                 yield "split is not reported", example
             if not any("lost contact" in text and at < span.stop for at, text in lines):
                 yield "split is not in history", example
+
+
+def check_fences(recording):
+    """A split has one start and one alert, even if the side without quorum reboots."""
+    lines = recording.looks[-1].history_command
+    for span in find_periods(recording, lambda truth: not truth.have_contact):
+        example = f"from {span.start} to {span.stop}"
+        if sum("lost contact" in text and span.start <= at < span.stop for at, text in lines) > 1:
+            yield "split begins twice", example
+        alerts = _list_messages(recording, span.start + RECONNECT_S, span.stop)
+        if len(alerts) > 1 and _is_plain_split(recording, span):
+            yield "split has several alerts", example
+
+
+def _is_plain_split(recording, span):
+    """Return whether a time without contact is a split, in which at most the loser was reset."""
+    gaps = find_periods(
+        recording, lambda truth: not _is_visible_split(truth), span.start, span.stop
+    )
+
+    def is_reset(gap, node):
+        truths = recording.truths[gap.start : gap.stop]
+        return (
+            _has_lost_split(recording.truths[gap.start - 1], node)
+            and truths[0].nodes[node].down_by is Kind.POWER_CUT
+            and len(gap) < NOTIFY_DELAY_S
+            and all(truth.has_quorum and not is_blind(truth) for truth in truths)
+        )
+
+    return all(any(is_reset(gap, node) for node in NODES) for gap in gaps)
+
+
+def check_traces(recording):
+    """History has a line about quorum for each urgent alert that says that a node is waiting."""
+    final = recording.looks[-1]
+    lines = [*final.shutdowns, *(step for row in final.rows for step in row.steps)]
+    for message in (item for item in recording.messages if item.is_emergency):
+        is_listed = any(
+            "quorum" in text and "kept" not in text and at <= message.at for at, text in lines
+        )
+        if "is waiting" in message.text and not is_listed:
+            yield "wait is not in history", f"{message.at}: {message.title}"
 
 
 def check_repeats(recording):
@@ -185,7 +250,7 @@ def check_incidents(recording):
     """Whatever the history shows as an outage or a failover has had a message."""
     final = recording.looks[-1]
     for index, row in enumerate(final.rows):
-        if index >= FLAP_COUNT and _is_reported(recording, row.began_at, row.began_at):
+        if index >= FLAP_COUNT and _is_reported(recording, row.began_at, row.began_at, "."):
             continue
         is_serious = row.health is Health.BAD or row.outcome.startswith("Failover")
         until = find_row_end(final, row) + LASTING_S
@@ -221,11 +286,30 @@ def _find_faults(recording, since, until):
     )
 
 
-def _has_cause(recording, at):
-    """Return whether anything until this time goes beyond what must stay silent."""
+def _find_earliest_cause(recording, message):
+    """Return the time before which a fault must not have ended, to explain a message."""
+    earlier = [item for item in recording.messages if item.at < message.at]
+    if len(earlier) >= FLAP_COUNT - 1 and message.is_about_past:
+        return message.at - FLAP_WINDOW_S
+    alerts = [item for item in recording.list_alerts() if item.at < message.at]
+    is_follow_up = alerts and not alerts[-1].is_good_news and not message.is_about_past
+    since = (alerts[-1] if is_follow_up else message).at - LASTING_S
+    # What happens while no node is connected is reported afterwards.
+    blind_periods = find_periods(recording, is_blind, 0, message.at)
+    return min([since, *(span.start - LASTING_S for span in blind_periods if span.stop > since)])
+
+
+def _has_cause(recording, message):
+    """Return whether anything shortly before a message goes beyond what must stay silent."""
+    at = message.at
+    since = _find_earliest_cause(recording, message)
+
+    def find_recent(condition):
+        periods = find_periods(recording, condition, RECONNECT_S, at + 1)
+        return [span for span in periods if span.stop > since]
 
     def measure_s(condition):
-        return measure_longest_s(find_periods(recording, condition, RECONNECT_S, at + 1))
+        return measure_longest_s(find_recent(condition))
 
     def is_split(truth):
         return not truth.have_contact and not any(node.down_by for node in truth.nodes.values())
@@ -238,8 +322,7 @@ def _has_cause(recording, at):
         if measure_s(about(node, _has_failed)) > 2:
             return True
         # A shutdown that the arbitrator could not see looks like a failure.
-        shutdowns = find_periods(recording, about(node, claims.is_shut_down), 0, at)
-        for span in shutdowns:
+        for span in find_recent(about(node, claims.is_shut_down)):
             was_connected = recording.truths[span.start - 1].nodes[node].is_connected
             if not was_connected or not recording.truths[span.start].is_arbitrator_running:
                 return True
@@ -248,8 +331,7 @@ def _has_cause(recording, at):
         if measure_s(is_absent) >= NOTIFY_DELAY_S:
             return True
     # If a node came or went unseen, quorum may have been lost.
-    blind_periods = find_periods(recording, is_blind, RECONNECT_S, at + 1)
-    for span in blind_periods:
+    for span in find_recent(is_blind):
         truths = recording.truths[span.start - RECONNECT_S : span.stop + 1]
         is_all_off = any(not truth.has_quorum and not is_outage(truth) for truth in truths)
         has_changed = len({truth.have_contact for truth in truths}) > 1
@@ -264,7 +346,7 @@ def check_silence(recording):
     """Routine work and blips cause no message, and only a possible outage causes an urgent one."""
     for message in recording.messages:
         example = f"{message.at}: {message.title}"
-        if not message.is_about_cluster or not _has_cause(recording, message.at):
+        if not message.is_about_cluster or not _has_cause(recording, message):
             yield "needless message", example
         elif message.is_emergency:
             since = message.at - LASTING_S
@@ -281,6 +363,8 @@ def check_alerts(recording):
         check_absent_cluster,
         check_outages,
         check_splits,
+        check_fences,
+        check_traces,
         check_repeats,
         check_recoveries,
         check_incidents,

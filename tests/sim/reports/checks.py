@@ -130,7 +130,8 @@ def check_durations(recording):
     """The history says about how long quorum was missing, and how long a node was away."""
     blind_periods = find_periods(recording, is_blind)
     gaps = find_periods(recording, lambda truth: not truth.has_quorum)
-    for at, text in _list_past_lines(recording):
+    for at, line in _list_past_lines(recording):
+        text, _, _ = line.partition(" Then ")
         if "regained quorum after" in text or "kept quorum" in text:
             subject = "without quorum"
             # Quorum may have returned unseen, at any time in a period without a connected node.
@@ -144,6 +145,10 @@ def check_durations(recording):
                 claims.parse_duration(text), measure_longest_s(waits), text
             ):
                 continue
+        elif match := re.match(r"pve(\d) waited", text):
+            subject = "wait"
+            periods = find_periods(recording, about(int(match[1]), claims.is_waiting))
+            actual = select_near(periods, at, at)
         elif match := re.match(r"pve(\d) .* It was back after", text):
             subject = "node away"
             periods = find_periods(recording, about(int(match[1]), claims.is_unseen))

@@ -50,6 +50,19 @@ FIXED_STORIES = {
     "arbitrator fails at night": write_story(
         (Kind.SHUTDOWN, 2, 90, 500), (Kind.POWER_CUT, ARBITRATOR, 200, 350)
     ),
+    "fence": write_story((Kind.SPLIT, 1, 90, 700), has_ha_guests=True),
+    "slow fence": write_story(
+        (Kind.SPLIT, 1, 90, 700), (Kind.POWER_CUT, 2, 160, 420), has_ha_guests=True
+    ),
+    "split ends during the fence": write_story((Kind.SPLIT, 1, 90, 180), has_ha_guests=True),
+    "fenced node stays off": write_story((Kind.SPLIT, 1, 90, 300), (Kind.POWER_CUT, 2, 160, 900)),
+    "winner of a split fails": write_story((Kind.SPLIT, 1, 90, 700), (Kind.POWER_CUT, 1, 200, 400)),
+    "stale node starts first": write_story(
+        (Kind.SHUTDOWN, 2, 90, 700), (Kind.SHUTDOWN, 1, 200, 820), is_pasted=False
+    ),
+    "arbitrator stops after a failover": write_story(
+        (Kind.POWER_CUT, 2, 90, 600), (Kind.STOP, ARBITRATOR, 200, 280)
+    ),
     "quick crash": write_story((Kind.POWER_CUT, 2, 90, 125)),
     "quick crashes": write_story(*_repeat(Kind.POWER_CUT, 2, 30)),
     "crashes": write_story(*_repeat(Kind.POWER_CUT, 2, 100)),
