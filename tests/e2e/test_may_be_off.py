@@ -146,7 +146,7 @@ def test_switch_ends_the_alert_about_a_shutdown(site):
     site.wait_for_sensors(problem="ON")
 
     assert "fences itself" in site.cluster.arbitrator.thirdvote("may-be-off", "lab", "2")
-    site.wait_for_mail("healthy again")
+    site.wait_for_mail("now allowed to be off")
     site.wait_for_sensors(problem="OFF", connected=1)
 
 

@@ -126,6 +126,19 @@ def test_page_names_the_arbitrator_as_the_cause(record, key):
     assert row.title.startswith("The arbitrator")
 
 
+def test_outage_after_a_failover_is_not_blamed_on_the_node(record):
+    [row] = record("arbitrator stops after a failover").looks[-1].rows
+    assert row.outcome == "No quorum for 1 min after the arbitrator was stopped"
+
+
+@pytest.mark.parametrize("key", ["fence", "slow fence", "split ends during the fence"])
+def test_split_with_a_fence_has_one_alert_and_one_start(record, key):
+    recording = record(key)
+    assert any(not truth.nodes[2].is_running for truth in recording.truths)
+    assert ["lost contact at 03:01" in item.text for item in recording.messages] == [True, True]
+    assert [row.title for row in recording.looks[-1].rows] == ["The nodes lost contact"]
+
+
 def test_takeover_is_the_outcome_of_its_incident(record):
     assert [row.outcome for row in record("takeover").looks[-1].rows] == ["Takeover on pve2"]
 
