@@ -470,6 +470,7 @@ def assess_offline_cluster(cluster: Absent) -> Condition:
     """
     state = classify_offline_cluster(cluster)
     description = describe_offline_cluster(cluster, state)
+    health, kind = _rate_offline_cluster(cluster, state)
 
     partitions: tuple[Partition, ...] = ()
     lost = set(cluster.nodes)
@@ -479,42 +480,32 @@ def assess_offline_cluster(cluster: Absent) -> Condition:
         lost -= set(cluster.last)
 
     base = Condition(
-        health=_rate_offline_cluster(cluster, state),
+        health=health,
         sentence=description.sentence,
         partitions=partitions,
         lost=tuple(sorted(lost)),
         expected_votes=cluster.expected_votes,
         quorum=cluster.expected_votes // 2 + 1 if cluster.expected_votes else 0,
-        problems=_find_offline_problems(cluster, state),
+        problems=(ClusterProblem(kind=kind, planned=health is Health.GOOD),) if kind else (),
         steps=description.steps,
     )
     return _complete(base, cluster)
 
 
-def _rate_offline_cluster(cluster: Absent, state: OfflineState) -> Health:
-    match state:
-        case OfflineState.OFF if _is_planned_stop(cluster):
-            return Health.GOOD
-        case OfflineState.AWAITED | OfflineState.OFF:
-            return Health.ODD
-        case OfflineState.REFUSED:
-            return Health.BAD if cluster.needed_vote else Health.ODD
-        case OfflineState.MOVED | OfflineState.RUNS | OfflineState.NO_QUORUM | OfflineState.AWAY:
-            return Health.BAD
-
-
-def _find_offline_problems(cluster: Absent, state: OfflineState) -> tuple[ClusterProblem, ...]:
+def _rate_offline_cluster(
+    cluster: Absent, state: OfflineState
+) -> tuple[Health, ProblemKind | None]:
     match state:
         case OfflineState.AWAITED:
-            return ()
-        case OfflineState.REFUSED:
-            return (ClusterProblem(kind=ProblemKind.VOTE, planned=False),)
-        case OfflineState.NO_QUORUM:
-            return (ClusterProblem(kind=ProblemKind.QUORUM, planned=False),)
+            return Health.ODD, None
         case OfflineState.OFF:
-            return (ClusterProblem(kind=ProblemKind.CLUSTER, planned=_is_planned_stop(cluster)),)
+            return Health.GOOD if _is_planned_stop(cluster) else Health.ODD, ProblemKind.CLUSTER
+        case OfflineState.REFUSED:
+            return Health.BAD if cluster.needed_vote else Health.ODD, ProblemKind.VOTE
+        case OfflineState.NO_QUORUM:
+            return Health.BAD, ProblemKind.QUORUM
         case OfflineState.MOVED | OfflineState.RUNS | OfflineState.AWAY:
-            return (ClusterProblem(kind=ProblemKind.CLUSTER, planned=False),)
+            return Health.BAD, ProblemKind.CLUSTER
 
 
 def _is_planned_stop(cluster: Absent) -> bool:
