@@ -28,7 +28,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
-from typing import NamedTuple
 
 from thirdvote.api.shapes import (
     Absent,
@@ -94,13 +93,6 @@ TEST_ALGORITHM_TEXT = (
 SPLIT_BRAIN_RISK_TEXT = (
     ". If another arbitrator answers at the same address, both sides can get quorum after a split"
 )
-
-
-class _Summary(NamedTuple):
-    """A cluster's health, and the sentence that describes its state."""
-
-    health: Health
-    sentence: str
 
 
 def assess_cluster(cluster: Cluster) -> Condition:
@@ -233,7 +225,7 @@ def _is_as_planned(
     return all(node.node in partitions[0].nodes for node in others)
 
 
-def _append_warnings(cluster: Cluster, health: Health, sentence: str) -> _Summary:
+def _append_warnings(cluster: Cluster, health: Health, sentence: str) -> tuple[Health, str]:
     """Add rejected nodes to a summary, and the arbitrator's dependency if all else is well."""
     if health is Health.GOOD and cluster.dependencies:
         dependency = cluster.dependencies[0]
@@ -244,7 +236,7 @@ def _append_warnings(cluster: Cluster, health: Health, sentence: str) -> _Summar
         if health is Health.GOOD:
             health = Health.ODD
         sentence += f". {summarize_rejected_nodes(cluster.refused, names_by_id(cluster.names))}"
-    return _Summary(health, sentence)
+    return health, sentence
 
 
 def _unknown_condition(sentence: str) -> Condition:
@@ -295,32 +287,25 @@ def _summarize(
     lost: Sequence[NodeId],
     *,
     has_quorum: bool,
-) -> _Summary:
+) -> tuple[Health, str]:
     """Rate the cluster's health, and describe its state.
 
     For example: "pve2 is offline; pve1 keeps running", or "pve2 is offline, and the cluster has no
     quorum until pve2 is back". `partitions` has the quorate ones first.
     """
     if not partitions:
-        return _Summary(
-            Health.ODD, "the nodes have connected, but have not reported their membership yet"
-        )
+        return Health.ODD, "the nodes have connected, but have not reported their membership yet"
     if len(partitions) == 1 and not lost:
         return _summarize_all_online(cluster, setup, has_quorum=has_quorum)
 
     names = names_by_id(cluster.names)
     failures = describe_failures(cluster, partitions, lost)
     if has_quorum:
-        survivors = partitions[0].nodes
-        verb = "keeps" if len(survivors) == 1 else "keep"
-        return _Summary(
-            Health.ODD,
-            f"{', and '.join(failures)}; {plans.format_nodes(survivors, names)} {verb} running",
-        )
+        return Health.ODD, describe_survivors(cluster, failures, partitions[0].nodes)
 
     if is_failing_over(cluster, partitions, lost):
         target = plans.format_nodes(partitions[0].nodes, names)
-        return _Summary(Health.ODD, f"{', and '.join(failures)}; failing over to {target}")
+        return Health.ODD, f"{', and '.join(failures)}; failing over to {target}"
 
     sentence = f"{', '.join(failures)}, and the cluster has no quorum"
     awaited = [
@@ -335,7 +320,13 @@ def _summarize(
         sentence += f" until {plans.format_nodes(awaited, names)} {is_or_are(awaited)} back"
     elif _needs_wait_reason(cluster):
         sentence += f". The vote waits {cluster.waiting}"
-    return _Summary(Health.BAD, sentence)
+    return Health.BAD, sentence
+
+
+def describe_survivors(cluster: Cluster, failures: Iterable[str], nodes: Collection[int]) -> str:
+    """Return a clause such as "pve2 is offline; pve1 keeps running"."""
+    verb = "keeps" if len(nodes) == 1 else "keep"
+    return f"{', and '.join(failures)}; {plans.format_nodes_of(cluster, nodes)} {verb} running"
 
 
 def _needs_wait_reason(cluster: Cluster) -> bool:
@@ -402,11 +393,13 @@ def describe_online_nodes(node_count: int) -> str:
     return special_cases.get(node_count, f"all {node_count} nodes are online")
 
 
-def _summarize_all_online(cluster: Cluster, setup: QuorumSetup, *, has_quorum: bool) -> _Summary:
+def _summarize_all_online(
+    cluster: Cluster, setup: QuorumSetup, *, has_quorum: bool
+) -> tuple[Health, str]:
     """Summarize a cluster with one partition and no lost node."""
     online = describe_online_nodes(len(setup.votes))
     if not has_quorum:
-        return _Summary(Health.BAD, f"{online}, but have no quorum")
+        return Health.BAD, f"{online}, but have no quorum"
 
     names = names_by_id(cluster.names)
     if cluster.missing:
@@ -414,11 +407,11 @@ def _summarize_all_online(cluster: Cluster, setup: QuorumSetup, *, has_quorum: b
         nodes_are = f"{plans.format_nodes(missing, names)} {is_or_are(missing)}"
         if find_stopping_nodes(cluster).issuperset(missing):
             daemons = "its daemon was" if len(missing) == 1 else "their daemons were"
-            return _Summary(Health.ODD, f"{nodes_are} shutting down, or {daemons} stopped")
+            return Health.ODD, f"{nodes_are} shutting down, or {daemons} stopped"
         sentence = f"{online}, but {nodes_are} not connected to the arbitrator"
         if any(node.reached_s >= OTHER_ARBITRATOR_SUSPICION_S for node in cluster.unconnected):
             sentence += SPLIT_BRAIN_RISK_TEXT
-        return _Summary(Health.ODD, sentence)
+        return Health.ODD, sentence
 
     if denied := [node for node in cluster.nodes if not node.has_vote]:
         node_ids = [NodeId(node.node) for node in denied]
@@ -427,8 +420,8 @@ def _summarize_all_online(cluster: Cluster, setup: QuorumSetup, *, has_quorum: b
         # A failing ledger is reported once, as a problem of the arbitrator.
         if denied[0].why != ReasonCode.LEDGER_FAILS:
             sentence += f": {denied[0].because}"
-        return _Summary(Health.ODD, sentence)
-    return _Summary(Health.GOOD, f"{online} and have the arbitrator's vote")
+        return Health.ODD, sentence
+    return Health.GOOD, f"{online} and have the arbitrator's vote"
 
 
 def _find_problems(

@@ -7,6 +7,7 @@ from thirdvote.core.portable.grammar import has_or_have, is_or_are
 from thirdvote.explain.cluster_health import (
     describe_failures,
     describe_online_nodes,
+    describe_survivors,
     is_failing_over,
 )
 from thirdvote.explain.plan.plans import format_nodes_of
@@ -36,8 +37,7 @@ def describe_situation(view: ClusterView) -> str:
     if not failures:
         return _describe_complete_cluster(view, cluster)
     if has_quorum(view):
-        verb = "keeps" if len(nodes) == 1 else "keep"
-        return f"{', and '.join(failures)}; {format_nodes_of(view, nodes)} {verb} running"
+        return describe_survivors(cluster, failures, nodes)
     if is_taking_over(view):
         return f"failing over to {format_nodes_of(view, nodes)}"
     if len(condition.partitions) == 1:
