@@ -58,12 +58,12 @@ from thirdvote.explain.cluster_state import (
 from thirdvote.explain.offline_texts import NO_NODES_TEXT as NO_NODES_TEXT
 from thirdvote.explain.offline_texts import STOPPED_TEXT as STOPPED_TEXT
 from thirdvote.explain.offline_texts import describe_offline_cluster, was_or_were
-from thirdvote.explain.plan import plans
 from thirdvote.explain.plan.failures import (
     count_tolerated_failures,
     find_indispensable_nodes,
     needs_arbitrator,
 )
+from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.plan.quorum import (
     ClusterState,
     PlannedPartition,
@@ -298,26 +298,22 @@ def _summarize(
     if len(partitions) == 1 and not lost:
         return _summarize_all_online(cluster, setup, has_quorum=has_quorum)
 
-    names = names_by_id(cluster.names)
     failures = describe_failures(cluster, partitions, lost)
     if has_quorum:
         return Health.ODD, describe_survivors(cluster, failures, partitions[0].nodes)
 
     if is_failing_over(cluster, partitions, lost):
-        target = plans.format_nodes(partitions[0].nodes, names)
+        target = format_nodes_of(cluster, partitions[0].nodes)
         return Health.ODD, f"{', and '.join(failures)}; failing over to {target}"
 
     sentence = f"{', '.join(failures)}, and the cluster has no quorum"
-    awaited = [
-        NodeId(holder.node)
-        for holder in pmxcfs_divergence.find_awaited_holders(cluster)
-        if not holder.connected
-    ]
+    holders = pmxcfs_divergence.find_awaited_holders(cluster)
+    awaited = [holder.node for holder in holders if not holder.connected]
     # A wait for the vote that has a known end needs no further explanation.
     if cluster.waiting_until is not None:
         sentence += " for a moment"
     elif awaited:
-        sentence += f" until {plans.format_nodes(awaited, names)} {is_or_are(awaited)} back"
+        sentence += f" until {format_nodes_of(cluster, awaited)} {is_or_are(awaited)} back"
     elif _needs_wait_reason(cluster):
         sentence += f". The vote waits {cluster.waiting}"
     return Health.BAD, sentence
@@ -326,7 +322,7 @@ def _summarize(
 def describe_survivors(cluster: Cluster, failures: Iterable[str], nodes: Collection[int]) -> str:
     """Return a clause such as "pve2 is offline; pve1 keeps running"."""
     verb = "keeps" if len(nodes) == 1 else "keep"
-    return f"{', and '.join(failures)}; {plans.format_nodes_of(cluster, nodes)} {verb} running"
+    return f"{', and '.join(failures)}; {format_nodes_of(cluster, nodes)} {verb} running"
 
 
 def _needs_wait_reason(cluster: Cluster) -> bool:
@@ -344,14 +340,13 @@ def has_wait_reason(cluster: Cluster, condition: Condition) -> bool:
 
 
 def describe_failures(
-    cluster: Cluster, partitions: Sequence[PlannedPartition | Partition], lost: Sequence[NodeId]
+    cluster: Cluster, partitions: Sequence[PlannedPartition | Partition], lost: Sequence[int]
 ) -> list[str]:
     """Return a clause for a split, and one for each way in which nodes were lost."""
-    names = names_by_id(cluster.names)
     clauses = []
     if booting := _find_booting_nodes(cluster, partitions):
         clauses.append(
-            f"{plans.format_nodes(booting, names)} {has_or_have(booting)} just connected, and "
+            f"{format_nodes_of(cluster, booting)} {has_or_have(booting)} just connected, and "
             f"{has_or_have(booting)} not joined the others yet"
         )
     elif len(partitions) > 1:
@@ -362,11 +357,11 @@ def describe_failures(
     stopped = [node for node in lost if node in shut_down and node not in unsure]
     offline = [node for node in lost if node not in stopped and node not in unsure]
     if unsure:
-        clauses.append(f"{plans.format_nodes(unsure, names)} may be down")
+        clauses.append(f"{format_nodes_of(cluster, unsure)} may be down")
     if stopped:
-        clauses.append(f"{plans.format_nodes(stopped, names)} {was_or_were(stopped)} shut down")
+        clauses.append(f"{format_nodes_of(cluster, stopped)} {was_or_were(stopped)} shut down")
     if offline:
-        clauses.append(f"{plans.format_nodes(offline, names)} {is_or_are(offline)} offline")
+        clauses.append(f"{format_nodes_of(cluster, offline)} {is_or_are(offline)} offline")
     return clauses
 
 
@@ -401,10 +396,9 @@ def _summarize_all_online(
     if not has_quorum:
         return Health.BAD, f"{online}, but have no quorum"
 
-    names = names_by_id(cluster.names)
     if cluster.missing:
-        missing = [NodeId(node) for node in cluster.missing]
-        nodes_are = f"{plans.format_nodes(missing, names)} {is_or_are(missing)}"
+        missing = cluster.missing
+        nodes_are = f"{format_nodes_of(cluster, missing)} {is_or_are(missing)}"
         if find_stopping_nodes(cluster).issuperset(missing):
             daemons = "its daemon was" if len(missing) == 1 else "their daemons were"
             return Health.ODD, f"{nodes_are} shutting down, or {daemons} stopped"
@@ -414,8 +408,8 @@ def _summarize_all_online(
         return Health.ODD, sentence
 
     if denied := [node for node in cluster.nodes if not node.has_vote]:
-        node_ids = [NodeId(node.node) for node in denied]
-        nodes_have = f"{plans.format_nodes(node_ids, names)} {has_or_have(node_ids)}"
+        node_ids = [node.node for node in denied]
+        nodes_have = f"{format_nodes_of(cluster, node_ids)} {has_or_have(node_ids)}"
         sentence = f"{online}, but {nodes_have} no vote from the arbitrator"
         # A failing ledger is reported once, as a problem of the arbitrator.
         if denied[0].why != ReasonCode.LEDGER_FAILS:
@@ -550,7 +544,7 @@ def describe_fatal_failures(cluster: Cluster) -> str:
     if needed == state.nodes and len(needed) > 1:
         subject = "another node"
     else:
-        subject = plans.format_nodes(needed, names_by_id(cluster.names), "or")
+        subject = format_nodes_of(cluster, needed, "or")
     if needs_arbitrator(setup, state):
         subject += " or the arbitrator"
     return f"if {subject} fails, the cluster loses quorum"

@@ -12,7 +12,6 @@ from thirdvote.explain.cluster_health import (
 )
 from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.readiness import has_quorum
-from thirdvote.types import NodeId
 
 
 def is_taking_over(view: ClusterView) -> bool:
@@ -31,8 +30,7 @@ def describe_situation(view: ClusterView) -> str:
     if not condition.partitions:
         return "the cluster's quorum is unknown"
 
-    lost = [NodeId(node_id) for node_id in condition.lost]
-    failures = describe_failures(cluster, condition.partitions, lost)
+    failures = describe_failures(cluster, condition.partitions, condition.lost)
     nodes = condition.partitions[0].nodes
     if not failures:
         return _describe_complete_cluster(view, cluster)
