@@ -80,13 +80,8 @@ def _describe_state(cluster: Absent, state: OfflineState) -> Description:
         case OfflineState.NO_QUORUM:
             return _describe_inquorate_cluster(cluster)
         case OfflineState.AWAY:
-            return Description(NO_NODES_TEXT, _advise_on_unknown_cause(cluster))
-
-
-def _advise_on_unknown_cause(cluster: Absent) -> Steps:
-    """Return the steps for a cluster that may be off, unreachable or gone."""
-    start = Step(title="if the nodes are down, start them", manual=manual.NOT_CONNECTED)
-    return start, *_advise_on_connection(cluster)
+            start = Step(title="if the nodes are down, start them", manual=manual.NOT_CONNECTED)
+            return Description(NO_NODES_TEXT, (start, *_advise_on_connection(cluster)))
 
 
 def _describe_rejection(cluster: Absent) -> Description:
@@ -165,11 +160,6 @@ def _describe_inquorate_cluster(cluster: Absent) -> Description:
     return Description(sentence, _advise_on_node_check(cluster) + start_order)
 
 
-def _advise_on_node_check(cluster: Absent) -> Steps:
-    """Return what to check on a node, if anything, before any node is started."""
-    return _advise_on_running_node(cluster) or _advise_on_last_node(cluster)
-
-
 def _advise_on_connection(cluster: Absent) -> Steps:
     """Return what to check if nodes are running but do not connect."""
     return _advise_on_running_node(cluster) or (node_advice.network_step("the nodes"),)
@@ -184,8 +174,10 @@ def _advise_on_running_node(cluster: Absent) -> Steps:
     return ()
 
 
-def _advise_on_last_node(cluster: Absent) -> Steps:
-    """Return what to check on a node that had the vote last and was not stopped cleanly, if any."""
+def _advise_on_node_check(cluster: Absent) -> Steps:
+    """Return what to check on a node, if anything, before any node is started."""
+    if steps := _advise_on_running_node(cluster):
+        return steps
     for node in cluster.unconnected:
         if node.node in cluster.last and node.ending != DisconnectKind.STOPPED:
             cause = find_cause(node, is_reachable=False)
