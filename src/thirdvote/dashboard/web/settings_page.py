@@ -168,27 +168,25 @@ class SettingsPage:
         return "the test email was sent, and the target is saved. Check that the email has arrived"
 
     async def _add_service(self, fields: Fields) -> str:
-        entered = fields.get("url", "").strip()
-        url = await self._convert_ntfy_address(entered)
+        url, is_ntfy_assumed = await self._convert_ntfy_address(fields.get("url", "").strip())
         # If the test fails, its hints refer to the converted URL, so the form must show that.
         fields["url"] = url
-        is_ntfy_assumed = url not in (entered, f"https://{entered}")
         await self._test_and_save(url, NTFY_FAILED_TEXT if is_ntfy_assumed else TEST_FAILED_TEXT)
         return "the test message was sent, and the target is saved. Check that it has arrived"
 
-    async def _convert_ntfy_address(self, text: str) -> str:
-        """Return the Apprise URL for the address of an ntfy topic, and any other text as it is."""
+    async def _convert_ntfy_address(self, text: str) -> tuple[str, bool]:
+        """Return the Apprise URL, and whether we assumed that `text` is an ntfy topic's address."""
         match = _NTFY_ADDRESS_RE.fullmatch(text)
         if match is None:
-            return text
+            return text, False
         # Apprise knows some addresses of this form: those of ntfy.sh, but also of other services.
         web_url = text if match["scheme"] else f"https://{text}"
         (result,) = await run_sender(self._settings, "check_web_address", web_url)
         if result.error is None:
-            return web_url
+            return web_url, False
         scheme = "ntfy" if text.lower().startswith("http://") else "ntfys"
         # Without the mode, Apprise would send to ntfy.sh if it finds the host name invalid.
-        return f"{scheme}://{match['host']}/{match['topic']}?mode=private"
+        return f"{scheme}://{match['host']}/{match['topic']}?mode=private", True
 
     async def _test_and_save(self, url: str, failure: str = TEST_FAILED_TEXT) -> None:
         """Send a test message to `url` and save it, or raise `UserError`."""
