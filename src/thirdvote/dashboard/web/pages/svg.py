@@ -135,7 +135,7 @@ def draw(diagram: ClusterDiagram, names: tuple[NodeName, ...] = ()) -> Markup:
             for glyph in glyphs
             if glyph.kind not in ("lost", "off")
         ),
-        *(_draw_link(left, right) for left, right in pairwise(glyphs)),
+        *(_draw_link(left, right, NODES_Y, NODE_RADIUS) for left, right in pairwise(glyphs)),
         _draw_arbitrator(middle, has_vote),
         element("text", "arbitrator", x=middle + ARBITRATOR_RADIUS + 7, y=ARBITRATOR_Y + 4),
         *(element("g", *_draw_node(glyph)) for glyph in glyphs),
@@ -149,12 +149,7 @@ def draw_small(diagram: ClusterDiagram) -> Markup:
     glyphs = [
         replace(glyph, x=8.0 + 22.0 * index) for index, glyph in enumerate(_order_nodes(diagram))
     ]
-    links = (
-        element(
-            "line", x1=left.x + 6, y1=8.0, x2=right.x - 6, y2=8.0, class_=_link_class(left, right)
-        )
-        for left, right in pairwise(glyphs)
-    )
+    links = (_draw_link(left, right, y=8.0, radius=6.0) for left, right in pairwise(glyphs))
     dots = (element("circle", cx=glyph.x, cy=8.0, r=5.0, class_=glyph.kind) for glyph in glyphs)
     width = max(MIN_SMALL_WIDTH, 22.0 * len(glyphs))
     return image(width, 16.0, *links, *dots, class_="mini")
@@ -201,21 +196,10 @@ def _order_nodes(diagram: ClusterDiagram) -> list[_NodeGlyph]:
     return [glyph for group in groups for glyph in group]
 
 
-def _draw_link(left: _NodeGlyph, right: _NodeGlyph) -> Markup:
-    return element(
-        "line",
-        x1=left.x + NODE_RADIUS,
-        y1=NODES_Y,
-        x2=right.x - NODE_RADIUS,
-        y2=NODES_Y,
-        class_=_link_class(left, right),
-    )
-
-
-def _link_class(left: _NodeGlyph, right: _NodeGlyph) -> str:
-    if left.partition is not None and left.partition is right.partition:
-        return "link"
-    return "cut"
+def _draw_link(left: _NodeGlyph, right: _NodeGlyph, y: float, radius: float) -> Markup:
+    is_linked = left.partition is not None and left.partition is right.partition
+    kind = "link" if is_linked else "cut"
+    return element("line", x1=left.x + radius, y1=y, x2=right.x - radius, y2=y, class_=kind)
 
 
 def _draw_arbitrator_link(glyph: _NodeGlyph, middle: float, diagram: ClusterDiagram) -> Markup:
