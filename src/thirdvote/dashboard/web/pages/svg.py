@@ -203,19 +203,12 @@ def _draw_link(left: _NodeGlyph, right: _NodeGlyph, y: float, radius: float) -> 
 
 
 def _draw_arbitrator_link(glyph: _NodeGlyph, middle: float, diagram: ClusterDiagram) -> Markup:
-    is_connected = glyph.node not in diagram.away
-    has_vote = (
-        is_connected
-        and glyph.partition is not None
-        and glyph.partition.has_vote
-        and glyph.node not in diagram.voteless
-    )
-    if has_vote:
-        kind = "vote"
-    elif is_connected:
-        kind = "connection"
-    else:
+    if glyph.node in diagram.away:
         kind = "cut"
+    elif glyph.partition and glyph.partition.has_vote and glyph.node not in diagram.voteless:
+        kind = "vote"
+    else:
+        kind = "connection"
 
     # End the line at the edge of the node's circle.
     dy = NODES_Y - ARBITRATOR_Y
