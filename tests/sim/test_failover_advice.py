@@ -5,7 +5,7 @@ from itertools import groupby
 import pytest
 
 from thirdvote.explain.cluster_health import assess_cluster
-from thirdvote.explain.steps import format_blocks
+from thirdvote.explain.steps import format_list
 from thirdvote.sim.daemon import CLUSTER
 from thirdvote.sim.faults import apply
 from thirdvote.sim.schedule import PowerCut, Schedule, Setup, Split
@@ -56,5 +56,5 @@ def test_steps_appear_once_after_a_split(name, seed):
 
 def test_steps_after_a_power_cut_have_at_most_90_words():
     *_, steps = watch_steps(SETUPS["tuned"], PowerCut(FAULT_AT, 1), 0)
-    text = " ".join(format_blocks(steps, "")).replace("node 1", "pve1").replace("node 2", "pve2")
+    text = format_list(steps).replace("node 1", "pve1").replace("node 2", "pve2")
     assert len(text.split()) <= 90

@@ -51,21 +51,17 @@ def format_short_paragraph(steps: Steps, max_length: int) -> str:
     return next((text for text in texts if len(text) <= max_length), TOO_LONG_TEXT)
 
 
-def format_blocks(steps: Steps, label: str) -> list[str]:
-    """Return a block of lines for each step, and the footer. The first starts with `label`."""
-    blocks = []
+def format_list(steps: Steps) -> str:
+    """Return a line for each step and each command, and a last one that refers to the manual."""
+    lines = []
     for number, step in enumerate(steps, start=1):
-        block = f"{_format_prose(step)}."
+        line = f"{_format_prose(step)}."
         if step.command:
-            block += f" Run this on {_format_host(step)}:\n   {step.command}"
-        blocks.append(f"{number}. {capitalize(block)}" if len(steps) > 1 else block)
-    if blocks:
-        separator = "\n" if len(blocks) > 1 else " "
-        blocks[0] = f"{label}{separator}{blocks[0]}"
-    # The reference to the manual is last, so it is dropped first.
+            line += f" Run this on {_format_host(step)}:\n   {step.command}"
+        lines.append(f"{number}. {capitalize(line)}" if len(steps) > 1 else line)
     if reference := _format_reference(steps):
-        blocks.append(f"{capitalize(reference)}.")
-    return blocks
+        lines.append(f"{capitalize(reference)}.")
+    return "\n".join(lines)
 
 
 def _format_reference(steps: Steps) -> str:
