@@ -55,8 +55,6 @@ from thirdvote.explain.cluster_state import (
     find_shut_down_nodes,
     find_stopping_nodes,
 )
-from thirdvote.explain.offline_texts import NO_NODES_TEXT as NO_NODES_TEXT
-from thirdvote.explain.offline_texts import STOPPED_TEXT as STOPPED_TEXT
 from thirdvote.explain.offline_texts import describe_offline_cluster, was_or_were
 from thirdvote.explain.plan.failures import (
     count_tolerated_failures,
