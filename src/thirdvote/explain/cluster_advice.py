@@ -22,7 +22,6 @@ from thirdvote.explain.cluster_state import (
     find_cause_in_cluster,
     find_stopping_nodes,
 )
-from thirdvote.explain.plan import plans
 from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.plan.quorum import QuorumSetup
 from thirdvote.explain.steps import StepAction, Steps
@@ -159,17 +158,12 @@ def _advise_without_quorum(
             return _advise_on_problem(problems[1], cluster)
         return node_advice.advise_on_missing_vote(cluster.name)
 
-    names = names_by_id(cluster.names)
     survivors = setup.all_nodes.difference(lost)
     if setup.vote_count.can_survive(survivors):
-        return (_start_step(plans.format_nodes(lost, names)),)
+        return (_start_step(format_nodes_of(cluster, lost)),)
     # If starting a single node would restore quorum, offer the choice.
     sufficient = [node for node in lost if setup.vote_count.can_survive(survivors | {node})]
-    nodes = (
-        plans.format_nodes(sufficient, names, "or")
-        if sufficient
-        else plans.format_nodes(lost, names)
-    )
+    nodes = format_nodes_of(cluster, sufficient or lost, "or" if sufficient else "and")
     reason = "the remaining nodes have too few votes, even with the arbitrator's vote"
     return (_start_step(nodes, reason),)
 
