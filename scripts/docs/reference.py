@@ -176,12 +176,13 @@ def read_attribute_docstrings(cls: type) -> dict[str, str]:
 
 
 def format_findings() -> str:
-    """List the IDs of the findings of `thirdvote doctor` by level, the worst first."""
+    """Tabulate the findings of `thirdvote doctor` and their meanings by level, the worst first."""
+    meanings = read_attribute_docstrings(FindingKind)
     sections = []
     for level in sorted(Severity, reverse=True):
-        ids = [kind.id for kind in FindingKind if kind.level is level]
-        items = "\n".join(f"- `{finding_id}`" for finding_id in sorted(ids))
-        sections.append(f"## Level `{level.word}`\n\n{items}")
+        names = {kind.id: kind.name for kind in FindingKind if kind.level is level}
+        rows = [[f"`{finding_id}`", meanings[name]] for finding_id, name in sorted(names.items())]
+        sections.append(f"## Level `{level.word}`\n\n{_format_table(['ID', 'Meaning'], rows)}")
     return "\n\n".join(sections)
 
 

@@ -38,7 +38,7 @@ _FAILURE = Severity.FAILURE
 class FindingKind(Enum):
     """A kind of finding: its public ID, its severity, and optionally the text for its end.
 
-    The string below each member says when it applies. `make docs` lists the IDs in
+    The string below each member says when it applies. `make docs` copies it into
     docs/findings.md.
     """
 
@@ -203,8 +203,8 @@ class FindingKind(Enum):
     """The settings have timeouts for a cluster that differ from those that it reported. The
     settings apply, but may be stale."""
     TIMES_OUTDATED = ("times-outdated", _NOTE)
-    """The nodes of a cluster have shown a change of corosync.conf since it reported its timeouts,
-    so forecasts may be wrong."""
+    """A cluster's corosync.conf has changed since it reported its timeouts, so the calculated
+    failover times may be wrong."""
     NODE_NOT_CONNECTED = ("node-not-connected", _WARNING)
     """A configured node is not connected."""
     NODE_WITHOUT_VOTE = ("node-without-vote", _WARNING)
@@ -242,14 +242,14 @@ class FindingKind(Enum):
     COROSYNC_NOT_RUNNING = ("corosync-not-running", _FAILURE)
     """Corosync is not running on this node."""
     COROSYNC_OLD = ("corosync-old", _FAILURE)
-    """Corosync 2 runs on this node, as in SLES 12 and 15. Thirdvote needs version 3."""
+    """Corosync 2 runs on this node, as in SLES 12 and 15. Version 3 is required."""
     COROSYNC_HANGS = ("corosync-hangs", _FAILURE)
     """Corosync does not answer within 10 s."""
     NOT_QUORATE = ("not-quorate", _FAILURE)
     """This side of the cluster has too few votes, so it has no quorum."""
     RUNS_ALONE = ("runs-alone", _NOTE)
-    """Somebody has given this node quorum without the other nodes and the arbitrator. Everything
-    else about the node is left out."""
+    """Somebody has given this node quorum without the other nodes and the arbitrator. Its other
+    findings are left out."""
     NODES_MISSING = ("nodes-missing", _WARNING)
     """Corosync does not see a configured node."""
     LINK_DOWN = ("link-down", _WARNING)
@@ -273,7 +273,7 @@ class FindingKind(Enum):
     NO_DEVICE = ("no-device", _WARNING)
     """There is no quorum device. With one, the cluster could survive the loss of more nodes."""
     DEVICE_SECTION_INVALID = ("device-section-invalid", _FAILURE)
-    """corosync-qdevice exits at startup because of this key."""
+    """corosync-qdevice exits at startup because of an invalid key in quorum.device."""
     DEVICE_EXCLUDED = ("device-excluded", _FAILURE)
     """two_node, last_man_standing, auto_tie_breaker or allow_downscale is on. Corosync does not
     allow a device with any of these."""
@@ -290,27 +290,27 @@ class FindingKind(Enum):
     """TLS is off on the node, so any host can pretend to be the arbitrator."""
     HAND_OVER_SLOW = ("hand-over-slow", _NOTE)
     """quorum.device.timeout is so long that the other node waits longer than necessary after a
-    power cut: see thirdvote tune."""
+    power cut. Run `thirdvote tune`."""
     TIMEOUT_SHORT = ("timeout-short", _NOTE)
     """quorum.device.timeout is so short that a node that is left alone loses its quorum when the
     arbitrator pauses for 2 s."""
     SBD_RESETS = ("sbd-resets", _FAILURE)
     """Pacemaker's SBD fences the node, because quorum.device.sync_timeout is longer than the
-    timeout of SBD's watchdog: see thirdvote tune."""
+    timeout of SBD's watchdog. Run `thirdvote tune`."""
     ARBITRATOR_TO_BE_TOLD = ("arbitrator-to-be-told", _NOTE)
     """The cluster may have a long timeout, which the stock daemon does not report. After `pvecm
-    qdevice setup`, it also lacks the helper files: see thirdvote tune."""
+    qdevice setup`, it also lacks the helper files. Run `thirdvote tune`."""
     ARBITRATOR_NOT_TOLD = ("arbitrator-not-told", _WARNING)
     """The arbitrator assumes other timeouts than the nodes have, which the stock daemon does not
-    report: see thirdvote tune."""
+    report. Run `thirdvote tune`."""
     HA_GUESTS_NOT_REPORTED = ("ha-guests-not-reported", _WARNING)
     """Only earlier versions report this: clusters no longer have to report HA guests."""
     HA_GUESTS_GONE = ("ha-guests-gone", _NOTE)
     """Only earlier versions report this: clusters no longer have to report HA guests."""
     STOPS_BEFORE_GUESTS = ("stops-before-guests", _NOTE)
-    """At shutdown, the node of Proxmox VE loses the arbitrator's vote before its guests have
+    """At shutdown, the Proxmox VE node loses the arbitrator's vote before its guests have
     stopped. If it is the last node and has HA guests, its watchdog fences it while they are
-    running: see thirdvote tune."""
+    running. Run `thirdvote tune`."""
     BOOT_GUARD_FILES = ("boot-guard-files", _NOTE)
     """A helper file, such as the boot guard or the upgrade hook, is missing or outdated on a node.
     `thirdvote tune` installs the current files."""
@@ -324,7 +324,8 @@ class FindingKind(Enum):
     DEVICE_VOTES = ("device-votes", _OK)
     """The device is connected and casts the arbitrator's vote."""
     DEVICE_NOT_RUNNING = ("device-not-running", _FAILURE)
-    """The device's daemon is not running. Corosync's flag NR: it was stopped. NA: it was killed."""
+    """The device's daemon is not running. Corosync shows the flag NR if it was stopped, and NA if
+    it was killed."""
     DEVICE_HANGS = ("device-hangs", _FAILURE)
     """The device's daemon does not answer."""
     DEVICE_NOT_CONNECTED = ("device-not-connected", _FAILURE)
@@ -398,7 +399,7 @@ class FindingKind(Enum):
     SERVER_CERTIFICATE_ENDED = ("server-certificate-ended", _WARNING)
     """The arbitrator's certificate has expired. Stock nodes accept it nevertheless."""
     SERVER_CERTIFICATE_WRONG = ("server-certificate-wrong", _FAILURE)
-    """The certificate that was shown is not an arbitrator's."""
+    """The server presents a certificate that is not an arbitrator's."""
     CERTIFICATE_REFUSED = ("certificate-refused", _FAILURE)
     """TLS works, but the arbitrator does not accept the node's certificate."""
     PATH_SLOW = ("path-slow", _WARNING)
