@@ -1,0 +1,84 @@
+"""Questions for the manual's search, each with the sections that answer it.
+
+A model wrote and labelled them before the search existed, in the words of a home user.
+"""
+
+# The ranking was tuned on these.
+TUNING_QUESTIONS = {
+    "forgot my password": "dashboard#reset-or-change-the-password",
+    "how do I uninstall this": "installation#remove-everything",
+    "turn off second server at night to save power": (
+        "maintenance#while-a-node-is-off maintenance#shut-down-a-node-without-an-alert"
+    ),
+    "TASK ERROR: cluster not ready - no quorum? (500)": "troubleshooting#no-quorum",
+    "install on synology": "installation#nas getting-started#on-a-nas",
+    "get a telegram message when something breaks": (
+        "dashboard#notifications notifications#targets getting-started#3-set-up-notifications"
+    ),
+    "my NAS got a new IP": "installation#change-the-arbitrators-address",
+    "one server is dead, what now": "high-availability#a-node-has-died",
+    "curl: (6) Could not resolve host: diskstation.local": (
+        "setup-errors#the-node-cannot-download-or-start-it"
+    ),
+    "pvecm status only shows 2 votes": "troubleshooting#the-vote-is-missing",
+    "can I reboot the NAS safely": (
+        "maintenance#restart-the-arbitrator maintenance#restart-the-arbitrators-host-meanwhile"
+    ),
+    "both servers rebooted on their own": "troubleshooting#nodes-have-restarted-by-themselves",
+    "which ports do I need to open in the firewall": "installation#ports-and-data",
+    "upgrade to the latest version with docker": "updating#docker updating#updating",
+    "VM did not start on the other node": (
+        "high-availability#if-an-ha-guest-stays-down high-availability#non-ha-guests"
+    ),
+    "emails are not coming through": "notifications#if-a-notification-does-not-arrive",
+    "I already have a qdevice on a pi, how to migrate": (
+        "switching-over#switch-over switching-over#switching-over-from-corosync-qnetd"
+    ),
+    "adding a third server": "maintenance#add-or-replace-nodes",
+    "corosync-not-running": "findings#level-failure",
+    "how long until my VMs come back after a crash": (
+        "how-it-works#how-long-failover-takes how-it-works#how-it-works"
+        " guarantees#failover-times high-availability#a-node-has-died"
+    ),
+}
+
+# These were measured only after the tuning.
+HELD_OUT_QUESTIONS = {
+    "where do I find the setup code for first login": "dashboard#log-in",
+    "does it run on a raspberry pi 3": "other-platforms#raspberry-pi other-platforms#32-bit-systems",
+    "power outage UPS shutdown order": (
+        "maintenance#shut-down-with-a-ups maintenance#delay-the-shutdown-with-nut"
+    ),
+    "Error: listen tcp4 0.0.0.0:5403: bind: address already in use": (
+        "setup-errors#the-arbitrator-does-not-start"
+    ),
+    "bought a new NAS, how do I move thirdvote over": (
+        "maintenance#replace-the-arbitrator backup#move-to-a-new-host"
+    ),
+    "how to check that failover really works": "high-availability#test-failover",
+    "same VM is running on both servers": "recovery#a-guest-runs-on-both-nodes",
+    "put the web UI behind nginx": "monitoring#behind-a-proxy installation#behind-a-proxy",
+    "pvecm expected 1 does nothing": (
+        "troubleshooting#no-quorum recovery#when-pvecm-expected-1-is-safe"
+    ),
+    "how do I back up the config": "backup#make-a-backup backup#backup-and-restore",
+    "get alerted if the NAS itself goes down": (
+        "dashboard#heartbeat notifications#monitoring-the-arbitrator"
+    ),
+    "fixed the broken server, can I just turn it back on": (
+        "high-availability#the-failed-node-is-repaired"
+        " high-availability#before-you-start-a-failed-node high-availability#start-the-node"
+    ),
+    "error: pve2 (192.168.178.42) cannot be reached over ssh": (
+        "setup-errors#it-stops-with-an-error-or-warning"
+    ),
+    "installing proxmox updates with apt": "maintenance#upgrade-packages",
+    "NAS and one server are both dead, need my VMs running": (
+        "troubleshooting#one-node-alone troubleshooting#the-arbitrator-is-down"
+    ),
+    "grafana prometheus": "monitoring#prometheus metrics#metrics",
+    "no space left on device": "installation#if-the-disk-is-full",
+    "reinstalled proxmox on one node": "high-availability#replace-a-node",
+    "data-read-only": "findings#level-failure",
+    "going on holiday, shut down the whole cluster": "maintenance#switch-everything-off",
+}
