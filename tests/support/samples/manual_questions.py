@@ -42,10 +42,12 @@ TUNING_QUESTIONS = {
     ),
 }
 
-# These were measured only after the tuning.
+# These played no part in the choice of the weights.
 HELD_OUT_QUESTIONS = {
     "where do I find the setup code for first login": "dashboard#log-in",
-    "does it run on a raspberry pi 3": "other-platforms#raspberry-pi other-platforms#32-bit-systems",
+    "does it run on a raspberry pi 3": (
+        "other-platforms#raspberry-pi other-platforms#32-bit-systems"
+    ),
     "power outage UPS shutdown order": (
         "maintenance#shut-down-with-a-ups maintenance#delay-the-shutdown-with-nut"
     ),

@@ -36,12 +36,12 @@ class StandbyApp:
         self._state = state
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        response = self._response(scope)
+        response = await self._response(scope)
         if response.status_code == STANDBY_STATUS:
             response.headers["Retry-After"] = "5"
         await response(scope, receive, with_security_headers(send))
 
-    def _response(self, scope: Scope) -> Response:
+    async def _response(self, scope: Scope) -> Response:
         path = scope["path"]
         group = self._state.group
         if (server_error := scope.get("refused")) is not None:
@@ -53,7 +53,7 @@ class StandbyApp:
         if path.startswith(STATIC_PREFIX):
             return static_response(path.removeprefix(STATIC_PREFIX))
         if is_manual_path(path):
-            return manual_response(path)
+            return await manual_response(scope)
         if path.startswith(BADGE_PREFIX):
             return _badge_response(group)
         if path == "/metrics":

@@ -20,6 +20,8 @@ from markupsafe import Markup
 
 from thirdvote.dashboard.web.pages.rendering import render_fragment
 
+_PARSER = MarkdownIt("commonmark").enable("table")
+
 # A command in a console block, or else a line of output.
 _CONSOLE_RE = re.compile(
     r"""
@@ -49,21 +51,30 @@ class ManualPage:
     html: Markup
 
 
+def parse_page(path: Path) -> list[Token]:
+    """Read a page, and return its tokens with their final anchors and links."""
+    tokens = _PARSER.parse(path.read_text(encoding="utf-8"))
+    _add_anchors(tokens)
+    for token in tokens:
+        if token.children:
+            token.children = _rewrite_links(token.children)
+    return tokens
+
+
 @cache
 def load_page(path: Path) -> ManualPage:
     """Read and convert a page. It may contain raw HTML, so it must be one of our own files."""
-    parser = MarkdownIt("commonmark").enable("table")
-    tokens = parser.parse(path.read_text(encoding="utf-8"))
-    headings = _add_anchors(tokens)
+    tokens = parse_page(path)
+    headings = [
+        Heading(token.tag, text, str(token.attrs["id"])) for token, text in _find_headings(tokens)
+    ]
     for index, token in enumerate(tokens):
         if token.type == "fence" and token.info not in ("", "text"):
             token.type = "html_block"
             token.content = _render_code(token, f"code-{index}")
-        if token.children:
-            token.children = _rewrite_links(token.children)
         # This is the alignment of a table cell. The Content-Security-Policy forbids inline styles.
         token.attrs.pop("style", None)
-    html = parser.renderer.render(tokens, parser.options, {})
+    html = _PARSER.renderer.render(tokens, _PARSER.options, {})
     # Wide blocks scroll sideways, which must also be possible with a keyboard.
     html = re.sub("<(pre|table)>", r'<\1 tabindex="0">', html)
     return ManualPage(
@@ -86,20 +97,23 @@ def _render_code(fence: Token, block_id: str) -> str:
     return render_fragment("manual_code.html", entries=entries, block_id=block_id)
 
 
-def _add_anchors(tokens: Sequence[Token]) -> list[Heading]:
-    """Give each heading an ID, and return the headings. Repeated IDs are numbered."""
-    headings = []
+def _find_headings(tokens: Sequence[Token]) -> list[tuple[Token, str]]:
+    """Return the opening token and the text of each heading."""
+    return [
+        (token, "".join(child.content for child in content.children or ()))
+        for token, content in pairwise(tokens)
+        if token.type == "heading_open"
+    ]
+
+
+def _add_anchors(tokens: Sequence[Token]) -> None:
+    """Give each heading an ID. Repeated IDs are numbered."""
     counts = Counter[str]()
-    for token, content in pairwise(tokens):
-        if token.type != "heading_open":
-            continue
-        text = "".join(child.content for child in content.children or ())
+    for token, text in _find_headings(tokens):
         slug = re.sub(r"[^\w\- ]", "", text.lower()).replace(" ", "-")
         anchor = f"{slug}-{counts[slug]}" if counts[slug] else slug
         counts[slug] += 1
         token.attrs["id"] = anchor
-        headings.append(Heading(token.tag, text, anchor))
-    return headings
 
 
 def _rewrite_links(tokens: Sequence[Token]) -> list[Token]:

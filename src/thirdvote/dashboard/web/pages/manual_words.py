@@ -1,0 +1,124 @@
+"""Reduce English text to the terms that the manual's search compares."""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+
+# A word, or several that form a name, such as `corosync-not-running` or `THIRDVOTE_NOTIFY`.
+WORD_RE = re.compile(r"[^\W_]+(?:['_-][^\W_]+)*")
+
+# Most of the manual consists of this many different words.
+MAX_CACHED_WORDS = 1_000
+
+# Negations and words such as "off" and "down" are not listed, because they describe failures.
+_FILLER_TEXT = """
+    a about also am an and any are as at be been being but by can could did do does doing for from
+    get gets getting go goes going got had has have how i if in into is it its itself just me my
+    need of on or our please really should so some something still than that the their them then
+    there these they this through to too us very via want was we went were what when where which
+    while who why will with would you your
+"""
+_FILLERS = frozenset(_FILLER_TEXT.split())
+
+# Each line has a user's words, and then the manual's words for the same thing.
+_SYNONYMS_TEXT = """
+    server machine box pve host: node
+    vm ct: guest
+    qdevice qnetd witness tiebreaker nas: arbitrator
+    synology qnap truenas diskstation: nas
+    uninstall delete rid: remove
+    reboot: restart
+    upgrade latest: update
+    update: upgrade
+    downgrade revert: roll
+    dead died crash broken break: fail died
+    fix: repair
+    alert email mail message telegram push: notification
+    mail gmail smtp: email
+    ui gui web webui website: dashboard
+    ip: address
+    turn: switch shut
+    move: replace
+    migrate: move switch
+    reinstall swap: replace
+    lost forgot: forgotten missing
+    setup: install
+    ssl tls https: certificate
+    nginx traefik caddy: proxy
+    check try simulate: test
+    whole all: everything
+    disable: off stop
+    shutdown poweroff: shut off
+    start boot: start boot
+    2: two
+    quick quicker speed: faster
+    stuck freeze: hang
+    logon signin: login
+    login: log
+    cert: certificate
+    config: configuration setting
+    offline: down
+"""
+
+# The endings that do not change the subject of a word, in the order in which they are removed.
+_ENDING_RES = (
+    re.compile(r"(?<=..[^su])s$"),
+    re.compile(r"(?<=...)(?:ing|(?<!e)ed)$|(?<=....)(?:ation|ment|ure|ly)$|(?<=...[ct])ion$"),
+    re.compile(r"(?<=...)(?:ie|[eiy])$"),
+    re.compile(r"(?<=..([a-z]))\1$"),
+)
+
+_PHRASAL_VERB_RE = re.compile(r"\b(\w+) (?=(back|down|in|out|over|up)\b)")
+
+_NEGATION_RE = re.compile(r"\w+n't|cannot|(?:ca|do|does|did|is|wo)nt")
+
+
+def extract_terms(text: str) -> list[str]:
+    """Return the stems of the meaningful words in order. A name is split into its words."""
+    return [term for word in _split(text) for term in _convert(word)]
+
+
+def extract_names(text: str) -> list[str]:
+    """Return the names that consist of several words, spelled with hyphens."""
+    return [word.replace("_", "-") for word in _split(text) if "-" in word or "_" in word]
+
+
+def extract_compounds(text: str) -> list[str]:
+    """Return the stems of the nouns for phrasal verbs, such as "backup" for "back up"."""
+    return [_stem(verb + particle) for verb, particle in _PHRASAL_VERB_RE.findall(text.lower())]
+
+
+def get_synonyms(term: str) -> list[str]:
+    return _SYNONYMS.get(term, [])
+
+
+def _split(text: str) -> list[str]:
+    return WORD_RE.findall(text.lower().replace("\N{RIGHT SINGLE QUOTATION MARK}", "'"))
+
+
+@lru_cache(MAX_CACHED_WORDS)
+def _convert(word: str) -> tuple[str, ...]:
+    if _NEGATION_RE.fullmatch(word):
+        return ("not",)
+    parts = re.split("[_-]", word.partition("'")[0])
+    return tuple(_stem(part) for part in parts if part not in _FILLERS)
+
+
+def _stem(word: str) -> str:
+    if word.isalpha():
+        for ending in _ENDING_RES:
+            word = ending.sub("", word)
+    return word
+
+
+def _parse_synonyms() -> dict[str, list[str]]:
+    synonyms: dict[str, list[str]] = {}
+    for line in _SYNONYMS_TEXT.strip().splitlines():
+        user_words, manual_words = line.split(":")
+        for term in extract_terms(user_words):
+            synonyms.setdefault(term, []).extend(extract_terms(manual_words))
+    return synonyms
+
+
+_SYNONYMS = _parse_synonyms()

@@ -1,0 +1,137 @@
+"""Tests for the search of the manual."""
+
+import asyncio
+import re
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from starlette.testclient import TestClient
+
+from tests.style.tree import ROOT
+from tests.support.samples.manual_questions import HELD_OUT_QUESTIONS, TUNING_QUESTIONS
+from tests.support.servers.dashboard import create_dashboard
+from thirdvote.dashboard.web.app import make_app
+from thirdvote.dashboard.web.pages import manual_search
+from thirdvote.dashboard.web.pages.manual import MAX_QUERY_CHARS, load_search
+from thirdvote.dashboard.web.pages.manual_index import MAX_EXCERPT_CHARS
+from thirdvote.dashboard.web.pages.manual_search import (
+    MAX_PENDING_SEARCHES,
+    ManualSearch,
+    SearchBusyError,
+)
+
+ORIGIN = "https://example.com"
+CONTENTS = "# Contents\n## Reference\n[A](a.md)\n## User guide\n[B](b.md)\n"
+
+
+def make_visitor(directory, url=ORIGIN, **settings):
+    dashboard = create_dashboard(directory, dashboard_url=url, dashboard_access="token", **settings)
+    return TestClient(make_app(dashboard.context), ORIGIN)
+
+
+def make_search(directory, **pages):
+    for name, text in {"README": CONTENTS, **pages}.items():
+        (directory / f"{name}.md").write_text(text, encoding="utf-8")
+    return ManualSearch({path.stem: path for path in directory.glob("*.md")})
+
+
+def find_first_three(query):
+    return [result.section.path for result in load_search().load_index().search(query)[:3]]
+
+
+def join_excerpt(result):
+    return "".join(text for text, _ in result.excerpt)
+
+
+@pytest.mark.parametrize("questions", [TUNING_QUESTIONS, HELD_OUT_QUESTIONS])
+def test_model_written_questions_find_their_sections(questions):
+    missed = [
+        question
+        for question, answers in questions.items()
+        if set(answers.split()).isdisjoint(find_first_three(question))
+    ]
+    assert len(missed) <= 2, missed
+
+
+def test_id_finds_the_list_of_findings():
+    page = (ROOT / "docs" / "findings.md").read_text(encoding="utf-8")
+    ids = re.findall(r"^[-|] `([\w-]+)`", page, flags=re.MULTILINE)
+    assert ids
+    assert [name for name in ids[::5] if "findings#" not in " ".join(find_first_three(name))] == []
+
+
+async def test_user_guide_comes_first(tmp_path):
+    search = make_search(tmp_path, a="# Fence\nText", b="# Fence\nText")
+    assert [result.section.path for result in await search.submit("fencing")] == [
+        "b#fence",
+        "a#fence",
+    ]
+
+
+async def test_excerpt_of_a_table_is_the_matching_row(tmp_path):
+    rows = "".join(f"| `disk-{number}` | Meaning {number} |\n" for number in range(100))
+    search = make_search(tmp_path, a=f"# A\n| ID | Meaning |\n|---|---|\n{rows}")
+    [result] = await search.submit("disk-57")
+    assert join_excerpt(result) == "disk-57 \N{EM DASH} Meaning 57"
+
+
+async def test_excerpt_of_a_long_paragraph_has_the_match(tmp_path):
+    search = make_search(tmp_path, a=f"# A\n{'word ' * 200}ledger {'word ' * 200}")
+    [result] = await search.submit("ledgers")
+    assert ("ledger", True) in result.excerpt
+    assert len(join_excerpt(result)) <= len("… ") + MAX_EXCERPT_CHARS
+
+
+@pytest.mark.parametrize("stands_by", [False, True])
+@pytest.mark.parametrize("prefix", ["", "/thirdvote"])
+def test_form_leads_to_sections_without_a_login(tmp_path, prefix, stands_by):
+    visitor = make_visitor(tmp_path, ORIGIN + prefix, stands_by=stands_by)
+    [action] = re.findall(r'role="search" action="(.*?)"', visitor.get(f"{prefix}/help/").text)
+    html = visitor.get(action, params={"q": "forgot password"}).text
+    links = re.findall(r'<h2><a href="(.*?)#(.*?)"', html)
+
+    assert action == f"{prefix}/help/search"
+    assert links[0] == (f"{prefix}/help/dashboard", "reset-or-change-the-password")
+    assert [link for link in links if f' id="{link[1]}"' not in visitor.get(link[0]).text] == []
+
+
+@pytest.mark.parametrize(
+    ("query", "status", "text"),
+    [
+        ("", 200, "Enter a few words"),
+        ("xyzzy", 200, "Nothing was found"),
+        ('\0 "( * \\ [ 投票', 200, "Nothing was found"),
+        ('"><b>quorum', 200, 'value="&#34;&gt;&lt;b&gt;quorum"'),
+        pytest.param("x" * MAX_QUERY_CHARS, 200, "Nothing was found", id="longest"),
+        pytest.param("x" * (MAX_QUERY_CHARS + 1), 400, "longer than 1,000", id="too long"),
+    ],
+)
+def test_unusual_query_is_only_text(tmp_path, query, status, text):
+    response = make_visitor(tmp_path).get("/help/search", params={"q": query})
+    assert response.status_code == status
+    assert text in response.text
+
+
+def test_full_queue_asks_to_try_again(tmp_path, monkeypatch):
+    monkeypatch.setattr(manual_search, "MAX_PENDING_SEARCHES", 0)
+    response = make_visitor(tmp_path).get("/help/search?q=quorum")
+    assert response.status_code == 429
+    assert "Try again" in response.text
+
+
+async def test_stuck_searches_leave_the_default_executor_free(tmp_path, monkeypatch):
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+    search = make_search(tmp_path, a="# Quorum\nText")
+    index = search.load_index()
+    released = threading.Event()
+    monkeypatch.setattr(search, "load_index", lambda: released.wait(10) and index)
+    tasks = [asyncio.create_task(search.submit("quorum")) for _ in range(MAX_PENDING_SEARCHES)]
+    await asyncio.sleep(0)
+
+    with pytest.raises(SearchBusyError):
+        await search.submit("quorum")
+    await asyncio.to_thread(released.set)
+
+    assert all(await asyncio.gather(*tasks))
+    assert await search.submit("quorum")
