@@ -20,8 +20,6 @@ from markupsafe import Markup
 
 from thirdvote.dashboard.web.pages.rendering import render_fragment
 
-_PARSER = MarkdownIt("commonmark").enable("table")
-
 # A command in a console block, or else a line of output.
 _CONSOLE_RE = re.compile(
     r"""
@@ -53,7 +51,8 @@ class ManualPage:
 
 def parse_page(path: Path) -> list[Token]:
     """Read a page, and return its tokens with their final anchors and links."""
-    tokens = _PARSER.parse(path.read_text(encoding="utf-8"))
+    # The search calls this in another thread, and a parser is not safe to share.
+    tokens = _make_parser().parse(path.read_text(encoding="utf-8"))
     _add_anchors(tokens)
     for token in tokens:
         if token.children:
@@ -74,7 +73,8 @@ def load_page(path: Path) -> ManualPage:
             token.content = _render_code(token, f"code-{index}")
         # This is the alignment of a table cell. The Content-Security-Policy forbids inline styles.
         token.attrs.pop("style", None)
-    html = _PARSER.renderer.render(tokens, _PARSER.options, {})
+    parser = _make_parser()
+    html = parser.renderer.render(tokens, parser.options, {})
     # Wide blocks scroll sideways, which must also be possible with a keyboard.
     html = re.sub("<(pre|table)>", r'<\1 tabindex="0">', html)
     return ManualPage(
@@ -82,6 +82,10 @@ def load_page(path: Path) -> ManualPage:
         sections=tuple(heading for heading in headings if heading.tag == "h2"),
         html=Markup(html),  # noqa: S704
     )
+
+
+def _make_parser() -> MarkdownIt:
+    return MarkdownIt("commonmark").enable("table")
 
 
 def _render_code(fence: Token, block_id: str) -> str:
