@@ -537,6 +537,20 @@ class Systemd:
         hint = f"on {host.name}: journalctl -u {unit} says why"
         run_checked(host, "systemctl", "restart", unit, hint=hint)
 
+    def restore(self, host: Host) -> None:
+        """Start or restart the daemon for an undo, and check that it runs.
+
+        If `reset-failed` falls into a failing automatic restart, `start` only seems to succeed. A
+        change notices that when it waits for the vote, and can then name the cause.
+        """
+        self.start(host)
+        if _has_systemd(host) and not self.is_running(host):
+            unit = self.unit(host)
+            raise UserError(
+                f"{host.name}: {unit} is not running",
+                f"on {host.name}: systemctl restart {unit}; journalctl -u {unit}",
+            )
+
     def stop(self, host: Host) -> None:
         """Stop the daemon, and disable it at boot. Do nothing if it is not installed."""
         if not _has_systemd(host):

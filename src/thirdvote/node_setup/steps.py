@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from types import FrameType
 
 from thirdvote.errors import UserError
@@ -111,8 +112,9 @@ def restart_on_undo_step(hosts: Sequence[Host], services: Systemd, print_line: L
 
     def undo() -> None:
         for host in hosts:
-            print_line(f"undo: {host.name}: start {services.unit(host)} again")
-            services.start(host)
+            # A failure on one node must not leave the daemon stopped on the others.
+            description = f"{host.name}: start {services.unit(host)} again"
+            _undo_step(undo_only_step(partial(services.restore, host), description), print_line)
 
     return undo_only_step(undo)
 
@@ -147,17 +149,22 @@ def _undo(steps: list[Step], print_line: LinePrinter, cause: BaseException) -> N
         reason = cause if isinstance(cause, UserError) else "internal error"
         print_line(f"{reason}: undoing all changes")
     for step in to_undo:
-        assert step.undo is not None
-        if step.undo_description:
-            print_line(f"undo: {step.undo_description}")
-        try:
-            step.undo()
-        except UserError as error:
-            hint = f" ({error.hint})" if error.hint else ""
-            print_line(f"this could not be undone: {error}{hint}")
-        except Exception as error:
-            description = step.undo_description or step.description
-            print_line(
-                f"this could not be undone, do it by hand: {description}: "
-                f"{type(error).__name__}: {error}"
-            )
+        _undo_step(step, print_line)
+
+
+def _undo_step(step: Step, print_line: LinePrinter) -> None:
+    """Undo one step, and print any error instead of raising it."""
+    assert step.undo is not None
+    if step.undo_description:
+        print_line(f"undo: {step.undo_description}")
+    try:
+        step.undo()
+    except UserError as error:
+        hint = f" ({error.hint})" if error.hint else ""
+        print_line(f"this could not be undone: {error}{hint}")
+    except Exception as error:
+        description = step.undo_description or step.description
+        print_line(
+            f"this could not be undone, do it by hand: {description}: "
+            f"{type(error).__name__}: {error}"
+        )

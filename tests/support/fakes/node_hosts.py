@@ -120,6 +120,7 @@ case "$*" in
     enable*) touch "$ROOT/${own}enabled" ;;
     disable*) rm -f "$ROOT/${own}enabled" ;;
     restart*)
+        [ ! -e "$ROOT/fails-silently" ] || { rm -f "$ROOT/${own}running"; exit 0; }
         cp "$ROOT/set.quorum.device.timeout" "$ROOT/timeout" 2> /dev/null
         [ -n "$(grep 'model: net' "$ALL/in-force")" ] && touch "$ROOT/${own}running" ;;
     stop*) rm -f "$ROOT/${own}running" ;;

@@ -142,6 +142,23 @@ def test_error_is_undone(tmp_path, failing_command, host_index):
     assert "model: net" in fake_cluster.loaded_conf
 
 
+def test_undo_reports_a_daemon_that_did_not_start(tmp_path):
+    """`systemctl restart` succeeds on n1, although the daemon fails. n2 must still be restored."""
+    fake_cluster = create_joined_cluster(tmp_path)
+    first, second = fake_cluster.hosts
+    output = []
+    setup_job = make_remove_job(fake_cluster, output)
+    setup_job.prepare()
+    (first.root / "fails-silently").touch()
+    second.failing_commands = {"systemctl disable"}
+
+    with pytest.raises(UserError):
+        setup_job.run()
+
+    assert "could not be undone: n1: corosync-qdevice is not running" in "\n".join(output)
+    assert second.is_qdevice_running
+
+
 def test_quorum_loss_restores_device(tmp_path, monkeypatch):
     monkeypatch.setattr(remove, "QUORUM_TIMEOUT_S", 0.0)
     fake_cluster = create_joined_cluster(tmp_path)
