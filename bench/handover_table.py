@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from decimal import ROUND_CEILING, Decimal
 from typing import NamedTuple
 
 from tests.e2e.lab.faults import ARBITRATOR_FAULTS, TWO_NODE_FAULTS, UNREACHABLE_AND_HUNG
@@ -226,7 +227,9 @@ class Report:
         for setup, _, baseline in TARGETS:
             ratio = self._ratio(setup, baseline)
             if ratio is not None:
-                table.setdefault(str(setup), {})[baseline] = f"{ratio:.2f}"
+                # Rounding up keeps a narrow miss above its limit.
+                rounded = Decimal(str(ratio)).quantize(Decimal("0.01"), ROUND_CEILING)
+                table.setdefault(str(setup), {})[baseline] = str(rounded)
         return table
 
     def _format_fault_cell(self, setup: Setup, fault: str) -> str:

@@ -15,6 +15,7 @@ from bench.handover_table import (
     OVERLAP_COLUMN,
     POWER_CUT_COLUMN,
     RATIO_COLUMN,
+    RATIOS_TITLE,
     SERVERS,
     THIRDVOTE_NODES,
     TOKEN_TIMEOUTS_MS,
@@ -169,6 +170,17 @@ def test_slow_failover_misses_the_target(setup, stock_s, good_s, slow_s, missed)
 
     assert find_missed_targets(stock, good) == []
     assert find_missed_targets(stock, slow) == [f"{setup}, power cuts: {missed}"]
+
+
+@pytest.mark.parametrize(("handover_s", "stored"), [(14.0, "1.40"), (14.01, "1.41")])
+def test_stored_ratio_exceeds_the_limit_only_if_missed(handover_s, stored):
+    """The limit is 1.4 times the stock server's 10 s."""
+    stock = fake_result(STOCK, NODE_2_POWER_CUT, handover_s=10.0)
+    safe = fake_result(SAFE, NODE_2_POWER_CUT, handover_s=handover_s)
+
+    ratios = Report([stock, safe]).build_tables()[RATIOS_TITLE]
+
+    assert ratios[str(SAFE)] == {"corosync-qnetd": stored}
 
 
 def test_target_averages_the_power_cuts_of_both_nodes():
