@@ -35,7 +35,7 @@ from bench.handover_table import (
     format_markdown,
     power_cuts_title,
 )
-from bench.machine import describe_invocation, split_invocation
+from bench.machine import describe_invocation, extract_command
 from bench.measurements import HANDOVER_PATH
 from tests.e2e.lab.arbitrator import (
     WITHOUT_HA_GUESTS,
@@ -161,7 +161,7 @@ def save_tables(tables: dict[str, Table]) -> None:
     """
     stored = json.loads(HANDOVER_PATH.read_text(encoding="utf-8"))
     invocation = describe_invocation("bench.handover")
-    command, _ = split_invocation(invocation)
+    command = extract_command(invocation)
     for token_ms in TOKEN_TIMEOUTS_MS:
         titles = (power_cuts_title(token_ms), all_faults_title(token_ms))
         measured_cells = _list_cells(tables, titles)

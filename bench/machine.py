@@ -57,10 +57,10 @@ def describe_invocation(module: str) -> str:
     return f"{details['command']}, {details['date']}, {details['machine']}, {details['system']}"
 
 
-def split_invocation(invocation: str) -> tuple[str, str]:
-    """Split a line from `describe_invocation` into the command, and the date and machine."""
-    command, _, environment = invocation.partition("`, ")
-    return f"{command}`", environment
+def extract_command(invocation: str) -> str:
+    """Return the quoted command in a line from `describe_invocation`."""
+    command, _, _ = invocation.partition("`, ")
+    return f"{command}`"
 
 
 @contextmanager
