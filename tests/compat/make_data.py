@@ -1,6 +1,7 @@
 """Create a data directory and two backups of it.
 
-It has votes, certificates, tokens, history, a node that may be off, and a queued notification.
+It has votes, certificates, tokens, history, a node that may be off, a queued notification, and a
+login with its time zone.
 
 To create them with the program in CHECKOUT:
 
@@ -17,6 +18,8 @@ import tarfile
 import tempfile
 from pathlib import Path
 
+import httpx2
+
 from tests.support.fakes.node_pair import connect_fake_pairs
 from tests.support.ports import free_port
 from tests.support.samples.certificate_requests import make_csr
@@ -30,6 +33,14 @@ PASSPHRASE = "correct horse battery"
 # Nothing listens here, so messages stay in the queue. The recorded queues have this URL's hash.
 NOTIFY_URL = "json://127.0.0.1:1"
 
+LOGIN_ZONE = "Asia/Tokyo"
+
+# The Host header has no port, because that would be part of the cookies' names.
+BROWSER_HEADERS = {"Host": "localhost"}
+
+# This file in the archive has the Cookie header that the browser sends after it was restarted.
+COOKIE_FILE = "login-cookie"
+
 
 def thirdvote(*arguments, text=""):
     """Run a command with `text` as its standard input, and return its output."""
@@ -40,6 +51,16 @@ def thirdvote(*arguments, text=""):
         text=True,
         check=True,
     ).stdout
+
+
+def log_in(address):
+    """Log in with the password, and return the cookie that outlasts the browser's session."""
+    form = {"password": PASSPHRASE, "zone": LOGIN_ZONE}
+    response = httpx2.post(
+        f"http://{address}/login", data=form, headers=BROWSER_HEADERS, timeout=60, trust_env=False
+    )
+    (cookie,) = (cookie for cookie in response.cookies.jar if cookie.expires)
+    return f"{cookie.name}={cookie.value}"
 
 
 async def split_and_heal(arbitrator):
@@ -77,6 +98,8 @@ def main(output_dir):
         thirdvote("enroll", "token", "branch", "--for", "24h", *data)
         thirdvote("dashboard", "password", *data, text=f"{PASSPHRASE}\n")
         thirdvote("dashboard", "token", "--act", *data)
+        cookie_file = Path(temp_dir) / COOKIE_FILE
+        cookie_file.write_text(log_in(arbitrator.environment["THIRDVOTE_DASHBOARD"]))
         asyncio.run(split_and_heal(arbitrator))
         assert arbitrator.stop() == 0
         passphrase_file = Path(temp_dir) / "passphrase"
@@ -85,6 +108,7 @@ def main(output_dir):
         thirdvote("backup", output_dir / "sealed.bin", "--passphrase-file", passphrase_file, *data)
         with tarfile.open(output_dir / "data.tar.gz", "w:gz") as archive:
             archive.add(arbitrator.data, "data")
+            archive.add(cookie_file, COOKIE_FILE)
 
 
 if __name__ == "__main__":

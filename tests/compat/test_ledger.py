@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 RELEASE_0_6 = "68f69ac2"
 RELEASE_0_7 = "12f4095c"
 
-COMMITS = sorted({release.partition("-")[2] for release in RELEASES} | {RELEASE_0_7})
+COMMITS = [release.partition("-")[2] for release in RELEASES]
 
 
 @pytest.fixture
