@@ -152,8 +152,8 @@ def test_deliberate_removal_is_not_an_incident(removed_at):
     """The last connection may close after the cluster has announced its removal."""
     events = [
         *(ring(0.0, node, members=BOTH) for node in BOTH),
-        left(11.0, node=1),
-        left(13.0, node=2),
+        left(11.0, node=1, kind=DisconnectKind.STOPPED),
+        left(13.0, node=2, kind=DisconnectKind.KILLED),
         build_log_event(removed_at, EventKind.REMOVED),
     ]
     events.sort(key=lambda event: event.at)
@@ -180,6 +180,25 @@ def test_removal_keeps_a_recent_failover(removed_at):
     (incident,) = build_incidents(failover + removal, 600.0)
 
     assert format_timeline(incident) == format_timeline(expected)
+
+
+@pytest.mark.parametrize("removed_at", [115.0, 130.0])
+def test_removal_keeps_a_recent_failure(removed_at):
+    failure = [
+        *(ring(0.0, node, members=BOTH) for node in BOTH),
+        left(105.0, node=2, silent_s=5.0),
+        ring(107.0, 1, members=(1,), ring_id="1.9"),
+        quorum(109.0, 1, True),
+    ]
+    removal = [
+        left(removed_at - 1, 1, DisconnectKind.STOPPED),
+        build_log_event(removed_at, EventKind.REMOVED),
+    ]
+
+    (expected,) = build_incidents(failure, removed_at)
+    (incident,) = build_incidents(failure + removal, 600.0)
+
+    assert format_timeline(incident)[:2] == format_timeline(expected)[:2]
 
 
 def test_version_0_1_events_are_parsed_from_text():

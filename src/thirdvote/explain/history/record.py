@@ -64,6 +64,7 @@ CATCH_UP_S = 2.0
 # reconnects. With the default heartbeat, the connection times out within this time otherwise.
 LATE_CLOSE_S = 15.0
 _CLOSES = (DisconnectKind.STOPPED, DisconnectKind.GAVE_UP, DisconnectKind.KILLED)
+_SILENCES = (DisconnectKind.SILENT, DisconnectKind.HANGS)
 
 # A node's event or the arbitrator's new state, and when it happened.
 _Change = tuple[float, LogEvent | Arbitrator]
@@ -184,9 +185,13 @@ def _cut_into_stretches(
 
     for event in events:
         if event.event == EventKind.REMOVED:
-            # The daemons are stopped around this time to remove the device. No node is lost.
+            # The daemons are stopped around this time to remove the device, which is no failure.
             recent = {old.node: old for old in stretch if old.at >= event.at - SETTLE_TIME_S}
-            stops = [last for last in recent.values() if last.event == EventKind.LEFT]
+            stops = [
+                last
+                for last in recent.values()
+                if last.event == EventKind.LEFT and last.details.likely_ending not in _SILENCES
+            ]
             yield [old for old in stretch if old not in stops], event.at
             stretch.clear()
             is_removed = True
