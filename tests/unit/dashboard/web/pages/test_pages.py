@@ -253,6 +253,18 @@ def test_offline_cluster_has_page_and_unknown_is_404(tmp_path):
     assert browser.get("/nowhere").status_code == 404
 
 
+@pytest.mark.parametrize(("since", "is_shown"), [(NOW, True), (None, False)])
+def test_last_connection_is_dated_only_if_known(tmp_path, since, is_shown):
+    """The time is unknown if the nodes left while the arbitrator was stopped."""
+    dashboard = create_dashboard(tmp_path)
+    dashboard.context.live_state.set_clusters([], NOW, [Absent(name="home", since=since)])
+
+    page = TestClient(make_app(dashboard.context)).get("/clusters/home").text
+
+    assert "No node is connected" in page
+    assert ("Last connected" in page) is is_shown
+
+
 def test_offline_cluster_page_offers_removal(tmp_path):
     dashboard = create_dashboard(tmp_path)
     dashboard.context.live_state.set_cluster("office", None, NOW)
