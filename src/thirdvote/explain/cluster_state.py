@@ -278,6 +278,8 @@ class LastKnownCluster:
             self.nodes[node_id] = LastKnownNode(host, ring=frozenset())
             self.has_joined = True
             self.own_address = details.local_address
+            self.ending = None
+            self.left_at = inf
         elif event.event == EventKind.LEFT:
             self._last_seen_at = now - details.silent_s
             node.ring = None

@@ -483,6 +483,20 @@ def test_cluster_state_reflects_last_node_to_leave(tmp_path):
     assert [name for name, record in records.items() if record.is_removed] == ["old"]
 
 
+def test_departure_is_forgotten_when_a_node_returns(tmp_path):
+    """The node was connected when the arbitrator stopped, so the end of that is not known."""
+    stopped = EventDetails(disconnect_kind=DisconnectKind.STOPPED)
+    left = LogEvent(LogLevel.INFO, "left", text="", cluster="lab", node=1, details=stopped, at=1)
+    joined = LogEvent(LogLevel.INFO, "joined", text="", cluster="lab", node=1, at=2)
+    with open_file(tmp_path / "history.db", max_per_cluster=1_000) as file:
+        file.append([left, joined])
+
+        record = file.load_cluster_states(until=9.0)["lab"]
+
+    assert record.left_at == float("inf")
+    assert record.ending is None
+
+
 def test_node_connected_at_crash_has_no_disconnect_kind(tmp_path):
     """A later run of the arbitrator may show that the cluster was stopped after all."""
     stopped = EventDetails(disconnect_kind=DisconnectKind.STOPPED)
