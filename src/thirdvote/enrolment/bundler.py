@@ -80,7 +80,8 @@ class Texts(importlib.abc.MetaPathFinder, importlib.abc.ExecutionLoader):
     def get_data(self, path):
         return FILES[path.rpartition("/")[2]].encode("utf-8")
 
-    def source_to_code(self, data, path):
+    def source_to_code(self, data, path, fullname=None):
+        # Python 3.15 and later also pass the module's name.
         tree = ast.parse(data, path)
         if sys.version_info < (3, 10):
             tree = WithoutTypes().visit(tree)
