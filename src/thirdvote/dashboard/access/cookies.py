@@ -2,11 +2,16 @@
 
 If the dashboard has a path prefix, the cookies are limited to that path, so that browsers do not
 send them to other applications on the same host.
+
+Each cookie has two names, because browsers do not let a response over HTTP replace a Secure cookie.
+With a single name, nobody could log in after TLS is turned off. Up to 0.7.0, the Secure name was
+also used over HTTP, so both names are read over both protocols.
 """
 
 from __future__ import annotations
 
 import re
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from starlette.datastructures import Headers
@@ -33,19 +38,24 @@ class Cookies:
     def __init__(self, url: str) -> None:
         self._path = urlsplit(url).path.rstrip("/")
 
-    def read(self, headers: Headers, kind: str, host: str) -> str:
-        return _read_cookie(headers, _cookie_name(kind, host, self._path))
+    def read(self, headers: Headers, kind: str, host: str) -> list[str]:
+        """Return the values that the browser has sent under either name."""
+        return _read_cookies(headers, _cookie_names(kind, host, self._path))
 
-    def read_host_wide(self, headers: Headers, host: str) -> str:
-        """Return a read cookie from before the path prefix was configured, or ""."""
-        return _read_cookie(headers, _cookie_name(READ_COOKIE, host)) if self._path else ""
+    def read_host_wide(self, headers: Headers, host: str) -> list[str]:
+        """Return the read cookies from before the path prefix was configured."""
+        return _read_cookies(headers, _cookie_names(READ_COOKIE, host)) if self._path else []
 
     def set(self, response: Response, kind: str, host: str, value: str, *, secure: bool) -> None:
-        """Set a cookie. The session cookie lasts only until the browser is closed."""
+        """Set a cookie, and delete the one with its other name.
+
+        The session cookie lasts only until the browser is closed.
+        """
+        names = _cookie_names(kind, host, self._path)
         # With SameSite=Lax, browsers send the cookie when a link in a notification is followed,
         # but not when another site posts a form.
         response.set_cookie(
-            _cookie_name(kind, host, self._path),
+            names.secure if secure else names.plain,
             value,
             max_age=READ_COOKIE_TTL_S if kind == READ_COOKIE else None,
             path=self._path or "/",
@@ -53,17 +63,25 @@ class Cookies:
             httponly=True,
             samesite="lax",
         )
+        response.delete_cookie(names.plain if secure else names.secure, path=self._path or "/")
 
     def delete(self, response: Response, kind: str, host: str) -> None:
-        response.delete_cookie(_cookie_name(kind, host, self._path), path=self._path or "/")
+        for name in _cookie_names(kind, host, self._path):
+            response.delete_cookie(name, path=self._path or "/")
 
     def delete_host_wide(self, response: Response, host: str) -> None:
         for kind in (READ_COOKIE, SESSION_COOKIE):
-            response.delete_cookie(_cookie_name(kind, host))
+            for name in _cookie_names(kind, host):
+                response.delete_cookie(name)
 
 
-def _cookie_name(kind: str, host: str, path: str = "") -> str:
-    """Return a cookie name that includes the port and the path prefix.
+class _CookieNames(NamedTuple):
+    secure: str
+    plain: str
+
+
+def _cookie_names(kind: str, host: str, path: str = "") -> _CookieNames:
+    """Return a cookie's names, which include the port and the path prefix.
 
     Browsers send a host's cookies to all of its ports. They also send the cookies of a path
     together with the host-wide ones, without saying which is which.
@@ -71,8 +89,10 @@ def _cookie_name(kind: str, host: str, path: str = "") -> str:
     port = host.rpartition(":")[2]
     port_suffix = f"-{port}" if port.isascii() and port.isdigit() else ""
     path_suffix = re.sub(r"[^A-Za-z0-9]+", "-", path)
-    return f"thirdvote-{kind}{port_suffix}{path_suffix}"
+    ending = f"{kind}{port_suffix}{path_suffix}"
+    return _CookieNames(secure=f"thirdvote-{ending}", plain=f"thirdvote-http-{ending}")
 
 
-def _read_cookie(headers: Headers, name: str) -> str:
-    return cookie_parser(headers.get("cookie", "")).get(name, "")
+def _read_cookies(headers: Headers, names: _CookieNames) -> list[str]:
+    cookies = cookie_parser(headers.get("cookie", ""))
+    return [cookies[name] for name in names if cookies.get(name)]

@@ -213,10 +213,13 @@ class Authenticator:
                 TOKEN_PRINCIPAL_NAME, client.formatted_address, may_read=True, may_act=True
             )
 
-        secret = self.cookies.read(headers, SESSION_COOKIE, client.host)
         # Live updates do not ask for HTML, so they do not keep a session alive.
         is_navigation = "text/html" in headers.get("accept", "")
-        session = self.sessions.resume(secret, password_id, self.now(), is_navigation=is_navigation)
+        sessions = (
+            self.sessions.resume(secret, password_id, self.now(), is_navigation=is_navigation)
+            for secret in self.cookies.read(headers, SESSION_COOKIE, client.host)
+        )
+        session = next(filter(None, sessions), None)
         scope["state"]["session"] = session
         if session is not None:
             return Principal(
@@ -228,9 +231,9 @@ class Authenticator:
                 can_log_in=True,
             )
 
-        read_cookie = self.cookies.read(headers, READ_COOKIE, client.host)
-        has_token = self.is_read_token(bearer) or self.is_read_token(read_cookie)
-        has_login = not has_token and self.is_valid_read_cookie(read_cookie)
+        read_cookies = self.cookies.read(headers, READ_COOKIE, client.host)
+        has_token = any(map(self.is_read_token, [bearer, *read_cookies]))
+        has_login = not has_token and any(map(self.is_valid_read_cookie, read_cookies))
         is_public = self._is_public and self.has_trusted_host(client)
         may_read = has_token or has_login or bool(client.user) or is_public
         return Principal(
@@ -240,6 +243,11 @@ class Authenticator:
             can_log_in=bool(password_id),
             has_read_only_login=has_login,
         )
+
+    def end_sessions(self, headers: Headers, client: ClientInfo) -> None:
+        """End the sessions whose cookies the browser has sent."""
+        for secret in self.cookies.read(headers, SESSION_COOKIE, client.host):
+            self.sessions.end(secret)
 
     def _password_id(self) -> str:
         """Return the password's ID, or "" if it is unset or unreadable.

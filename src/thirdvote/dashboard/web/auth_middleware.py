@@ -174,13 +174,12 @@ class AuthMiddleware:
         if scope["path"].startswith("/api/"):
             return None
         cookies = self._auth.cookies
+        headers = Headers(scope=scope)
         fields = parse_qsl(scope["query_string"].decode("latin-1"), keep_blank_values=True)
         url_token = next((value for name, value in fields if name == "token"), None)
-        old_cookie = cookies.read_host_wide(Headers(scope=scope), client.host)
-        migrates_cookie = (
-            bool(old_cookie) and _wants_html(scope) and self._auth.is_valid_read_cookie(old_cookie)
-        )
-        if url_token is None and not migrates_cookie:
+        old_cookies = cookies.read_host_wide(headers, client.host) if _wants_html(scope) else []
+        old_cookie = next(filter(self._auth.is_valid_read_cookie, old_cookies), "")
+        if url_token is None and not old_cookie:
             return None
 
         path = "/" + quote(scope["path"].lstrip("/\\"))
@@ -191,7 +190,7 @@ class AuthMiddleware:
         query = urlencode([(name, value) for name, value in fields if name != "token"])
         response = redirect_via_cookie_check(READ_COOKIE, f"{path}?{query}" if query else path)
         cookies.set(response, READ_COOKIE, client.host, secret, secure=client.secure)
-        if migrates_cookie:
+        if old_cookie:
             cookies.delete_host_wide(response, client.host)
         return response
 

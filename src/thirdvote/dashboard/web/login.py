@@ -219,15 +219,16 @@ class LoginViews:
         host = get_client(request).host
         cookies = self._auth.cookies
         response = RedirectResponse("/", HTTPStatus.SEE_OTHER)
-        self._auth.sessions.end(cookies.read(request.headers, SESSION_COOKIE, host))
+        self._auth.end_sessions(request.headers, get_client(request))
         cookies.delete(response, SESSION_COOKIE, host)
 
-        read_cookie = cookies.read(request.headers, READ_COOKIE, host)
+        read_cookies = cookies.read(request.headers, READ_COOKIE, host)
         with suppress(UserError):
             # Read access that came from the link does not depend on the login.
-            if self._auth.is_read_token(read_cookie):
+            if any(map(self._auth.is_read_token, read_cookies)):
                 return response
-            self._auth.credentials.revoke_read_cookie(read_cookie)
+            for cookie in read_cookies:
+                self._auth.credentials.revoke_read_cookie(cookie)
         cookies.delete(response, READ_COOKIE, host)
         return response
 
@@ -297,7 +298,7 @@ class LoginViews:
         record_login_origin(self._data, client.host, secure=client.secure)
         record_login_zone(self._data, (await read_form(request)).get("zone", ""))
 
-        self._auth.sessions.end(cookies.read(request.headers, SESSION_COOKIE, client.host))
+        self._auth.end_sessions(request.headers, client)
         response = redirect_via_cookie_check(SESSION_COOKIE, next_path)
         secret = self._auth.sessions.start(name, password_id, self._auth.now(), *notices)
         cookies.set(response, SESSION_COOKIE, client.host, secret, secure=client.secure)
@@ -308,7 +309,8 @@ class LoginViews:
             reader = self._auth.authenticate(request.scope, client)
             if reader.has_read_only_login:
                 # Setting the same cookie again extends its lifetime.
-                cookie = cookies.read(request.headers, READ_COOKIE, client.host)
+                sent = cookies.read(request.headers, READ_COOKIE, client.host)
+                cookie = next(filter(self._auth.is_valid_read_cookie, sent))
                 cookies.set(response, READ_COOKIE, client.host, cookie, secure=client.secure)
             elif not reader.may_read:
                 cookie = self._auth.credentials.issue_read_cookie(password_id)

@@ -129,7 +129,7 @@ def test_token_link_sets_cookie_and_redirects(harness):
     assert response.status_code == 303
     assert follow_cookie_check(harness.client, response) == f"{CLUSTER_PATH}?since=1"
     cookie = response.headers["set-cookie"].lower()
-    assert "thirdvote-look-5480=" in cookie
+    assert "thirdvote-http-look-5480=" in cookie
     assert "httponly" in cookie
     assert "samesite=lax" in cookie
     assert "secure" not in cookie
@@ -313,12 +313,12 @@ def test_stream_ends_when_credential_is_replaced(harness, tmp_path):
 )
 def test_login_read_cookie_ends_with_token_or_password(harness, tmp_path, replace):
     log_in(harness.client, harness.dashboard)
-    harness.client.cookies.delete("thirdvote-session-5480")
+    harness.client.cookies.delete("thirdvote-http-session-5480")
     assert harness.client.get(CLUSTER_PATH).json()["may_read"], (
         "read access must outlast the session"
     )
 
-    read_cookie = harness.client.cookies["thirdvote-look-5480"]
+    read_cookie = harness.client.cookies["thirdvote-http-look-5480"]
     assert harness.token not in read_cookie, "the cookie reveals the token"
     assert harness.new_browser().get(f"/?token={read_cookie}").headers["location"].endswith("old=1")
 
@@ -634,7 +634,7 @@ def test_first_password_requires_first_link(tmp_path, settings):
     client.get("/", params={"token": token})
     assert client.get("/").status_code == 200
 
-    for key in ("", token, client.cookies["thirdvote-look"]):
+    for key in ("", token, client.cookies["thirdvote-http-look"]):
         assert post_first_password(client, key).headers["location"].endswith("used=1")
     assert not credentials.Credentials(tmp_path).had_password
 
@@ -642,7 +642,7 @@ def test_first_password_requires_first_link(tmp_path, settings):
 def test_logout_ends_the_session(tmp_path):
     dashboard = create_dashboard(tmp_path)
     client = create_test_client(make_app(dashboard.context))
-    client.cookies.set("thirdvote-session", "chosen-by-another")
+    client.cookies.set("thirdvote-http-session", "chosen-by-another")
     csrf = log_in(client, dashboard)
     cookies = {
         cookie.name: cookie.value for cookie in client.cookies.jar if "testserver" in cookie.domain
@@ -668,7 +668,7 @@ def test_logout_ends_reading_unless_the_link_was_used(tmp_path, used_link, statu
     assert client.get("/").status_code == 200
 
     # Log in again after the session has ended, and copy the cookies to another browser.
-    client.cookies.delete("thirdvote-session")
+    client.cookies.delete("thirdvote-http-session")
     csrf = log_in(client, dashboard)
     other_browser = create_test_client(make_app(dashboard.context))
     other_browser.cookies.update(client.cookies)
@@ -683,7 +683,8 @@ def test_each_login_renews_the_lasting_read_cookie(harness):
     set_password(harness.dashboard)
     for _ in range(2):
         response = harness.client.post("/login", data={"password": DASHBOARD_PASSWORD})
-        session_cookie, read_cookie = response.headers.get_list("set-cookie")
+        headers = response.headers.get_list("set-cookie")
+        session_cookie, read_cookie = (header for header in headers if "Max-Age=0" not in header)
         assert "Max-Age" not in session_cookie
         assert f"Max-Age={90 * 86_400}" in read_cookie
 
@@ -734,6 +735,35 @@ def test_cookie_is_secure_unless_the_browser_uses_http(tmp_path, url, headers, i
     proxy = harness.new_browser(base="https://vote.lan")
     response = proxy.get(f"/?token={harness.token}", headers=headers)
     assert ("; Secure" in response.headers["set-cookie"]) is is_secure
+
+
+def test_http_login_avoids_the_names_of_secure_cookies(harness):
+    """A browser would ignore such a cookie, and keep the Secure one."""
+    secure_browser = harness.new_browser(base="https://192.0.2.20:5480")
+    log_in(secure_browser, harness.dashboard)
+    log_in(harness.client, harness.dashboard)
+
+    assert set(secure_browser.cookies) == {"thirdvote-look-5480", "thirdvote-session-5480"}
+    assert set(secure_browser.cookies).isdisjoint(harness.client.cookies)
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+@pytest.mark.parametrize(("valid", "stale"), [("look", "http-look"), ("http-look", "look")])
+def test_stale_cookie_does_not_hide_a_valid_one(harness, scheme, valid, stale):
+    browser = harness.new_browser(base=f"{scheme}://nas")
+    cookies = f"thirdvote-{stale}=old; thirdvote-{valid}={harness.token}"
+
+    assert browser.get(CLUSTER_PATH, headers={"Cookie": cookies}).status_code == 200
+
+
+def test_login_survives_turning_tls_on_until_logout(harness):
+    csrf = log_in(harness.client, harness.dashboard)
+    harness.client.base_url = "https://192.0.2.20:5480"
+    assert harness.client.get(CLUSTER_PATH).json()["may_act"]
+
+    harness.client.post("/logout", data={"csrf": csrf})
+
+    assert not harness.client.cookies
 
 
 def test_password_guessing_is_rate_limited(tmp_path):
