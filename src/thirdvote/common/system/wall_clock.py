@@ -8,6 +8,11 @@ process have to be Unix times. If they measure a duration, move them when the cl
 from __future__ import annotations
 
 import time
+from datetime import UTC, datetime
+
+# This program did not exist before this date, so a clock that shows an earlier one is wrong. That
+# is common on boards without a clock battery.
+EARLIEST_PLAUSIBLE_DATE = datetime(2024, 1, 1, tzinfo=UTC)
 
 # A smaller change may be a pause between reading the two clocks, and is too short to matter.
 MIN_STEP_S = 2.0
