@@ -18,14 +18,13 @@ from starlette.datastructures import Headers
 from starlette.requests import cookie_parser
 from starlette.responses import Response
 
+from thirdvote.dashboard.access.credentials import READ_COOKIE_TTL_S
+
 # Grants read access. It contains the read token, or a secret that was issued at login.
 READ_COOKIE = "look"
 
 # Grants write access. It contains the secret of a session.
 SESSION_COOKIE = "session"
-
-# Long enough that the link in a notification rarely leads to the login form.
-READ_COOKIE_TTL_S = 90 * 86_400
 
 
 class Cookies:

@@ -6,7 +6,7 @@ every use, because CLI commands may change them while the dashboard runs.
     token         The read token, created at the first start.
     act-token     The hash of the write token for programs, if one was created.
     password      The hash of the login password, if one was set.
-    logins        Hashes of the read cookies, which outlive a session until the user logs out.
+    logins        The hash and start time of each login's read cookie, which outlives the session.
     first-link    The hash and expiry time of the setup link, which sets the first password.
     had-password  Exists once there was a password. If that is lost, no link can set another.
 
@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import re
 import secrets
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -28,6 +29,7 @@ from typing import Any
 
 from thirdvote.certificates import files
 from thirdvote.common.system.deployment import format_host_command
+from thirdvote.common.system.wall_clock import EARLIEST_PLAUSIBLE_DATE
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings.text import decode_text_file
 from thirdvote.dashboard.state.enrolment_progress import EnrolmentProgress
@@ -47,8 +49,19 @@ SETUP_PATH = "/password"
 
 SETUP_LINK_TTL_S = 3_600
 
-# Beyond this many read cookies, the oldest is revoked.
+# Long enough that the link in a notification rarely leads to the login form.
+READ_COOKIE_TTL_S = 90 * 86_400
+
+# A clock that is further behind a stored time is wrong. This much covers a wrong time zone.
+MAX_CLOCK_LAG_S = 86_400
+
+# Beyond this many read cookies, the oldest is revoked. Expired ones are not deleted earlier,
+# because the clock may be wrong.
 MAX_LOGINS = 500
+
+# A hash and an optional Unix time. Releases up to 0.7.0 store no time. They take every word for a
+# hash, and write each back on its own line, so any white space may separate the two.
+_LOGIN_PATTERN = re.compile(r"([0-9a-f]{64})(?:\s+([0-9]{1,12})\b)?")
 
 # 192 bits cannot be guessed, and still make a link that is short enough to copy.
 TOKEN_BYTES = 24
@@ -148,29 +161,54 @@ class Credentials:
         text = file.read()
         return digest(text) if text else ""
 
-    def issue_read_cookie(self, password_id: str) -> str:
-        """Create and record the read cookie for a login.
+    def issue_read_cookie(self, password_id: str, now: float) -> str:
+        """Create and record the read cookie for a login. `now` is a Unix time.
 
-        It is valid until the user logs out, or the read token or the password changes.
+        It is valid until it expires, the user logs out, or the read token or the password changes.
         """
         cookie = secrets.token_urlsafe(TOKEN_BYTES)
-        logins = self._logins.read().split()
-        logins.append(self._cookie_digest(cookie, password_id))
-        _write(self._data, LOGINS_FILE, "\n".join(logins[-MAX_LOGINS:]))
+        logins = self._read_logins()
+        logins[self._cookie_digest(cookie, password_id)] = int(now) if _is_plausible(now) else None
+        self._write_logins(logins)
         return cookie
 
-    def is_login_cookie(self, cookie: str) -> bool:
+    def is_login_cookie(self, cookie: str, now: float) -> bool:
+        """Return whether the cookie is from a login that is known not to have expired."""
         password_id = self.password_id
         if not password_id:
             return False
-        return self._cookie_digest(cookie, password_id) in self._logins.read().split()
+        started_at = self._read_logins().get(self._cookie_digest(cookie, password_id))
+        return started_at is not None and -MAX_CLOCK_LAG_S <= now - started_at < READ_COOKIE_TTL_S
 
     def revoke_read_cookie(self, cookie: str) -> None:
         revoked = self._cookie_digest(cookie, self.password_id)
-        logins = self._logins.read().split()
+        logins = self._read_logins()
         if revoked in logins:
-            remaining = [login for login in logins if login != revoked]
-            _write(self._data, LOGINS_FILE, "\n".join(remaining))
+            del logins[revoked]
+            self._write_logins(logins)
+
+    def date_logins(self, now: float) -> None:
+        """Store `now` as the start of each login that has none, unless the clock is wrong.
+
+        Such a login is from an earlier release, or was made while the clock was wrong.
+        """
+        logins = self._read_logins()
+        undated = [key for key, started_at in logins.items() if started_at is None]
+        if not undated:
+            return
+        with files.translate_errors(self._logins.path, self._logins.description):
+            written_at = self._logins.path.stat().st_mtime
+        if _is_plausible(now) and now >= written_at - MAX_CLOCK_LAG_S:
+            self._write_logins(logins | dict.fromkeys(undated, int(now)))
+
+    def _read_logins(self) -> dict[str, int | None]:
+        """Return the start of each login, if known, by the digest of its cookie. Oldest first."""
+        entries = _LOGIN_PATTERN.findall(self._logins.read())
+        return {key: int(started_at) if started_at else None for key, started_at in entries}
+
+    def _write_logins(self, logins: dict[str, int | None]) -> None:
+        lines = [f"{key} {started_at}" if started_at else key for key, started_at in logins.items()]
+        _write(self._data, LOGINS_FILE, "\n".join(lines[-MAX_LOGINS:]))
 
     def _cookie_digest(self, cookie: str, password_id: str) -> str:
         return digest(f"{self.token} {password_id} {cookie}")
@@ -265,6 +303,10 @@ def remember_password(data: Path) -> None:
     with suppress(UserError):
         if not files.exists(data / DIRECTORY_NAME / PASSWORD_MARKER_FILE):
             _write(data, PASSWORD_MARKER_FILE, "yes")
+
+
+def _is_plausible(now: float) -> bool:
+    return now >= EARLIEST_PLAUSIBLE_DATE.timestamp()
 
 
 def _write(data: Path, name: str, text: str) -> None:

@@ -172,6 +172,7 @@ class Authenticator:
         self.cookies = Cookies(settings.dashboard_url)
         self.now = now
         self._warnings = WarnOnce(context.report.warning)
+        self._stands_by = settings.stands_by
         self._is_public = settings.dashboard_access == PUBLIC_ACCESS
         self._proxies = TrustedProxies.parse(
             settings.dashboard_proxy_address, settings.dashboard_proxy_header
@@ -232,6 +233,8 @@ class Authenticator:
             )
 
         read_cookies = self.cookies.read(headers, READ_COOKIE, client.host)
+        if read_cookies:
+            self._date_logins()
         has_token = any(map(self.is_read_token, [bearer, *read_cookies]))
         has_login = not has_token and any(map(self.is_valid_read_cookie, read_cookies))
         is_public = self._is_public and self.has_trusted_host(client)
@@ -248,6 +251,22 @@ class Authenticator:
         """End the sessions whose cookies the browser has sent."""
         for secret in self.cookies.read(headers, SESSION_COOKIE, client.host):
             self.sessions.end(secret)
+
+    def revoke_read_cookies(self, headers: Headers, client: ClientInfo) -> None:
+        """Revoke the login cookies that the browser has sent, or raise `UserError`."""
+        for cookie in self.cookies.read(headers, READ_COOKIE, client.host):
+            if not self.is_read_token(cookie):
+                self.credentials.revoke_read_cookie(cookie)
+
+    def _date_logins(self) -> None:
+        """Date the logins that a wrong clock or a full disk has left without a start time."""
+        # A standby only has a copy of the leader's logins.
+        if self._stands_by:
+            return
+        try:
+            self.credentials.date_logins(time.time())
+        except UserError as error:
+            self.warn_once("earlier logins to the dashboard may not work", error)
 
     def _password_id(self) -> str:
         """Return the password's ID, or "" if it is unset or unreadable.
@@ -288,7 +307,9 @@ class Authenticator:
         """Return whether the cookie contains the read token, or a secret from a login."""
         if self.is_read_token(cookie):
             return True
-        return bool(cookie and self._password_id()) and self.credentials.is_login_cookie(cookie)
+        if not self._password_id():
+            return False
+        return self.credentials.is_login_cookie(cookie, time.time())
 
 
 def get_bearer_token(headers: Headers) -> str:

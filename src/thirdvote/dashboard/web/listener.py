@@ -9,6 +9,7 @@ import asyncio
 import math
 import socket
 import ssl
+import time
 from contextlib import suppress
 from pathlib import Path
 
@@ -140,8 +141,11 @@ async def _open_port(
 
 
 def _prepare_credentials(context: DashboardContext) -> None:
-    """Create the read token if it is missing, and record whether a password exists."""
+    """Create the read token if it is missing, and bring the other credentials up to date."""
     credentials.ensure_token(context.data)
     stored = credentials.Credentials(context.data, context.settings.dashboard_password_file)
     if stored.had_password:
         credentials.remember_password(context.data)
+    # `Authenticator` tries again when a browser sends a cookie, and reports the error.
+    with suppress(UserError):
+        stored.date_logins(time.time())

@@ -307,14 +307,10 @@ class LoginViews:
         with suppress(UserError):
             # `principal` may owe its access to the previous session or password.
             reader = self._auth.authenticate(request.scope, client)
-            if reader.has_read_only_login:
-                # Setting the same cookie again extends its lifetime.
-                sent = cookies.read(request.headers, READ_COOKIE, client.host)
-                cookie = next(filter(self._auth.is_valid_read_cookie, sent))
+            if reader.has_read_only_login or not reader.may_read:
+                cookie = self._auth.credentials.issue_read_cookie(password_id, time.time())
                 cookies.set(response, READ_COOKIE, client.host, cookie, secure=client.secure)
-            elif not reader.may_read:
-                cookie = self._auth.credentials.issue_read_cookie(password_id)
-                cookies.set(response, READ_COOKIE, client.host, cookie, secure=client.secure)
+                self._auth.revoke_read_cookies(request.headers, client)
         return response
 
     def _login_page(

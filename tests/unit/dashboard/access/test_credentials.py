@@ -1,5 +1,6 @@
 """Tests for tokens, the password and sessions."""
 
+import os
 import stat
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from thirdvote.dashboard.access.credentials import (
     MAX_SESSION_AGE_S,
     MAX_SESSIONS,
+    READ_COOKIE_TTL_S,
     SESSION_IDLE_TIMEOUT_S,
     Credentials,
     SessionStore,
@@ -234,3 +236,55 @@ def test_idlest_session_is_evicted_at_limit():
     assert has_session(sessions, first, now)
     assert not has_session(sessions, second, now)
     assert has_session(sessions, third, now)
+
+
+DAY_S = 86_400
+
+
+@pytest.fixture
+def stored(tmp_path):
+    """Credentials with a token and a password."""
+    ensure_token(tmp_path)
+    (tmp_path / "dashboard" / "password").write_text("a hash")
+    return Credentials(tmp_path)
+
+
+def test_login_expires_but_survives_a_wrong_clock(stored):
+    cookie = stored.issue_read_cookie(stored.password_id, NOW)
+
+    for wrong_time in (0, NOW - 2 * DAY_S, NOW + READ_COOKIE_TTL_S):
+        stored.issue_read_cookie(stored.password_id, wrong_time)
+        stored.date_logins(wrong_time)
+        assert not stored.is_login_cookie(cookie, wrong_time)
+
+    assert stored.is_login_cookie(cookie, NOW + READ_COOKIE_TTL_S - 1)
+
+
+def test_undated_login_starts_once_the_clock_is_right(stored, tmp_path):
+    cookie = stored.issue_read_cookie(stored.password_id, 0)
+    path = tmp_path / "dashboard" / "logins"
+    assert len(path.read_text().split()) == 1, "this is also the format of 0.7.0"
+
+    for written_at, wrong_time in ((0, 60), (NOW, NOW - 100 * DAY_S)):
+        os.utime(path, (written_at, written_at))
+        stored.date_logins(wrong_time)
+        assert not stored.is_login_cookie(cookie, wrong_time)
+
+    stored.date_logins(NOW)
+    stored.date_logins(NOW + DAY_S)
+    assert stored.is_login_cookie(cookie, NOW + READ_COOKIE_TTL_S - 1)
+    assert not stored.is_login_cookie(cookie, NOW + READ_COOKIE_TTL_S)
+
+
+def test_logins_survive_a_logout_in_an_earlier_release(stored, tmp_path):
+    times = [NOW, NOW + DAY_S, NOW + 2 * DAY_S]
+    cookies = [stored.issue_read_cookie(stored.password_id, time) for time in times]
+
+    # Release 0.7.0 removes the second hash, and writes each remaining word on its own line.
+    path = tmp_path / "dashboard" / "logins"
+    words = path.read_text().split()
+    del words[2]
+    path.write_text("\n".join(words))
+
+    assert [stored.is_login_cookie(cookie, times[2]) for cookie in cookies] == [True, False, True]
+    assert not stored.is_login_cookie(cookies[0], NOW + READ_COOKIE_TTL_S)

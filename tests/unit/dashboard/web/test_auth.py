@@ -689,6 +689,21 @@ def test_each_login_renews_the_lasting_read_cookie(harness):
         assert f"Max-Age={90 * 86_400}" in read_cookie
 
 
+def test_login_from_an_earlier_release_works_and_expires(harness, tmp_path, monkeypatch):
+    log_in(harness.client, harness.dashboard)
+    harness.now += credentials.MAX_SESSION_AGE_S
+    logins = tmp_path / "dashboard" / "logins"
+    logins.write_text(logins.read_text().split()[0])
+    headers = {
+        "Cookie": f"thirdvote-look-5480={harness.client.cookies['thirdvote-http-look-5480']}"
+    }
+    assert harness.client.get(CLUSTER_PATH, headers=headers).status_code == 200
+
+    expires_at = time.time() + credentials.READ_COOKIE_TTL_S
+    monkeypatch.setattr(time, "time", lambda: expires_at)
+    assert harness.client.get(CLUSTER_PATH, headers=headers).status_code == 401
+
+
 def test_logout_works_after_the_session_has_ended(harness):
     log_in(harness.client, harness.dashboard)
     harness.now += credentials.MAX_SESSION_AGE_S

@@ -365,7 +365,8 @@ class RevocationMachine(RuleBasedStateMachine):
     def log_in(self):
         if password := Credentials(self.data).password_id:
             credentials.ensure_token(self.data)
-            self.cookies.append((Credentials(self.data).issue_read_cookie(password), False))
+            cookie = Credentials(self.data).issue_read_cookie(password, self.now.timestamp())
+            self.cookies.append((cookie, False))
 
     @rule(index=st.integers(0, 9))
     def log_out(self, index):
@@ -425,7 +426,8 @@ class RevocationMachine(RuleBasedStateMachine):
     def invalidated_cookies_are_rejected(self):
         dashboard_credentials = Credentials(self.data)
         may_read = [
-            cookie == dashboard_credentials.token or dashboard_credentials.is_login_cookie(cookie)
+            cookie == dashboard_credentials.token
+            or dashboard_credentials.is_login_cookie(cookie, self.now.timestamp())
             for cookie, _ in self.cookies
         ]
         assert may_read == [not is_invalid for _, is_invalid in self.cookies]
