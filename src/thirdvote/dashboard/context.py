@@ -81,7 +81,7 @@ class Principal:
     csrf: str = ""
     # False while no password is set. The login page then explains how to set one.
     can_log_in: bool = False
-    # Whether the sender's session has ended, while the read cookie from their login is still valid.
+    # Whether the sender has no session, but a valid read cookie from a login or the read-only link.
     has_read_only_login: bool = False
     # The demo refuses changes to the settings, so the pages do not offer them.
     is_demo_visitor: bool = False

@@ -236,7 +236,9 @@ class Authenticator:
         if read_cookies:
             self._date_logins()
         has_token = any(map(self.is_read_token, [bearer, *read_cookies]))
-        has_login = not has_token and any(map(self.is_valid_read_cookie, read_cookies))
+        # A damaged list of logins must not lock out the read token.
+        is_valid = self.is_read_token if has_token else self.is_valid_read_cookie
+        has_login = any(map(is_valid, read_cookies))
         is_public = self._is_public and self.has_trusted_host(client)
         may_read = has_token or has_login or bool(client.user) or is_public
         return Principal(

@@ -13,7 +13,7 @@ A request goes through these steps in order:
 3. The sender is authenticated. Without read access, the Host header must be safe from DNS
    rebinding, or the request must use TLS (see `Authenticator.may_offer_login`).
 4. A read needs `may_read`, and a write needs `may_act`, except on the pages for logging in and for
-   setting the first password. A login that has outlasted its session may also log out.
+   setting the first password. A browser with only a read cookie may also log out.
 5. A write passes the CSRF checks.
 
 A streamed response can outlast its credentials, so read access is checked again for each chunk.
@@ -22,6 +22,7 @@ A streamed response can outlast its credentials, so read access is checked again
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from http import HTTPStatus
 from urllib.parse import parse_qsl, quote, urlencode
 
@@ -190,6 +191,10 @@ class AuthMiddleware:
         query = urlencode([(name, value) for name, value in fields if name != "token"])
         response = redirect_via_cookie_check(READ_COOKIE, f"{path}?{query}" if query else path)
         cookies.set(response, READ_COOKIE, client.host, secret, secure=client.secure)
+        if url_token is not None:
+            # The link's cookie replaces that of a login, which a logout could then not revoke.
+            with suppress(UserError):
+                self._auth.revoke_read_cookies(headers, client)
         if old_cookie:
             cookies.delete_host_wide(response, client.host)
         return response

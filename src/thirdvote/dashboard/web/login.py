@@ -216,20 +216,23 @@ class LoginViews:
         return render_public("logout.html", csrf=principal.csrf)
 
     async def log_out(self, request: Request) -> Response:
-        host = get_client(request).host
-        cookies = self._auth.cookies
-        response = RedirectResponse("/", HTTPStatus.SEE_OTHER)
-        self._auth.end_sessions(request.headers, get_client(request))
-        cookies.delete(response, SESSION_COOKIE, host)
-
-        read_cookies = cookies.read(request.headers, READ_COOKIE, host)
-        with suppress(UserError):
-            # Read access that came from the link does not depend on the login.
-            if any(map(self._auth.is_read_token, read_cookies)):
-                return response
-            for cookie in read_cookies:
-                self._auth.credentials.revoke_read_cookie(cookie)
-        cookies.delete(response, READ_COOKIE, host)
+        """End the browser's access, whether it came from a login or from the read-only link."""
+        client = get_client(request)
+        response: Response = RedirectResponse("/", HTTPStatus.SEE_OTHER)
+        self._auth.end_sessions(request.headers, client)
+        try:
+            self._auth.revoke_read_cookies(request.headers, client)
+        except UserError as error:
+            self._auth.warn_once("a logout from the dashboard cannot be saved", error)
+            response = render_public(
+                "refused.html",
+                HTTPStatus.SERVICE_UNAVAILABLE,
+                message="this browser is logged out, but the logout cannot be saved",
+                hint="if someone has copied its cookie, they can still view the dashboard. "
+                "To prevent that, fix the error in the arbitrator's log, and change the password",
+            )
+        for kind in (SESSION_COOKIE, READ_COOKIE):
+            self._auth.cookies.delete(response, kind, client.host)
         return response
 
     async def _redeem_setup_code(self, request: Request, fields: dict[str, str]) -> Response:

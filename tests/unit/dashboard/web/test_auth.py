@@ -6,10 +6,14 @@ The application behind the middleware returns the principal that it sees.
 from __future__ import annotations
 
 import asyncio
+import errno
+import os
+import tempfile
 import time
 from http import HTTPStatus
 from itertools import count
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from starlette.applications import Starlette
@@ -658,8 +662,8 @@ def test_logout_ends_the_session(tmp_path):
     )
 
 
-@pytest.mark.parametrize(("used_link", "status_after_logout"), [(False, 401), (True, 200)])
-def test_logout_ends_reading_unless_the_link_was_used(tmp_path, used_link, status_after_logout):
+@pytest.mark.parametrize("used_link", [False, True])
+def test_logout_ends_reading(tmp_path, used_link):
     dashboard = create_dashboard(tmp_path, dashboard_access="token")
     token = credentials.ensure_token(tmp_path)
     client = create_test_client(make_app(dashboard.context))
@@ -675,8 +679,34 @@ def test_logout_ends_reading_unless_the_link_was_used(tmp_path, used_link, statu
 
     client.post("/logout", data={"csrf": csrf})
 
-    assert client.get("/").status_code == status_after_logout
-    assert other_browser.get("/").status_code == status_after_logout
+    assert client.get("/").status_code == 401
+    assert other_browser.get("/").status_code == 401
+
+
+def test_logout_ends_access_from_the_link(harness):
+    log_in(harness.client, harness.dashboard)
+    harness.now += credentials.MAX_SESSION_AGE_S
+    copy = harness.new_browser()
+    copy.cookies.update(harness.client.cookies)
+    harness.client.get(f"/?token={harness.token}")
+
+    assert harness.client.post("/logout").status_code == 303
+
+    assert harness.client.get(CLUSTER_PATH).status_code == 401
+    assert copy.get(CLUSTER_PATH).status_code == 401
+
+
+@pytest.mark.parametrize("code", [errno.ENOSPC, errno.EROFS])
+def test_logout_says_if_it_cannot_be_saved(harness, monkeypatch, code):
+    csrf = log_in(harness.client, harness.dashboard)
+    monkeypatch.setattr(tempfile, "mkstemp", Mock(side_effect=OSError(code, os.strerror(code))))
+
+    response = harness.client.post("/logout", data={"csrf": csrf})
+
+    assert response.status_code == 503
+    assert "the logout cannot be saved" in response.text
+    assert "a logout from the dashboard cannot be saved" in str(harness.dashboard.events)
+    assert not harness.client.cookies
 
 
 def test_each_login_renews_the_lasting_read_cookie(harness):

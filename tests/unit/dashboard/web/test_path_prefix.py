@@ -75,11 +75,9 @@ def test_cookies_are_scoped_to_prefix(tmp_path, path, end):
     assert [cookie.path for cookie in browser.cookies.jar] == [path, path]
     assert "cookie" not in browser.get("https://example.com/other").request.headers
 
-    # Logging out removes only the session's cookie.
     response = browser.post(f"{url}/logout", data={"csrf": csrf})
     assert response.status_code == 303
-    assert len(browser.cookies.jar) == 1
-    assert browser.get(f"{url}/").status_code == 200
+    assert not browser.cookies
 
 
 def test_host_wide_cookie_is_replaced(tmp_path):
