@@ -294,13 +294,14 @@ class Authenticator:
     def has_trusted_host(self, client: ClientInfo) -> bool:
         return is_trusted_host(client.host, self._configured_names)
 
-    def may_offer_login(self, client: ClientInfo) -> bool:
+    def may_offer_login(self, headers: Headers, client: ClientInfo) -> bool:
         """Return whether a client without read access gets the login page at the name it used.
 
         TLS makes DNS rebinding hard, but not impossible: a proxy may accept plain HTTP, or a user
         may dismiss the certificate warning. So TLS never opens a page that needs no secret.
         """
-        return self.has_trusted_host(client) or (client.secure and not self._is_public)
+        uses_tls = client.secure and not _seems_plain_http(headers)
+        return self.has_trusted_host(client) or (uses_tls and not self._is_public)
 
     def is_read_token(self, presented: str) -> bool:
         return secrets_match(self.credentials.token, presented)
@@ -312,6 +313,20 @@ class Authenticator:
         if not self._password_id():
             return False
         return self.credentials.is_login_cookie(cookie, time.time())
+
+
+def _seems_plain_http(headers: Headers) -> bool:
+    """Return whether a browser that follows a link seems to reach its proxy over HTTP.
+
+    Only a form names its origin, and by then the password has been sent. But browsers send
+    Sec-Fetch-Site, and accept Brotli, only over HTTPS. Safari before 16.4 does only the latter.
+    """
+    if "origin" in headers or "sec-fetch-site" in headers:
+        return False
+    if "br" in headers.get("accept-encoding", ""):
+        return False
+    # Other programs omit these headers over HTTPS too, but they do not ask for an upgrade.
+    return "upgrade-insecure-requests" in headers or headers.get("x-forwarded-proto") == "http"
 
 
 def get_bearer_token(headers: Headers) -> str:

@@ -249,6 +249,25 @@ def test_login_under_any_name_needs_tls(tmp_path, scheme, settings, status):
     assert browser.get(CLUSTER_PATH).status_code != HTTPStatus.OK
 
 
+@pytest.mark.parametrize("path", ["/login", "/password"])
+@pytest.mark.parametrize(
+    ("headers", "is_refused"),
+    [
+        ({"X-Forwarded-Proto": "http"}, True),
+        ({"Upgrade-Insecure-Requests": "1"}, True),
+        ({"Upgrade-Insecure-Requests": "1", "Accept-Encoding": "gzip, deflate, br"}, False),
+        ({"X-Forwarded-Proto": "http", "Sec-Fetch-Site": "none"}, False),
+        ({}, False),
+    ],
+)
+def test_http_proxy_is_refused_before_the_password_form(harness, path, headers, is_refused):
+    proxy = harness.new_browser(base="https://vote.example.com")
+
+    response = proxy.get(path, headers={"Accept-Encoding": "gzip, deflate"} | headers)
+
+    assert (response.status_code == HTTPStatus.MISDIRECTED_REQUEST) is is_refused
+
+
 def test_unknown_host_names_are_refused(tmp_path):
     harness = AuthHarness(
         tmp_path,
