@@ -350,8 +350,8 @@ def test_login_read_cookie_ends_with_token_or_password(harness, tmp_path, replac
 
 
 def test_password_change_keeps_token_link_access(harness, tmp_path):
-    harness.client.get(f"/?token={harness.token}")
     log_in(harness.client, harness.dashboard)
+    harness.client.get(f"/?token={harness.token}")
 
     change_password(tmp_path)
 

@@ -53,6 +53,8 @@ from thirdvote.sim.etcd import Store
 NAMES = st.sampled_from(["office", "branch"])
 COPIED_FILES = (TOKENS_FILE, "pki/revoked")
 LEDGER = "etcd://192.0.2.30:2379"
+# A fixed Unix time, so that logins end only by revocation.
+LOGIN_TIME = 1_800_000_000
 JOIN_URL = JoinUrl("192.0.2.1", 5443, Token(bytes(8), bytes(16), bytes(32)))
 MAX_ARBITRATORS = 3
 TOKEN_TTL_S = 3_600.0
@@ -365,7 +367,7 @@ class RevocationMachine(RuleBasedStateMachine):
     def log_in(self):
         if password := Credentials(self.data).password_id:
             credentials.ensure_token(self.data)
-            cookie = Credentials(self.data).issue_read_cookie(password, self.now.timestamp())
+            cookie = Credentials(self.data).issue_read_cookie(password, LOGIN_TIME)
             self.cookies.append((cookie, False))
 
     @rule(index=st.integers(0, 9))
@@ -427,7 +429,7 @@ class RevocationMachine(RuleBasedStateMachine):
         dashboard_credentials = Credentials(self.data)
         may_read = [
             cookie == dashboard_credentials.token
-            or dashboard_credentials.is_login_cookie(cookie, self.now.timestamp())
+            or dashboard_credentials.is_login_cookie(cookie, LOGIN_TIME)
             for cookie, _ in self.cookies
         ]
         assert may_read == [not is_invalid for _, is_invalid in self.cookies]
