@@ -14,6 +14,7 @@ import ssl
 import time
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +24,8 @@ from thirdvote.errors import UserError
 # The common name that nodes expect of every arbitrator. Stock nodes also send it as the server name
 # (SNI), including the space.
 SERVER_CERTIFICATE_NAME = "Qnetd Server"
+
+_MONTHS = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
 
 # OpenSSL constants for which the ssl module has no names.
 X509_V_FLAG_NO_CHECK_TIME = 0x200000
@@ -101,7 +104,8 @@ def is_server_trusted(context: ssl.SSLContext, authority: Path) -> bool:
     This performs a handshake in memory, because the ssl module has no other way to verify one.
     """
     server = TlsStream(context)
-    client = TlsStream(create_client_context(authority), server_name="localhost")
+    # Given a str, the ssl module would load the IDNA codec.
+    client = TlsStream(create_client_context(authority), server_name=b"localhost")
     try:
         client.do_handshake()
         server.feed(client.data_to_send())
@@ -162,7 +166,7 @@ class TlsStream:
         bytes_received: The total size of the data passed to `feed`.
     """
 
-    def __init__(self, context: ssl.SSLContext, server_name: str | None = None) -> None:
+    def __init__(self, context: ssl.SSLContext, server_name: str | bytes | None = None) -> None:
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self._ssl = context.wrap_bio(
@@ -275,9 +279,17 @@ def _parse_certificate(fields: Any) -> PeerCertificate:
         names=tuple(name.encode() for name in dns_names or common_names),
         subject=", ".join(common_names),
         authority=", ".join(_get_common_names(fields.get("issuer", ()))),
-        valid_from=ssl.cert_time_to_seconds(fields["notBefore"]),
-        valid_until=ssl.cert_time_to_seconds(fields["notAfter"]),
+        valid_from=_parse_time(fields["notBefore"]),
+        valid_until=_parse_time(fields["notAfter"]),
     )
+
+
+def _parse_time(text: str) -> int:
+    """Convert a time such as "Jan  5 09:34:43 2038 GMT" to a Unix time, or raise ValueError."""
+    # `ssl.cert_time_to_seconds` would load `strptime`, which takes 3 % of the time to a first vote.
+    month_name, day, clock, year, _ = text.split()
+    month = _MONTHS.index(month_name) + 1
+    return int(datetime.fromisoformat(f"{year:0>4}-{month:02}-{day:0>2}T{clock}Z").timestamp())
 
 
 def _get_common_names(distinguished_name: Any) -> list[str]:

@@ -3,6 +3,7 @@
 import contextlib
 import ssl
 from datetime import timedelta
+from unittest.mock import Mock
 
 import pytest
 from cryptography import x509
@@ -17,7 +18,12 @@ from thirdvote.certificates.x509_utils import (
     valid_from,
     valid_until,
 )
-from thirdvote.common.net.tls import TlsStream, create_server_context, explain_tls_error
+from thirdvote.common.net.tls import (
+    TlsStream,
+    create_server_context,
+    explain_tls_error,
+    get_peer_certificate,
+)
 from thirdvote.core.model.reasons import ReasonCode
 from thirdvote.errors import UserError
 
@@ -168,3 +174,20 @@ def test_node_trusting_another_ca_is_diagnosed(tmp_path, authority):
         node.exchange()
 
     assert explain_tls_error(caught.value).code is ReasonCode.SERVER_NOT_TRUSTED
+
+
+def read_certificate_dated(text):
+    fields = {"serialNumber": "01", "notBefore": text, "notAfter": text}
+    return get_peer_certificate(Mock(getpeercert=lambda: fields))
+
+
+@pytest.mark.parametrize(
+    "text", ["Jan  5 09:34:43 2018 GMT", "Feb 29 00:00:00 2124 GMT", "Dec 31 23:59:59 9999 GMT"]
+)
+def test_dates_are_read_as_by_the_ssl_module(text):
+    assert read_certificate_dated(text).valid_until == ssl.cert_time_to_seconds(text)
+
+
+@pytest.mark.parametrize("text", ["Bad time value", "Feb 30 00:00:00 2030 GMT", ""])
+def test_certificate_with_malformed_date_is_unusable(text):
+    assert read_certificate_dated(text) is None
