@@ -164,7 +164,8 @@ def render_page(group, path):
         "query_string": b"",
         "method": "GET",
     }
-    return StandbyApp(LiveState(group=from_json(Group, group)))._response(scope).body.decode()
+    app = StandbyApp(LiveState(group=from_json(Group, group)))
+    return asyncio.run(app._response(scope)).body.decode()
 
 
 def test_page_without_etcd_names_no_leader():

@@ -1,5 +1,6 @@
 """Tests that commands, dashboard pages, messages and metrics agree on who leads."""
 
+import asyncio
 import re
 from dataclasses import replace
 from html import unescape
@@ -50,7 +51,7 @@ def get_page_text(group, path):
         "query_string": b"",
         "method": "GET",
     }
-    response = StandbyApp(LiveState(group=group))._response(scope)
+    response = asyncio.run(StandbyApp(LiveState(group=group))._response(scope))
     return unescape(re.sub("<[^>]+>", "", response.body.decode()))
 
 
