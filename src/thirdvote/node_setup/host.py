@@ -30,6 +30,9 @@ LinePrinter = Callable[[str], None]
 # The slowest command is `systemctl restart` of the daemon, and systemd gives up after 90 s.
 COMMAND_TIMEOUT_S = 180.0
 
+# A start that has lost a race with systemd's automatic restart succeeds the next time.
+RESTORE_ATTEMPTS = 2
+
 CONNECT_TIMEOUT_S = 10
 MAX_OUTPUT_BYTES = 1 << 22
 
@@ -543,13 +546,15 @@ class Systemd:
         If `reset-failed` falls into a failing automatic restart, `start` only seems to succeed. A
         change notices that when it waits for the vote, and can then name the cause.
         """
-        self.start(host)
-        if _has_systemd(host) and not self.is_running(host):
-            unit = self.unit(host)
-            raise UserError(
-                f"{host.name}: {unit} is not running",
-                f"on {host.name}: systemctl restart {unit}; journalctl -u {unit}",
-            )
+        for _ in range(RESTORE_ATTEMPTS):
+            self.start(host)
+            if not _has_systemd(host) or self.is_running(host):
+                return
+        unit = self.unit(host)
+        raise UserError(
+            f"{host.name}: {unit} is not running",
+            f"on {host.name}: systemctl restart {unit}; journalctl -u {unit}",
+        )
 
     def stop(self, host: Host) -> None:
         """Stop the daemon, and disable it at boot. Do nothing if it is not installed."""
