@@ -188,7 +188,7 @@ class Credentials:
             self._write_logins(logins)
 
     def date_logins(self, now: float) -> None:
-        """Store `now` as the start of each login that has none, unless the clock is wrong.
+        """Store `now` as the start of each login that has none, unless the clock is behind.
 
         Such a login is from an earlier release, or was made while the clock was wrong.
         """

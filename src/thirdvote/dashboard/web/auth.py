@@ -189,7 +189,7 @@ class Authenticator:
         return replace(client, secure=False) if self._is_plain_http(headers, client) else client
 
     def _is_plain_http(self, headers: Headers, client: ClientInfo) -> bool:
-        """Return whether the browser is known to use HTTP, even if its proxy connects with TLS.
+        """Return whether the browser seems to use HTTP, even if its proxy connects with TLS.
 
         Such a browser would drop a Secure cookie. The headers need no trusted sender, because
         they grant nothing. They can only narrow the host names that `may_offer_login` accepts.
@@ -198,7 +198,10 @@ class Authenticator:
         if "origin" in headers:
             return headers["origin"] == http_origin
         # A link sends no origin. The proxy's header alone may describe a hop between two proxies.
-        return headers.get("x-forwarded-proto") == "http" and self._configured_origin == http_origin
+        if headers.get("x-forwarded-proto") == "http" and self._configured_origin == http_origin:
+            return True
+        expects_tls = self._configured_origin == f"https://{client.host}".lower()
+        return not expects_tls and _seems_plain_http(headers)
 
     def authenticate(self, scope: Scope, client: ClientInfo) -> Principal:
         """Determine the sender's permissions, and store their session in the request's state.
@@ -294,14 +297,13 @@ class Authenticator:
     def has_trusted_host(self, client: ClientInfo) -> bool:
         return is_trusted_host(client.host, self._configured_names)
 
-    def may_offer_login(self, headers: Headers, client: ClientInfo) -> bool:
+    def may_offer_login(self, client: ClientInfo) -> bool:
         """Return whether a client without read access gets the login page at the name it used.
 
         TLS makes DNS rebinding hard, but not impossible: a proxy may accept plain HTTP, or a user
         may dismiss the certificate warning. So TLS never opens a page that needs no secret.
         """
-        uses_tls = client.secure and not _seems_plain_http(headers)
-        return self.has_trusted_host(client) or (uses_tls and not self._is_public)
+        return self.has_trusted_host(client) or (client.secure and not self._is_public)
 
     def is_read_token(self, presented: str) -> bool:
         return secrets_match(self.credentials.token, presented)
@@ -321,12 +323,13 @@ def _seems_plain_http(headers: Headers) -> bool:
     Only a form names its origin, and by then the password has been sent. But browsers send
     Sec-Fetch-Site, and accept Brotli, only over HTTPS. Safari before 16.4 does only the latter.
     """
-    if "origin" in headers or "sec-fetch-site" in headers:
+    if "sec-fetch-site" in headers:
         return False
-    if "br" in headers.get("accept-encoding", ""):
-        return False
+    # This comes before Brotli, which some proxies accept on the browser's behalf.
+    if headers.get("x-forwarded-proto") == "http":
+        return True
     # Other programs omit these headers over HTTPS too, but they do not ask for an upgrade.
-    return "upgrade-insecure-requests" in headers or headers.get("x-forwarded-proto") == "http"
+    return "upgrade-insecure-requests" in headers and "br" not in headers.get("accept-encoding", "")
 
 
 def get_bearer_token(headers: Headers) -> str:

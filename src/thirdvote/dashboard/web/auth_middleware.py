@@ -152,7 +152,7 @@ class AuthMiddleware:
 
         principal = self._auth.authenticate(scope, client)
         scope["state"] |= {"principal": principal, "client": client}
-        if not principal.may_read and not self._auth.may_offer_login(Headers(scope=scope), client):
+        if not principal.may_read and not self._auth.may_offer_login(client):
             raise _unknown_host_error(client)
 
         if is_read:

@@ -254,6 +254,7 @@ def test_login_under_any_name_needs_tls(tmp_path, scheme, settings, status):
     ("headers", "is_refused"),
     [
         ({"X-Forwarded-Proto": "http"}, True),
+        ({"X-Forwarded-Proto": "http", "Accept-Encoding": "gzip, br"}, True),
         ({"Upgrade-Insecure-Requests": "1"}, True),
         ({"Upgrade-Insecure-Requests": "1", "Accept-Encoding": "gzip, deflate, br"}, False),
         ({"X-Forwarded-Proto": "http", "Sec-Fetch-Site": "none"}, False),
@@ -792,6 +793,7 @@ def test_every_way_to_log_in_reports_a_dropped_cookie(harness, tmp_path):
         ("http://vote.lan", {"X-Forwarded-Proto": "http", "Origin": "https://vote.lan"}, True),
         ("https://vote.lan", {"X-Forwarded-Proto": "http"}, True),
         ("", {"Origin": "http://other.lan"}, True),
+        ("", {"X-Forwarded-Proto": "http"}, False),
     ],
 )
 def test_cookie_is_secure_unless_the_browser_uses_http(tmp_path, url, headers, is_secure):

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 MAX_PENDING_SEARCHES = 8
 
 # A busy thread competes with the event loop for the interpreter. After each search, it therefore
-# rests this many times as long as it worked, which limits it to a fifth of a processor on any host.
+# rests this many times as long as it worked. That limits searching to a fifth of a processor.
 REST_FACTOR = 4
 
 
