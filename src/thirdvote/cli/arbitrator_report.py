@@ -100,8 +100,7 @@ class ArbitratorReport:
             for text in advice:
                 output.line(text.sentence)
                 output.what_to_do(text)
-            describe = _describe_standby if self._is_standby else _describe_arbitrator
-            details = describe(self._status, backend.list_status_rows(self._status))
+            details = _describe_arbitrator(self._status, backend.list_status_rows(self._status))
             output.line()
             output.columns([((name, output.STYLE_BOLD), text) for name, text in details])
         backend.show_members(self._status)
@@ -300,28 +299,24 @@ def _show_outlook(view: ClusterView) -> None:
         output.line(f"  {forecast}")
 
 
-def _describe_process(status: StatusResponse) -> Details:
+def _describe_arbitrator(status: StatusResponse, group_details: Details) -> Details:
     running = f"thirdvote {status['version']} for {format_duration(status['uptime_s'])}"
     if status.get("group", {}).get("leads"):
         # The process may have been running for longer, as a standby.
         running += " as the leader"
     else:
         running += f", since {format_datetime(status['started_at'])}"
-    return [("running", running), ("process", str(status["pid"]))]
+    process = [("running", running), ("process", str(status["pid"]))]
+    if "group" in status and not status["group"]["leads"]:
+        return [*process, ("data", status["data"]), *group_details]
 
-
-def _describe_standby(status: StatusResponse, group_details: Details) -> Details:
-    return [*_describe_process(status), ("data", status["data"]), *group_details]
-
-
-def _describe_arbitrator(status: StatusResponse, group_details: Details) -> Details:
     ledger = status["ledger"]
     ledger_state = "cannot be written"
     if ledger["state"] == "ok":
         ledger_state = format_count(ledger["records"], "vote record")
 
     details = [
-        *_describe_process(status),
+        *process,
         ("listening", f"{status['listen']}, {_describe_tls(status)}"),
         ("connected", _describe_connections(status)),
         ("handover", HANDOVER_TEXTS.get(status["handover"], status["handover"])),
