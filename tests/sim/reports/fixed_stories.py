@@ -51,6 +51,9 @@ FIXED_STORIES = {
         (Kind.SHUTDOWN, 2, 90, 500), (Kind.POWER_CUT, ARBITRATOR, 200, 350)
     ),
     "fence": write_story((Kind.SPLIT, 1, 90, 700), has_ha_guests=True),
+    "two fences": write_story(
+        (Kind.SPLIT, 1, 90, 400), (Kind.SPLIT, 1, 700, 1_000), has_ha_guests=True
+    ),
     "slow fence": write_story(
         (Kind.SPLIT, 1, 90, 700), (Kind.POWER_CUT, 2, 160, 420), has_ha_guests=True
     ),
