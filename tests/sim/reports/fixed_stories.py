@@ -52,7 +52,11 @@ FIXED_STORIES = {
     ),
     "fence": write_story((Kind.SPLIT, 1, 90, 700), has_ha_guests=True),
     "two fences": write_story(
-        (Kind.SPLIT, 1, 90, 400), (Kind.SPLIT, 1, 700, 1_000), has_ha_guests=True
+        (Kind.SPLIT, 1, 98, 873),
+        (Kind.SPLIT, 2, 1_125, 1_293),
+        has_ha_guests=True,
+        is_pasted=False,
+        may_be_off=False,
     ),
     "slow fence": write_story(
         (Kind.SPLIT, 1, 90, 700), (Kind.POWER_CUT, 2, 160, 420), has_ha_guests=True
