@@ -191,8 +191,9 @@ class Authenticator:
     def _is_plain_http(self, headers: Headers, client: ClientInfo) -> bool:
         """Return whether the browser seems to use HTTP, even if its proxy connects with TLS.
 
-        Such a browser would drop a Secure cookie. The headers need no trusted sender, because
-        they grant nothing. They can only narrow the host names that `may_offer_login` accepts.
+        Such a browser would drop a Secure cookie. The headers need no trusted sender, because they
+        grant nothing: `may_offer_login` accepts fewer host names, and a cookie for that sender
+        loses its Secure flag.
         """
         http_origin = f"http://{client.host}".lower()
         if "origin" in headers:
