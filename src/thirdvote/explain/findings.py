@@ -101,7 +101,7 @@ class FindingKind(Enum):
     """Other users can change files of the arbitrator or read its certificate folder."""
     KEY_OPEN = ("key-open", _FAILURE)
     """Other users can read a private key or use the control socket. If someone may have read a key,
-    create a new certificate authority."""
+    run `thirdvote ca renew --all`."""
     DATA_OF_ANOTHER_USER = ("data-of-another-user", _FAILURE)
     """Files in the data directory belong to another user, often because the arbitrator was once
     started as root."""
