@@ -1,21 +1,15 @@
 """Tests for what `thirdvote status` shows on a terminal."""
 
-import contextlib
-import os
-import pty
 from dataclasses import replace
 
 import pytest
 
-from tests.support.command_line import run_thirdvote
-from tests.support.fakes.control_socket import STATUS
+from tests.support import cli_fixtures
 from tests.support.samples.clusters import (
     BOOT_GUARD_TIMEOUTS,
     build_cluster,
     build_degraded_cluster,
 )
-from tests.support.samples.groups import as_standby
-from thirdvote.api.codec import to_json
 from thirdvote.api.shapes import NodeName
 from thirdvote.core.model.cluster import KnownNode
 
@@ -26,33 +20,7 @@ TUNED = build_cluster(name="homelab", names=NAMES, ha_guests="possible", times=B
 WITHOUT_ADVICE = replace(TUNED, bounds=replace(TUNED.bounds, advice=""))
 AFTER_PVECM = replace(TUNED, times=None, bounds=replace(TUNED.bounds, assumed_token_ms=3_000))
 
-
-@pytest.fixture
-def show(monkeypatch):
-    """Return a function that runs the command on a pseudo-terminal, and returns the screen."""
-    monkeypatch.setenv("NO_COLOR", "1")
-
-    def show(clusters, *arguments, encoding="utf-8", columns=80, **overrides):
-        counts = {"clusters": len(clusters), "connections": 2 * len(clusters)}
-        status = STATUS | counts | {"dashboard": {"pid": 7, "listen": "*:5480"}} | overrides
-        snapshot = None if "group" in status else {"clusters": to_json(clusters)}
-        monkeypatch.setattr("thirdvote.cli.status._query_arbitrator", lambda _: (status, snapshot))
-        monkeypatch.setenv("COLUMNS", str(columns))
-        master, slave = pty.openpty()
-        with (
-            os.fdopen(slave, "w", encoding=encoding) as terminal,
-            contextlib.redirect_stdout(terminal),
-        ):
-            run_thirdvote("status", "--arbitrator", *arguments)
-        screen = b""
-        # Linux reports the end of the output as an error.
-        with contextlib.suppress(OSError):
-            while chunk := os.read(master, 4096):
-                screen += chunk
-        os.close(master)
-        return screen.decode(encoding).replace("\r\n", "\n")
-
-    return show
+show = cli_fixtures.status_on_terminal
 
 
 @pytest.mark.parametrize("cluster", [TUNED, AFTER_PVECM], ids=["tuned", "after pvecm"])
@@ -115,19 +83,6 @@ def test_control_characters_are_escaped(show, build, count):
     screen = show([build(name="home\x1b[2J\alab")] * count)
     assert "lab" in screen
     assert screen.replace("\n", "").isprintable()
-
-
-def test_standby_rates_its_problems(show):
-    screen = show([], group=to_json(replace(as_standby(), etcd_grows=True)))
-    assert "full in a few months [warning]\n" in screen
-
-
-def test_standby_lists_its_group_without_details(show):
-    screen = show([], group=to_json(as_standby()))
-
-    assert screen.startswith("this arbitrator is a standby: ")
-    assert "this one" in screen
-    assert "\nprocess " not in screen
 
 
 def test_planned_absence_says_to_keep_the_arbitrator_on(show):

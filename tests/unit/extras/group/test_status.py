@@ -1,14 +1,17 @@
 """`thirdvote status` on a member of a group."""
 
+from dataclasses import replace
+
 from tests.support import cli_fixtures
 from tests.support.fakes.control_socket import CONNECTED_STORY, fake_control_socket
-from tests.support.samples.groups import make_isolated_standby, with_third_arbitrator
+from tests.support.samples.groups import as_standby, make_isolated_standby, with_third_arbitrator
 from thirdvote.api.codec import to_json
 from thirdvote.cli.main import main
 
 # `arbitrator` is the control socket of a fake standby. `status` returns the command's output for
 # a fake arbitrator with the given status fields.
 arbitrator = cli_fixtures.fake_standby
+show = cli_fixtures.status_on_terminal
 status = cli_fixtures.status
 
 
@@ -52,3 +55,16 @@ def test_standby_without_etcd_names_no_leader(tmp_path, capsys):
         "this arbitrator is a standby: the current leader is not known. "
         "The last known leader was arbiter-a\n"
     )
+
+
+def test_standby_rates_its_problems(show):
+    screen = show([], group=to_json(replace(as_standby(), etcd_grows=True)))
+    assert "full in a few months [warning]\n" in screen
+
+
+def test_standby_lists_its_group_without_details(show):
+    screen = show([], group=to_json(as_standby()))
+
+    assert screen.startswith("this arbitrator is a standby: ")
+    assert "this one" in screen
+    assert "\nprocess " not in screen
