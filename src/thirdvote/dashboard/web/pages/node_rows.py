@@ -78,8 +78,9 @@ def _rate_node(view: ClusterView, node_id: int, node: Node | None) -> tuple[Stat
         confirmed = () if view.cluster is None else find_confirmed_shutdowns(view.cluster)
         return State.OFF, "Off" if is_lost and node_id in confirmed else "Daemon stopped"
     if is_lost:
-        # Without a connected node, nobody can tell the arbitrator that a node is offline.
-        activity = "Not connected" if view.cluster is None else "Offline"
+        # A node is known to be offline only once a connected one has missed it.
+        is_confirmed = view.cluster is not None and node_id not in view.cluster.unsure
+        activity = "Offline" if is_confirmed else "Not connected"
         return State.BAD if rate_cluster(view) is State.BAD else State.ODD, activity
     if node is None:
         return State.ODD, "Not connected"

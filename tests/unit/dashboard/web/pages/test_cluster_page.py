@@ -137,6 +137,7 @@ def describe_node(cluster, node):
         (build_cluster(build_node(1, [1], has_vote=False, quorate=False)), "bad: Offline"),
         (build_cluster(build_node(2, [2], has_vote=False, quorate=False)), "odd: Waiting"),
         (build_cluster(build_node(1)), "odd: Not connected"),
+        (build_cluster(build_node(1), unsure=(2,)), "odd: Not connected"),
         (build_cluster(build_node(1), build_node(2, has_vote=False)), "odd: No vote"),
         (build_cluster(algorithm="test"), "odd: Connected"),
     ],
