@@ -75,10 +75,30 @@ class VoteTracker:
 
         timing = self._holders.get_node_timing(node)
         configured = self._holders.configured
-        responsive = {node_id for node_id in configured if self._rules.is_responsive(node_id)}
-        self._evidence.on_membership(node, configured, responsive, now, timing.detection_time)
+        is_outvoted = self._is_outvoted(node)
+        accounted_for = {
+            node_id
+            for node_id in configured
+            if self._rules.is_responsive(node_id)
+            or (is_outvoted and self._evidence.get(node_id).is_known_inquorate)
+        }
+        self._evidence.on_membership(node, configured, accounted_for, now, timing.detection_time)
         self._holders.on_membership(node)
         self._safety_check.expire_at(node.node_id, now + timing.sync_timeout)
+
+    def _is_outvoted(self, node: Node) -> bool:
+        """Return whether the last winners all respond, and are quorate without this node.
+
+        The other nodes then have too few votes for quorum, whichever rings they have formed among
+        themselves. A grant alone does not show that, because lms ignores how many votes a node has.
+        """
+        members = self._holders.partition
+        if not members or node.node_id in members:
+            return False
+        return all(
+            winner is not None and winner.quorate_in_ring and winner.view.membership_list == members
+            for winner in map(self._rules.get_responsive_node, members)
+        )
 
     def record_quorum(self, node: Node) -> None:
         """Record that the node has reported whether its Corosync is quorate."""

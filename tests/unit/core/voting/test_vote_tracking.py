@@ -146,6 +146,22 @@ def test_only_a_lost_peer_may_have_been_in_skipped_rings(is_responsive):
     assert scene.holders.evidence.get(2).is_known_inquorate is is_responsive
 
 
+@pytest.mark.parametrize(
+    ("connected_winners", "quorate", "stays_inquorate"),
+    [((1, 2), True, True), ((1,), True, False), ((1, 2), False, False), ((1, 2), None, False)],
+)
+def test_waking_a_spare_node_does_not_revive_another(connected_winners, quorate, stays_inquorate):
+    scene = Scene(node_count=4)
+    scene.holders.partition = frozenset({1, 2})
+    scene.holders.evidence.on_vote_moved({1, 2}, 30, 0.0)
+    for node_id in connected_winners:
+        scene.connect(node_id, 1, 2, ring=30).on_quorum(quorate)
+
+    scene.tracker.record_membership(scene.connect(3, ring=14))
+
+    assert scene.holders.evidence.get(4).is_known_inquorate is stays_inquorate
+
+
 class TestSyncTimeout:
     """Node 2 forms its own ring at 1000, and reports the loss of quorum at 1012.
 
