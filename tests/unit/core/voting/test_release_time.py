@@ -181,6 +181,38 @@ class TestInquorateNode:
         assert expiry == pytest.approx(129.719)  # g + 13.519 + 0.2
 
 
+class TestNodeWithoutVote:
+    """A node that certainly had no vote can be quorate only through the nodes in its ring."""
+
+    def make_node(self, loss, **facts):
+        return lost_node(loss, ring_change(109), had_no_vote=True, has_polled=False, **facts)
+
+    def test_only_retrying_node_gets_the_worst_case(self):
+        assert quorum_expiry(self.make_node(POWER_CUT)) == pytest.approx(116.2)  # g + 0.2
+
+        node = self.make_node(POWER_CUT, is_retrying=True)
+        assert quorum_expiry(node) == pytest.approx(139.25)  # R + S + 0.25
+
+    def test_retrying_does_not_shorten_the_wait(self):
+        """The node was slow to notice a ring change, so its token timeout may be 30 s."""
+        node = self.make_node(replace(POWER_CUT, behind_since=90), is_retrying=True)
+        assert quorum_expiry(node) == pytest.approx(169.16)  # 90 + 78.96 + 0.2
+
+
+class TestReconnectingDaemon:
+    """A daemon that fails to connect may fall asleep just as its ring changes."""
+
+    def make_node(self, changed_at):
+        return replace(lost_node(POWER_CUT, ring_change(changed_at)), may_be_reconnecting=True)
+
+    def test_sleep_delays_first_poll_in_new_ring(self):
+        assert quorum_expiry(self.make_node(109)) == pytest.approx(119.323)  # R + 10.123 + 0.2
+
+    def test_vote_still_lasts_until_daemon_gives_up(self):
+        """The attempt may have come from another node, so the poll at 114.123 proves nothing."""
+        assert quorum_expiry(self.make_node(104)) == pytest.approx(116.2)  # g + 0.2
+
+
 class TestSettled:
     """The formulas apply only to a settled node, whose vote was in effect before it was lost."""
 
@@ -289,21 +321,22 @@ class TestSettled:
 @pytest.mark.parametrize(
     ("loss", "changes", "facts", "expiry"),
     [
-        # Case 4: a running daemon overrides a queued vote within C + 1.146.
+        # Case 6: a running daemon overrides a queued vote within C + 1.146.
         (POWER_CUT, (109,), {}, 122.346),  # g + 0.2 + 6.146
         (DROPPED, (109,), {}, 122.346),
         (GAVE_UP, (109,), {}, 132.419),  # 116 + 10.073 + 0.2 + 6.146
         (POWER_CUT, (), {}, 124.346),  # e + H + T + 0.2 + 6.146
         (STOPPED, (104,), {}, 104.623),  # It does not poll: R + 0.05 + D
-        # Case 5. TestWorstCase has the arithmetic.
+        # Case 7. TestWorstCase has the arithmetic.
         (POWER_CUT, (109,), {"has_polled": False}, 132.419),
         (POWER_CUT, (109,), {"has_unseen_rings": True}, 132.419),
         (POWER_CUT, (104, 109), {}, 132.419),
         (POWER_CUT, (104, 109), {"last_activity_at": LONG_AGO}, 132.419),
+        (POWER_CUT, (109,), {"is_retrying": True}, 139.25),  # It may not poll: R + S + 0.25
         (KILLED, (109,), {}, 139.25),
         (KILLED, (130,), {"last_activity_at": 125}, 160.25),
         (HANGS, (130,), {"last_activity_at": 125}, 160.25),
-        # Case 5 is never earlier than case 4: 90 + 78.96 + 0.2 + 6.146
+        # Case 7 is never earlier than case 6: 90 + 78.96 + 0.2 + 6.146
         (replace(POWER_CUT, behind_since=90), (104, 109), {}, 175.306),
     ],
 )
@@ -344,6 +377,27 @@ class TestVotesWithoutArbitrator:
         node = lost_node(POWER_CUT, ring_change(109), has_unseen_rings=has_unseen_rings)
         expiry = quorum_expiry(node, *others, timing=ALWAYS_VOTING)
         assert expiry == pytest.approx(177.146)  # 139.25 + 7.896 + S
+
+    @pytest.mark.parametrize(
+        ("loss", "facts", "expiry"),
+        [
+            # It may wait for our reply without polling: g + T + 0.2 + 7.896
+            (POWER_CUT, {}, 134.096),
+            # Its sync wait is not cut short by a poll: 110 + S + 0.25 + 7.896
+            (POWER_CUT, {"last_activity_at": 110}, 148.146),
+            (POWER_CUT, {"has_unseen_rings": True}, 171.992),  # 134.096 + S + 7.896
+            # Its token timeout may be 30 s, which outlasts T and S: 90 + 78.96 + 0.2
+            (replace(POWER_CUT, behind_since=90), {}, 169.16),
+        ],
+    )
+    def test_non_holder_expires_without_ring_change(self, loss, facts, expiry):
+        node = replace(lost_node(loss, **facts), is_holder=False)
+        assert quorum_expiry(node, timing=ALWAYS_VOTING) == pytest.approx(expiry)
+
+    def test_non_holder_that_lost_its_ring_expires_with_s(self):
+        node = replace(lost_node(POWER_CUT, ring_change(90)), is_holder=False)
+        expiry = quorum_expiry(node, timing=ALWAYS_VOTING)
+        assert expiry == pytest.approx(120.25)  # R + S + 0.25, although g + T is 126.
 
     def test_stopped_daemon_casts_no_vote(self):
         assert quorum_expiry(lost_node(STOPPED), timing=ALWAYS_VOTING) == pytest.approx(103.3)
