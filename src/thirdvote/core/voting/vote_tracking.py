@@ -22,7 +22,7 @@ from thirdvote.core.voting.node import Node
 from thirdvote.core.voting.release_rules import ReleaseRules
 from thirdvote.core.voting.timing import RING_CHANGE_SKEW_S
 from thirdvote.core.voting.view import Verdict
-from thirdvote.types import Vote
+from thirdvote.types import NodeId, Vote
 
 
 class VoteTracker:
@@ -75,30 +75,34 @@ class VoteTracker:
 
         timing = self._holders.get_node_timing(node)
         configured = self._holders.configured
-        is_outvoted = self._is_outvoted(node)
+        are_winners_quorate = self._are_winners_quorate()
         accounted_for = {
             node_id
             for node_id in configured
             if self._rules.is_responsive(node_id)
-            or (is_outvoted and self._evidence.get(node_id).is_known_inquorate)
+            or (are_winners_quorate and self._evidence.get(node_id).is_known_inquorate)
         }
         self._evidence.on_membership(node, configured, accounted_for, now, timing.detection_time)
         self._holders.on_membership(node)
         self._safety_check.expire_at(node.node_id, now + timing.sync_timeout)
 
-    def _is_outvoted(self, node: Node) -> bool:
-        """Return whether the last winners all respond, and are quorate without this node.
+    def _are_winners_quorate(self) -> bool:
+        """Return whether the last winners are certainly still quorate in a ring of their own.
 
-        The other nodes then have too few votes for quorum, whichever rings they have formed among
-        themselves. A grant alone does not show that, because lms ignores how many votes a node has.
+        Then no other node has gained quorum in a ring that we have not seen: the others have too
+        few votes among themselves, and a winner would have reported a ring with them. A grant
+        alone does not show the former, because lms ignores how many votes a node has.
         """
-        members = self._holders.partition
-        if not members or node.node_id in members:
+        winners = self._holders.partition
+        return bool(winners) and all(self._is_quorate_with(node_id, winners) for node_id in winners)
+
+    def _is_quorate_with(self, node_id: NodeId, members: frozenset[NodeId]) -> bool:
+        node = self._rules.get_responsive_node(node_id)
+        if node is None or not node.quorate_in_ring or node.view.membership_list != members:
             return False
-        return all(
-            winner is not None and winner.quorate_in_ring and winner.view.membership_list == members
-            for winner in map(self._rules.get_responsive_node, members)
-        )
+        # After a pause of the arbitrator, a silent node counts as responsive until a probe has
+        # timed out. Its report is current only if its next echo is not overdue.
+        return self._context.now < node.echo_expected_at + node.session.echo_interval_s
 
     def record_quorum(self, node: Node) -> None:
         """Record that the node has reported whether its Corosync is quorate."""

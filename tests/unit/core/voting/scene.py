@@ -56,7 +56,7 @@ class Scene:
         node = connected(node_id, ring, members, **session)
         node.on_config(make_node_infos(*self.holders.configured), version=None)
         node.on_membership(make_node_infos(*members), node.ring_id, Heuristics.UNDEFINED)
-        node.session.last_message_at = self.outbox.now
+        node.session.last_message_at = node.echo_expected_at = self.outbox.now
         self.context.nodes[node_id] = node
         return node
 

@@ -146,20 +146,42 @@ def test_only_a_lost_peer_may_have_been_in_skipped_rings(is_responsive):
     assert scene.holders.evidence.get(2).is_known_inquorate is is_responsive
 
 
-@pytest.mark.parametrize(
-    ("connected_winners", "quorate", "stays_inquorate"),
-    [((1, 2), True, True), ((1,), True, False), ((1, 2), False, False), ((1, 2), None, False)],
-)
-def test_waking_a_spare_node_does_not_revive_another(connected_winners, quorate, stays_inquorate):
-    scene = Scene(node_count=4)
-    scene.holders.partition = frozenset({1, 2})
-    scene.holders.evidence.on_vote_moved({1, 2}, 30, 0.0)
-    for node_id in connected_winners:
-        scene.connect(node_id, 1, 2, ring=30).on_quorum(quorate)
+class TestSpareNodes:
+    """Nodes 1 and 2 have the vote. Node 3 is woken, and node 4 stays off."""
 
-    scene.tracker.record_membership(scene.connect(3, ring=14))
+    @pytest.fixture
+    def scene(self):
+        scene = Scene(node_count=4)
+        scene.holders.partition = frozenset({1, 2})
+        scene.holders.evidence.on_vote_moved({1, 2}, 30, 0.0)
+        scene.connect(1, 1, 2, ring=30).on_quorum(True)
+        return scene
 
-    assert scene.holders.evidence.get(4).is_known_inquorate is stays_inquorate
+    def may_node_4_have_met_node_3(self, scene):
+        scene.tracker.record_membership(scene.connect(3, ring=14))
+        return scene.holders.evidence.get(4).has_unseen_rings
+
+    @pytest.mark.parametrize(
+        ("members", "quorate", "may_have_met"),
+        [((1, 2), True, False), ((1, 2), False, True), ((1, 2), None, True), ((2,), True, True)],
+    )
+    def test_all_winners_must_report_quorum_together(self, scene, members, quorate, may_have_met):
+        scene.connect(2, *members, ring=30).on_quorum(quorate)
+        assert self.may_node_4_have_met_node_3(scene) is may_have_met
+
+    def test_lost_winner_may_have_joined_the_spare_nodes(self, scene):
+        assert self.may_node_4_have_met_node_3(scene)
+
+    def test_winner_with_an_overdue_echo_may_have_joined_them(self, scene):
+        winner = scene.connect(2, 1, 2, ring=30)
+        winner.on_quorum(True)
+        winner.echo_expected_at -= winner.session.echo_interval_s
+        assert self.may_node_4_have_met_node_3(scene)
+
+    def test_node_that_may_be_quorate_is_not_exempt(self, scene):
+        scene.connect(2, 1, 2, ring=30).on_quorum(True)
+        scene.holders.evidence.get(4).on_activity(0.0)
+        assert self.may_node_4_have_met_node_3(scene)
 
 
 class TestSyncTimeout:
