@@ -149,7 +149,7 @@ class KnownLimitations:
                 or self._failed_unseen(node, winner=dropped)
             ),
             Excuse.GRANTED_BEFORE_SAFE: self._was_granted_before_safe(pair),
-            Excuse.SLOW_TOKEN: self._awaits_slow_token(dropped),
+            Excuse.SLOW_TOKEN: any(map(self._awaits_slow_token, pair)),
         }
         return {excuse for excuse, applies in conditions.items() if applies}
 
@@ -307,9 +307,8 @@ class KnownLimitations:
         if token_is_known or setup.token_ms <= DEFAULT_TOKEN_MS:
             return False
         ring = self.nodes[node].corosync.ring
-        is_waiting_for_token = not ring.settled and not ring.waiting
-        faults = self.applied[self._first_active_fault :]
-        has_second_fault = sum(fault.at <= ring.since for fault in faults) > 1
+        is_waiting_for_token = ring.stalled or not (ring.settled or ring.waiting)
+        has_second_fault = len(self.applied[self._first_active_fault :]) > 1
         # A daemon that keeps failing to connect hides the token timeout just as a fault does.
         is_slow = self.network.max_round_trip_s(node, self.get_leader().host) > setup.timeout_s / 5
         # An earlier loss of the arbitrator is a fault too, although the ring stayed healthy.

@@ -839,4 +839,27 @@ REGRESSION_SCHEDULES = {
         faults=(Shutdown(at=6.7, node=2), Split(at=8.5, sides=((1,), (0, 2, 3)))),
         until=179.083,
     ),
+    "an unknown, slow token, and a second split after the first was detected": Schedule(
+        seed=1,
+        setup=Setup(nodes=4, token_ms=30_000),
+        faults=(Split(at=3.0, sides=((1, 2), (3, 4))), Split(at=100.0, sides=((0, 1, 3, 4), (2,)))),
+        until=200.0,
+    ),
+    "lms: spare nodes join the winner during a pause, and one of them reports first": Schedule(
+        seed=1,
+        setup=Setup(nodes=3, algorithm=LMS, token_ms=3_000, tells_times=True, own_daemons=(1, 2)),
+        faults=(
+            Shutdown(at=5.0, node=2),
+            Shutdown(at=20.0, node=3),
+            HangArbitrator(at=60.0, seconds=12.0),
+            OneWayLoss(at=60.0, source=0, target=1),
+            OneWayLoss(at=60.0, source=1, target=0),
+            OneWayLoss(at=60.0, source=0, target=3),
+            OneWayLoss(at=60.0, source=3, target=0),
+            PowerOn(at=60.1, host=2),
+            PowerOn(at=60.1, host=3),
+            Split(at=64.0, sides=((1, 2), (3,))),
+        ),
+        until=90.0,
+    ),
 }
