@@ -27,6 +27,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass
+from datetime import datetime
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any
@@ -221,12 +222,15 @@ class _Takeover:
     def _describe_lost_nodes(self, awaited: list[Holder]) -> list[str]:
         # "check" makes the release a dry run. It refuses whatever `confirm` would refuse, before
         # the node stops pve-cluster.
-        self._send(self._build_release(awaited) | {"check": True})
-        lines = [
-            f"The arbitrator is waiting for {format_node(holder.node, self._names)}, "
-            f"which {holder.because}."
-            for holder in awaited
-        ]
+        preview = self._send(self._build_release(awaited) | {"check": True})
+        lines = []
+        for holder in preview["lost"]:
+            node = format_node(holder["node"], self._names)
+            lines.append(f"The arbitrator is waiting for {node}, which {holder['because']}.")
+            if holder["last_heard"] is not None:
+                # A duration, because the node's clock and time zone may differ from ours.
+                silent_s = time.time() - datetime.fromisoformat(holder["last_heard"]).timestamp()
+                lines.append(f"It last heard from {node} {format_duration(silent_s)} ago.")
         return [*lines, _UNPLUG_TEXT]
 
     def _confirm(self, awaited: list[Holder]) -> list[str]:

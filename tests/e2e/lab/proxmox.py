@@ -142,6 +142,7 @@ class ProxmoxNode(DebianHost):
     def __init__(self, switch, number, root, folder, shared):
         self.name = f"pve{number}"
         self.number = number
+        self.address = f"10.91.0.{number}"
         self.is_on = False
         self._switch = switch
         self._root = root
@@ -156,8 +157,7 @@ class ProxmoxNode(DebianHost):
         boot_dir = Path(tempfile.mkdtemp(prefix=f"{self.name}-", dir=self._folder))
         super().__init__(self._layers, boot_dir, self._shared, ROOT)
         self.is_on = True
-        address = f"10.91.0.{self.number}"
-        self._switch.connect(self.name, self, address, f"02:00:00:00:00:{self.number:02x}")
+        self._switch.connect(self.name, self, self.address, f"02:00:00:00:00:{self.number:02x}")
 
     def power_off(self, *, shut_down=False):
         """Cut the power, or shut down first. The next boot finds the `PERSISTENT_PATHS`."""
@@ -215,7 +215,8 @@ class ProxmoxNode(DebianHost):
 class ProxmoxLab:
     """The two nodes and their arbitrator."""
 
-    def __init__(self, nodes, arbitrator):
+    def __init__(self, nodes, arbitrator, switch):
+        self.switch = switch
         self.nodes = nodes
         self.arbitrator = arbitrator
 
@@ -267,7 +268,7 @@ def proxmox_lab(suite, folder):
             nodes.append(node)
         for node in nodes:
             node.set_up()
-        lab = ProxmoxLab(nodes, arbitrator)
+        lab = ProxmoxLab(nodes, arbitrator, switch)
         lab.wait_for_votes(2)
         yield lab
 

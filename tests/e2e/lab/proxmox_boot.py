@@ -175,6 +175,7 @@ class BootLab:
     def __init__(self, lab, daemon, exchange):
         self.pve1, self.pve2 = lab.nodes
         self.arbitrator = lab.arbitrator
+        self.switch = lab.switch
         self.daemon = daemon
         self.wait_for_votes = lab.wait_for_votes
         self._exchange = exchange

@@ -6,7 +6,7 @@ from tests.support.waiting import poll_until
 
 
 def delay_packets(sender, receiver, seconds, *, only_encrypted=False):
-    """Delay one direction of a link until the sender loses power. Call it once for each sender."""
+    """Delay one direction of a link until the returned program ends. A sender can run one."""
     selection = "encrypted" if only_encrypted else "all"
     arguments = (sender.address, receiver.address, seconds, selection)
     program = sender.start("delay", sender.python, "-I", "-S", packet_delay.__file__, *arguments)
@@ -15,3 +15,4 @@ def delay_packets(sender, receiver, seconds, *, only_encrypted=False):
         f"the link from {sender.name} to {receiver.name} is slow",
         START_TIMEOUT_S,
     )
+    return program

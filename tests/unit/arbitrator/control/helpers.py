@@ -22,6 +22,7 @@ from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.protocol.codec import encode
 from thirdvote.core.protocol.messages import Init, Preinit
 from thirdvote.core.settings import Limits
+from thirdvote.core.voting.evidence import Contact
 from thirdvote.core.voting.interface import (
     Connected,
     Received,
@@ -195,6 +196,9 @@ def stub_holders(server, *holders):
         return replace(cluster, holders=tuple(formatted)) if name == b"c" else None
 
     server.voting.snapshot = snapshot
+    # Node 1 has not really reported a ring, but must not count as failing to connect.
+    contacts = {NodeId(1): Contact(server.now(), is_attempt=False)}
+    server.voting.get_last_contacts = lambda name: contacts
 
 
 def intercept_inputs(server):

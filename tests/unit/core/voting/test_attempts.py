@@ -4,9 +4,11 @@ import pytest
 
 from tests.support.fakes.world import make_settled_pair, ring
 from tests.unit.core.voting.scene import make_survivor_scene
+from thirdvote.core.model.reasons import ReasonCode
 from thirdvote.core.protocol.messages import Preinit
-from thirdvote.core.voting.evidence import RingChange
-from thirdvote.types import RingId
+from thirdvote.core.voting.evidence import Contact, RingChange
+from thirdvote.core.voting.interface import ConnectionEnd
+from thirdvote.types import Algorithm, RingId
 
 
 @pytest.mark.parametrize("had_no_vote", [False, True])
@@ -54,3 +56,35 @@ def test_slower_daemon_is_recorded_before_it_reports_a_ring():
 
     heartbeats = {holder.node_id: holder.heartbeat_ms for holder in world.ledger[b"c"].holders}
     assert heartbeats[2] == 20_000
+
+
+class TestLastContact:
+    @pytest.fixture
+    def world(self):
+        """Node 2 was lost without a word five seconds ago."""
+        world, node1, node2 = make_settled_pair()
+        node2.leave(ConnectionEnd.LOST)
+        world.pass_time(5.0, node1)
+        return world
+
+    def test_failed_attempt_shows_that_the_node_is_running(self, world):
+        (before,) = (holder for holder in world.snapshot().holders if holder.node == 2)
+        assert before.why == ReasonCode.DROPPED
+        assert world.snapshot().unsure == (2,)
+
+        world.join(2).leave()
+
+        (after,) = (holder for holder in world.snapshot().holders if holder.node == 2)
+        assert after.why == ReasonCode.RETRYING
+        assert world.snapshot().unsure == ()
+        assert world.state_machine.get_last_contacts(b"c")[2] == Contact(world.now, True)
+
+    def test_rejected_daemon_is_contact(self, world):
+        world.join(2, algorithm=Algorithm.LMS)
+
+        assert world.state_machine.get_last_contacts(b"c")[2] == Contact(world.now, True)
+
+    def test_unconfigured_node_is_not_remembered(self, world):
+        world.join(9, algorithm=Algorithm.LMS)
+
+        assert 9 not in world.state_machine.get_last_contacts(b"c")
