@@ -184,7 +184,7 @@ def stub_holders(server, *holders):
     A holder's `because` may be a string or a `Reason`.
     """
     join(server, b"c")
-    cluster = server.voting.snapshot(ClusterName(b"c"), server.now())
+    real_snapshot = server.voting.snapshot
 
     def snapshot(name, now, format_time=str, format_reason=format_plain_reason):
         formatted = [
@@ -193,7 +193,7 @@ def stub_holders(server, *holders):
             else replace(holder, because=format_reason(holder.because))
             for holder in holders
         ]
-        return replace(cluster, holders=tuple(formatted)) if name == b"c" else None
+        return replace(real_snapshot(name, now), holders=tuple(formatted)) if name == b"c" else None
 
     server.voting.snapshot = snapshot
     # Node 1 has not really reported a ring, but must not count as failing to connect.

@@ -77,9 +77,20 @@ class TestLastContact:
         (after,) = (holder for holder in world.snapshot().holders if holder.node == 2)
         assert after.why == ReasonCode.RETRYING
         assert world.snapshot().unsure == ()
-        assert world.state_machine.get_last_contacts(b"c")[2] == Contact(world.now, True)
+        assert world.state_machine.get_last_contacts(b"c")[2] == Contact(
+            world.now, True, previous_at=world.now - 5.0
+        )
 
     def test_rejected_daemon_is_contact(self, world):
+        world.join(2, algorithm=Algorithm.LMS)
+
+        assert world.state_machine.get_last_contacts(b"c")[2] == Contact(
+            world.now, True, previous_at=world.now - 5.0
+        )
+
+    def test_silent_connection_does_not_hide_a_later_attempt(self):
+        world, _, _ = make_settled_pair()
+        world.now += 1.0
         world.join(2, algorithm=Algorithm.LMS)
 
         assert world.state_machine.get_last_contacts(b"c")[2] == Contact(world.now, True)
