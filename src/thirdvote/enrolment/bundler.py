@@ -44,6 +44,7 @@ _PREAMBLE = '''\
 #
 #     PASTED           connects the cluster. It is the command that `thirdvote enroll open` prints
 #     PASTED tune      shortens the wait after a power cut
+#     PASTED check     shows which guests would stay down if a node failed
 #     PASTED remove    disconnects the cluster from the arbitrator
 #     PASTED --help    shows all options
 #
@@ -114,7 +115,7 @@ class WithoutTypes(ast.NodeTransformer):
 
     def visit_Assign(self, node):
         is_subscript = isinstance(node.value, ast.Subscript)
-        if is_subscript and getattr(node.value.value, "id", "") in ("Callable", "tuple"):
+        if is_subscript and getattr(node.value.value, "id", "") in ("Callable", "Mapping", "tuple"):
             node.value = ast.copy_location(ast.Str("a type"), node.value)
         return self.generic_visit(node)
 

@@ -322,6 +322,7 @@ def connect_to_node(
     ssh: Sequence[str],
     is_proxmox: bool,
     connections: SshMultiplexer | None = None,
+    timeout_s: float = COMMAND_TIMEOUT_S,
 ) -> SshHost:
     """Connect to a node over SSH, trying each of its addresses and then its name.
 
@@ -342,7 +343,7 @@ def connect_to_node(
         for options in option_sets:
             host = SshHost(node.label, address, ssh, options, connections)
             try:
-                host.run("true")
+                host.run("true", timeout_s=timeout_s)
             except LoginRefusedError:
                 # The other addresses would refuse too, and sshd blocks clients that keep trying.
                 raise

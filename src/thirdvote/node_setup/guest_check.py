@@ -1,0 +1,157 @@
+"""Report which guests would stay down if one of two Proxmox VE nodes failed.
+
+HA moves a guest's configuration without looking at its disks, and accepts guests that cannot start
+anywhere else. This check only reads, and never says that a guest will start.
+
+`guest_facts` asks the nodes, and `guest_config` parses their files. `guest_ha` finds out whether HA
+would try to start a guest, and `guest_needs` whether the other node has what that takes.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
+from typing import Any
+
+from thirdvote.core.portable.quoting import escape_unprintable
+from thirdvote.core.portable.wrapping import wrap
+from thirdvote.node_setup.guest_config import Guest, Section, parse_guests, parse_sections
+from thirdvote.node_setup.guest_facts import NodeProbe, parse_probe
+from thirdvote.node_setup.guest_ha import HaManager
+from thirdvote.node_setup.guest_needs import (
+    NOT_CHECKED,
+    STAYS_DOWN,
+    Finding,
+    GuestNeeds,
+    Target,
+    format_age,
+)
+
+WIDTH = 80
+FINDING_PREFIX = "  ! "
+NO_HA_GUESTS_TEXT = "This cluster has no HA guests, so no guest restarts on another node."
+LIMITS_TEXT = "This check cannot see everything. Only a test shows that a guest starts."
+
+# Matches a word that would not fit on an indented line, and captures the part that does.
+_OVERLONG_WORD_RE = re.compile(r"(\S{70})\S{4,}")
+
+# The lines under each heading.
+Report = Mapping[str, list[str]]
+# Takes the paths to look for on each node, and returns the nodes' answers.
+Prober = Callable[[Mapping[str, set[str]]], Mapping[str, NodeProbe]]
+
+
+class GuestCheck:
+    """The parsed files of a cluster, from which `run` makes the report."""
+
+    def __init__(self, files: Mapping[str, str]) -> None:
+        self.ha = HaManager(files)
+        self._guests = parse_guests(files)
+        # Proxmox VE has this storage even if storage.cfg does not list it.
+        self._storages = {"local": Section("dir", "local", {"path": ["/var/lib/vz"]})}
+        self._storages.update((entry.name, entry) for entry in parse_sections(files, "storage.cfg"))
+        self._mappings = {
+            f"{kind}/{mapping.name}": mapping
+            for kind in ("usb", "pci", "directory")
+            for mapping in parse_sections(files, f"mapping/{kind}.cfg")
+        }
+        self._jobs: dict[str, list[Section]] = {}
+        for job in parse_sections(files, "replication.cfg"):
+            self._jobs.setdefault(job.name.partition("-")[0], []).append(job)
+
+    def run(
+        self, nodes: tuple[str, str], resources: dict[str, Any], probe: Prober, now: float
+    ) -> Report:
+        blank = Target("", parse_probe(""), False, resources, self._storages, self._mappings, now)
+        pairs = (nodes, (nodes[1], nodes[0]))
+
+        # A first pass without answers shows which paths the guests need.
+        paths: dict[str, set[str]] = {node: set() for node in nodes}
+        for node, other in pairs:
+            for guest in self._find_guests(node, in_ha=True):
+                paths[other].update(self._compare(guest, replace(blank, name=other)).paths)
+        probes = probe(paths)
+
+        has_same_cpu = probes[nodes[0]].facts.get("cpu") == probes[nodes[1]].facts.get("cpu")
+        report = {}
+        for node, other in pairs:
+            target = replace(blank, name=other, probe=probes[other], has_same_cpu=has_same_cpu)
+            report[f"If {node} fails:"] = list(self._describe(node, target))
+        located = {guest.service for guest in self._guests if guest.node in nodes}
+        report["In HA, but on neither node:"] = [
+            f"{FINDING_PREFIX}{service} {NOT_CHECKED} its configuration is missing or empty"
+            for service in sorted(self.ha.resources.keys() - located)
+        ]
+        return report
+
+    def _find_guests(self, node: str, *, in_ha: bool) -> list[Guest]:
+        return [
+            guest
+            for guest in self._guests
+            if guest.node == node and (guest.service in self.ha.resources) == in_ha
+        ]
+
+    def _compare(self, guest: Guest, target: Target) -> GuestNeeds:
+        return GuestNeeds(guest, self._jobs.get(str(guest.vmid), []), target)
+
+    def _describe(self, node: str, target: Target) -> Iterator[str]:
+        """Yield what happens to the node's guests."""
+        obstacle = self.ha.find_general_obstacle(target)
+        if obstacle:
+            yield f"{FINDING_PREFIX}all HA guests stay down: {obstacle}"
+        clear = []
+        stopped = []
+        for guest in self._find_guests(node, in_ha=True):
+            if self.ha.get_requested_state(guest.service) in ("stopped", "disabled"):
+                stopped.append(guest.label)
+                continue
+            needs = self._compare(guest, target)
+            findings = _select_findings(
+                [*self.ha.check(guest.service, target.name), *needs.findings]
+            )
+            for finding in findings:
+                yield f"{FINDING_PREFIX}{guest.label} {finding.verdict} {finding.text}"
+            if not findings and not obstacle:
+                age_s = needs.data_age_s
+                clear.append(
+                    guest.label + ("" if age_s is None else f" (data {format_age(age_s)} old)")
+                )
+
+        unmanaged = []
+        for guest in self._find_guests(node, in_ha=False):
+            status = target.resources.get(f"{'qemu' if guest.is_vm else 'lxc'}/{guest.vmid}", {})
+            if status.get("status") != "stopped":
+                unmanaged.append(guest.label)
+        for heading, labels in (
+            ("no obstacle found", clear),
+            ("stopped in HA, so not checked", stopped),
+            ("not under HA, so they stay down", unmanaged),
+        ):
+            if labels:
+                yield f"  {heading}: {', '.join(labels)}"
+
+
+def _select_findings(findings: list[Finding]) -> list[Finding]:
+    """Drop repeats, and whatever does not matter because the guest stays down anyway."""
+    obstacles = [finding for finding in findings if finding.verdict == STAYS_DOWN]
+    return list(dict.fromkeys(obstacles or findings))
+
+
+def keep_findings(report: Report) -> Report:
+    """Return only the lines that need the owner's attention, without empty sections."""
+    sections = {
+        heading: [line for line in lines if line.startswith(FINDING_PREFIX)]
+        for heading, lines in report.items()
+    }
+    return {heading: lines for heading, lines in sections.items() if lines}
+
+
+def format_report(report: Report) -> str:
+    """Return the text for a terminal. The names and paths in it are not trusted."""
+    lines = [line for heading, body in report.items() if body for line in (heading, *body)]
+    wrapped = []
+    for line in map(escape_unprintable, [*lines, LIMITS_TEXT]):
+        shortened = _OVERLONG_WORD_RE.sub(r"\1...", line)
+        wrapped += wrap(shortened, WIDTH, indent=" " * 6)
+    return "\n".join(wrapped)

@@ -1,0 +1,123 @@
+"""Parse the files in Proxmox VE's /etc/pve that say how guests run, for `guest_check`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from thirdvote.errors import UserError
+
+_GUEST_PATH_RE = re.compile(r"nodes/([^/]+)/(qemu-server|lxc)/(\d+)\.conf")
+_PENDING_HEADINGS = ("[pending]", "[pve:pending]")
+
+
+@dataclass(frozen=True, slots=True)
+class Guest:
+    """A virtual machine or container, as it is configured for its next start."""
+
+    # The name that HA uses, such as "vm:100" or "ct:101".
+    service: str
+    vmid: int
+    node: str
+    settings: dict[str, str]
+    # A container's `lxc.*` lines, whose keys can repeat, and any lines that make no sense.
+    raw_lines: list[str]
+
+    @property
+    def is_vm(self) -> bool:
+        return self.service.startswith("vm:")
+
+    @property
+    def label(self) -> str:
+        name = self.settings.get("name" if self.is_vm else "hostname", "")
+        return f"{self.vmid} {name}".strip()
+
+
+@dataclass(frozen=True, slots=True)
+class Section:
+    """An entry of a file such as storage.cfg: the line `kind: name`, and indented settings."""
+
+    kind: str
+    name: str
+    # A setting can repeat, like a device's `map`. A flag without a value is "1".
+    values: dict[str, list[str]]
+
+    def get(self, key: str, default: str = "") -> str:
+        return self.values.get(key, [default])[-1]
+
+    def is_on(self, key: str) -> bool:
+        return self.get(key, "0") != "0"
+
+    def get_list(self, key: str) -> list[str]:
+        return re.findall(r"[^,;\s]+", self.get(key))
+
+    def lists_node(self, node: str) -> bool:
+        """Return whether `nodes`, such as "pve1:2,pve2", has the node with any priority."""
+        return any(entry.partition(":")[0] == node for entry in self.get_list("nodes"))
+
+
+def parse_guests(files: Mapping[str, str]) -> list[Guest]:
+    """Return the guests among `files`, which are texts by their path in /etc/pve."""
+    guests = []
+    for path, text in files.items():
+        match = _GUEST_PATH_RE.fullmatch(path)
+        if match:
+            node, directory, vmid = match.groups()
+            kind = "ct" if directory == "lxc" else "vm"
+            guests.append(Guest(f"{kind}:{vmid}", int(vmid), node, *_parse_guest_settings(text)))
+    return sorted(guests, key=lambda guest: guest.vmid)
+
+
+def _parse_guest_settings(text: str) -> tuple[dict[str, str], list[str]]:
+    """Return the settings with their pending changes, which a start applies, and the raw lines."""
+    settings = {}
+    raw_lines = []
+    is_snapshot = False
+    for line in filter(None, map(str.strip, text.split("\n"))):
+        setting = re.fullmatch(r"([\w-]+):\s*(.*)", line)
+        if re.fullmatch(r"\[[\w:-]+\]", line):
+            is_snapshot = line.lower() not in _PENDING_HEADINGS
+        elif is_snapshot or line.startswith("#"):
+            continue
+        elif setting:
+            settings[setting[1]] = setting[2]
+        else:
+            raw_lines.append(line)
+    for key in re.findall(r"[\w-]+", settings.pop("delete", "")):
+        settings.pop(key, None)
+    return settings, raw_lines
+
+
+def parse_sections(files: Mapping[str, str], path: str) -> list[Section]:
+    """Return the sections of one of `files`. Raise `UserError` if it is damaged."""
+    sections: list[Section] = []
+    is_in_section = False
+    for line in map(str.rstrip, files.get(path, "").split("\n")):
+        heading = re.fullmatch(r"(?:([\w-]+):\s*)?([\w.-]+)", line)
+        if not line:
+            # Proxmox VE ends a section at an empty line, and would ignore further settings.
+            is_in_section = False
+        elif line.lstrip().startswith("#"):
+            continue
+        elif heading and (heading[1] or path.startswith("mapping/")):
+            sections.append(Section(heading[1] or "", heading[2], {}))
+            is_in_section = True
+        elif is_in_section and line[0].isspace():
+            key, *value = line.split(maxsplit=1)
+            sections[-1].values.setdefault(key, []).extend(value or ["1"])
+        else:
+            raise UserError(
+                f"/etc/pve/{path} has a line that this check does not understand: {line[:40]!a}",
+                "correct or remove the line, and run the check again",
+            )
+    return sections
+
+
+def parse_options(value: str, default_key: str = "") -> dict[str, str]:
+    """Parse a value such as "local:iso/a.iso,media=cdrom". `default_key` names its bare part."""
+    options = {}
+    for part in value.split(","):
+        key, separator, option = part.partition("=")
+        options[key if separator else default_key] = option if separator else part
+    return options

@@ -1,0 +1,119 @@
+"""Ask the nodes for the facts that `guest_check` needs. Nothing here changes a node.
+
+A storage or /etc/pve can hang for ever, so every command has a time limit.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Any
+
+from thirdvote.errors import UserError
+from thirdvote.node_setup.host import Host
+
+# A healthy node answers the probe at once. Waiting longer would only delay the result.
+PROBE_TIMEOUT_S = 8
+
+# Prints each line as "PATH:LINE". The dot shows that the output is complete.
+_READ_FILES_SCRIPT = """cd /etc/pve 2> /dev/null || { echo .; exit; }
+set -- corosync.conf storage.cfg replication.cfg ha/*.cfg ha/manager_status mapping/*.cfg \
+    nodes/*/qemu-server/*.conf nodes/*/lxc/*.conf
+ls -d "$@" 2> /dev/null | xargs sh -c 'grep -aH "" /dev/null "$@"; [ $? -lt 2 ]' sh && echo ."""
+
+_RESOURCES_SCRIPT = "pvesh get /cluster/resources --output-format json"
+
+# Prints one "KIND TEXT" for each fact. The paths come from stdin. Whatever may hang runs in the
+# background, so that a storage does not hide the answers about the others.
+_PROBE_SCRIPT = """while IFS= read -r path; do
+    if [ -x "$path" ]; then printf 'executable %s\\n' "$path"
+    elif [ -e "$path" ]; then printf 'present %s\\n' "$path"
+    else printf 'missing %s\\n' "$path"; fi &
+done
+{ zfs list -H -t all -o name && echo .; } | sed -u 's/^/zfs /' &
+for unit in pve-ha-crm pve-ha-lrm; do echo "$(systemctl is-active $unit) $unit"; done
+for usb in /sys/bus/usb/devices/*/idVendor; do
+    cd "${usb%/*}" && id=$(cat idVendor):$(cat idProduct) && echo "usb $id"
+    echo "usb $id ${PWD##*/}"
+done
+echo "cpu $(grep -m 1 '^model name' /proc/cpuinfo)"
+wait"""
+
+# Runs the script "$2" for "$1" seconds. A process that waits for a disk may survive SIGKILL, so it
+# gets only a pipe to `cat`, which we can end.
+_TIME_LIMIT_SCRIPT = 'timeout -s KILL "$1" sh -c "$2" 2> /dev/null | timeout "$1" cat'
+
+
+@dataclass(frozen=True, slots=True)
+class NodeProbe:
+    """What a node has. A fact that is absent from `facts` is unknown."""
+
+    # The texts that `_PROBE_SCRIPT` has printed, by kind.
+    facts: dict[str, set[str]]
+    # The Unix time of each ZFS dataset's last replication. 0 if it has had none.
+    replicated_at: dict[str, int]
+
+    def has(self, kind: str, text: str) -> bool:
+        return text in self.facts.get(kind, ())
+
+
+def read_files(host: Host, deadline: float) -> dict[str, str]:
+    """Return the relevant files in /etc/pve by their relative path, or nothing without it."""
+    lines = _run(host, _READ_FILES_SCRIPT, deadline).split("\n")
+    if lines[-2:] != [".", ""]:
+        raise UserError(
+            f"{host.name}: /etc/pve cannot be read", "see why: systemctl status pve-cluster"
+        )
+    lines_by_path: dict[str, list[str]] = {}
+    for line in lines[:-2]:
+        path, _, text = line.partition(":")
+        lines_by_path.setdefault(path, []).append(text)
+    return {path: "\n".join(texts) for path, texts in lines_by_path.items()}
+
+
+def read_resources(host: Host, deadline: float) -> dict[str, Any]:
+    """Return Proxmox VE's status of each node, storage and guest, by IDs such as "node/pve1"."""
+    try:
+        return {item["id"]: item for item in json.loads(_run(host, _RESOURCES_SCRIPT, deadline))}
+    except (ValueError, TypeError, KeyError):
+        raise UserError(
+            f"{host.name}: Proxmox VE does not report the status of its storages",
+            "see why: pvesh get /cluster/resources",
+        ) from None
+
+
+def probe_node(host: Host, paths: Iterable[str], deadline: float) -> NodeProbe:
+    """Find out which of the paths a node has, and list its replicas and devices."""
+    deadline = min(deadline, time.monotonic() + PROBE_TIMEOUT_S)
+    return parse_probe(_run(host, _PROBE_SCRIPT, deadline, "".join(f"{path}\n" for path in paths)))
+
+
+def parse_probe(output: str) -> NodeProbe:
+    facts: dict[str, set[str]] = {}
+    for line in output.split("\n"):
+        kind, _, text = line.partition(" ")
+        facts.setdefault(kind, set()).add(text)
+
+    replicated_at: dict[str, int] = {}
+    for name in facts.get("zfs", ()):
+        # Each run of a job leaves a snapshot such as "@__replicate_100-0_1775000000__".
+        dataset, _, snapshot = name.partition("@")
+        seconds = snapshot.strip("_").rpartition("_")[2]
+        is_replica = snapshot.startswith("__replicate_") and seconds.isdecimal()
+        snapshot_at = int(seconds) if is_replica else 0
+        replicated_at[dataset] = max(replicated_at.get(dataset, 0), snapshot_at)
+    return NodeProbe(facts, replicated_at)
+
+
+def _run(host: Host, script: str, deadline: float, stdin: str = "") -> str:
+    """Return what a script prints until it ends, or until the monotonic time `deadline`."""
+    seconds = max(deadline - time.monotonic(), 0.1)
+    command = ("sh", "-c", _TIME_LIMIT_SCRIPT, "sh", f"{seconds:.1f}", script)
+    data = stdin.encode("utf-8", "surrogateescape")
+    try:
+        # The extra time is for logging in over SSH.
+        return host.run(*command, data=data, timeout_s=seconds + 2).text
+    except UserError:
+        raise UserError(f"{host.name} does not answer", "try again while it is up") from None

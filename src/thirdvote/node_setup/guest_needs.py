@@ -1,0 +1,305 @@
+"""Work out what a guest needs on the other node, and judge whether that node has it.
+
+A setting must be known to be harmless, or have a check here. Any other one makes the guest
+*not checked*, because a later Proxmox VE may add settings that depend on the node.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from thirdvote.node_setup.guest_config import Guest, Section, parse_options
+from thirdvote.node_setup.guest_facts import NodeProbe
+
+STAYS_DOWN = "stays down:"
+NOT_CHECKED = "not checked:"
+
+# An older replica is reported, even if its job is due that rarely.
+OLD_REPLICA_S = 26 * 3600
+
+# Settings that do not depend on the node. HA removes the lock of a backup when it moves a guest.
+_HARMLESS_RE = re.compile(
+    r"(acpi|agent|allow-ksm|autostart|balloon|bios|boot|bootdisk|ci(password|type|upgrade|user)"
+    r"|cmode|console|cores|cpu|cpulimit|cpuunits|debug|description|entrypoint|env|features|freeze"
+    r"|hostname|hotplug|ipconfig\d+|keyboard|kvm|localtime|machine|memory|meta|migrate_\w+|name"
+    r"|nameserver|numa|onboot|ostype|parent|protection|reboot|scsihw|searchdomain|shares|smbios1"
+    r"|smp|sockets|spice_enhancements|sshkeys|startdate|startup|swap|tablet|tags|tdf|timezone|tty"
+    r"|unprivileged|unused\d+|vcpus|vmgenid|vmstatestorage|watchdog|audio0): .*"
+    r"|arch: (amd64|i386|x86_64)|lock: backup|template: 0|serial\d: socket|vga: (?!.*virtio-gl).*"
+    r"|usb\d+: (host=)?spice\b.*"
+    r"|lxc\.(cap\.|cgroup2?\.devices\.|environment|mount\.auto|prlimit\.).*"
+    r"|lxc\.apparmor\.profile\W+(unconfined|generated)"
+)
+_DISK_KEY_RE = re.compile(r"rootfs|(mp|ide|sata|scsi|virtio|efidisk|tpmstate)\d+")
+_PORTABLE_CPUS = ("host", "max", "kvm64", "qemu64", "x86-64-v2", "x86-64-v2-AES")
+
+_FILE_STORAGES = ("dir", "nfs", "cifs", "cephfs", "glusterfs")
+_BLOCK_STORAGES = ("rbd", "lvm", "iscsi", "iscsidirect", "zfs")
+_LOCAL_STORAGES = ("lvm", "lvmthin", "btrfs")
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """The rest of a sentence that starts with a guest's name."""
+
+    # `STAYS_DOWN`, `NOT_CHECKED`, or a verb for something that the guest would lose.
+    verdict: str
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """The node that would have to run the other node's guests."""
+
+    name: str
+    probe: NodeProbe
+    has_same_cpu: bool
+    # The result of `read_resources`, which covers both nodes.
+    resources: dict[str, Any]
+    storages: dict[str, Section]
+    # By kind and name, such as "usb/zigbee".
+    mappings: dict[str, Section]
+    now: float
+
+
+class GuestNeeds:
+    """Compares one guest with its target, and records which paths and replicas it has looked at."""
+
+    def __init__(self, guest: Guest, jobs: list[Section], target: Target) -> None:
+        self._guest = guest
+        self._jobs = [job for job in jobs if not job.get("remove_job")]
+        self._target = target
+        self._node = target.name
+        self.paths: list[str] = []
+        # The age of its oldest replica, or None if it has none.
+        self.data_age_s: float | None = None
+        try:
+            self.findings = list(self._check_all())
+        except (KeyError, ValueError, TypeError):
+            self.findings = [Finding(NOT_CHECKED, "its configuration has an unexpected value")]
+
+    def _check_all(self) -> Iterator[Finding]:
+        settings = self._guest.settings
+        for key, value in settings.items():
+            if not _HARMLESS_RE.fullmatch(f"{key}: {value}"):
+                yield from self._check_setting(key, value)
+        for line in self._guest.raw_lines:
+            if not _HARMLESS_RE.fullmatch(line):
+                yield from self._check_raw_line(line)
+        if not any(map(_DISK_KEY_RE.fullmatch, settings)):
+            yield Finding(NOT_CHECKED, "it has no disk")
+        if self._guest.is_vm:
+            yield from self._check_hardware()
+        if self.data_age_s is not None:
+            yield from self._check_jobs(self.data_age_s)
+
+    def _check_setting(self, key: str, value: str) -> Iterator[Finding]:
+        kind = key.rstrip("0123456789")
+        options = parse_options(value)
+        if _DISK_KEY_RE.fullmatch(key):
+            yield from self._check_disk(key, options)
+        elif kind == "net":
+            if "bridge" in options:
+                name = f"the bridge {options['bridge']}"
+                yield from self._need(f"/sys/class/net/{options['bridge']}", name, "Create it")
+            if int(options.get("mtu", 0)) > 1500:
+                yield Finding(NOT_CHECKED, f"the bridge on {self._node} must allow {key}'s MTU")
+        elif key == "hookscript":
+            yield from self._check_volume(key, value, {})
+        elif key == "cicustom":
+            # Proxmox VE reads these files only to fill a cloud-init disk.
+            if any(map(_is_cloud_init, self._guest.settings.values())):
+                for volume in options.values():
+                    yield from self._check_volume(key, volume, {})
+        elif kind == "virtiofs" or (kind in ("usb", "hostpci") and "mapping" in options):
+            name = options.get("mapping") or options.get("dirid") or options[""]
+            yield from self._check_mapping(kind, name)
+        elif kind == "usb":
+            yield Finding("runs without", f"its device {key}, unless {self._node} has one too")
+        elif kind == "hostpci":
+            address = options.get("host") or options[""]
+            name = f"its device {key}"
+            yield from self._need(f"/sys/bus/pci/devices/{_complete(address)}", name, "Remove it")
+            yield Finding(NOT_CHECKED, f"{key} may be another device on {self._node}. Map it")
+        elif kind in ("dev", "serial", "parallel", "rng"):
+            path = options.get("path") or options.get("source") or options[""]
+            yield from self._need(path, path, f"Add the device, or remove {key}")
+        else:
+            yield Finding(NOT_CHECKED, f"this check does not know its setting {key}")
+
+    def _check_raw_line(self, line: str) -> Iterator[Finding]:
+        mount = re.fullmatch(r"lxc\.mount\.entry\s*[:=]\s*(/[^\s\\]*)\s.*", line)
+        if mount is None:
+            yield Finding(NOT_CHECKED, f"this check does not know its line {line.split()[0]}")
+            return
+        for finding in self._need(mount[1], mount[1], "Create it, or remove the lxc.mount.entry"):
+            if finding.verdict == STAYS_DOWN and re.search(r"[\s,]optional\b", line):
+                yield Finding("runs without", f"{mount[1]}, which {self._node} lacks")
+            else:
+                yield finding
+
+    def _check_hardware(self) -> Iterator[Finding]:
+        settings = self._guest.settings
+        node = self._target.resources[f"node/{self._node}"]
+        sockets = int(settings.get("sockets") or settings.get("smp") or 1)
+        if sockets * int(settings.get("cores", 1)) > node["maxcpu"]:
+            yield Finding(STAYS_DOWN, f"{self._node} has {node['maxcpu']} CPUs. Give it no more")
+        memory_mib = int(parse_options(settings.get("memory", "512"), "current")["current"])
+        if memory_mib * 2**20 > node["maxmem"] - node["mem"]:
+            yield Finding(NOT_CHECKED, f"it has more memory than is free on {self._node}")
+        if settings.get("kvm") != "0":
+            yield from self._need("/dev/kvm", "KVM", "Enable virtualisation in its firmware")
+        cpu = parse_options(settings.get("cpu", ""), "cputype")
+        is_portable = (cpu.get("cputype") or "kvm64") in _PORTABLE_CPUS and "flags" not in cpu
+        if not is_portable and not self._target.has_same_cpu:
+            yield Finding(NOT_CHECKED, f"{self._node} has another CPU, which must support its type")
+
+    def _check_mapping(self, kind: str, name: str) -> Iterator[Finding]:
+        directory = {"hostpci": "pci", "virtiofs": "directory"}.get(kind, kind)
+        mapping = self._target.mappings.get(f"{directory}/{name}", Section("", name, {}))
+        entries = [parse_options(entry) for entry in mapping.values.get("map", [])]
+        entries = [entry for entry in entries if entry["node"] == self._node]
+        if not entries:
+            yield Finding(STAYS_DOWN, f"the mapping {name} has no entry for {self._node}. Add one")
+        label = f"what {name} is mapped to"
+        remedy = "Correct the mapping"
+        for entry in entries:
+            if kind == "virtiofs":
+                yield from self._need(entry["path"], entry["path"], "Create it")
+            elif kind == "hostpci":
+                group = f"/sys/kernel/iommu_groups/{entry.get('iommugroup')}"
+                yield from self._need(f"{group}/devices/{_complete(entry['path'])}", label, remedy)
+            elif not self._target.probe.has(
+                "usb", f"{entry['id']} {entry.get('path', '')}".strip()
+            ):
+                yield Finding(STAYS_DOWN, f"{self._node} lacks {label}. {remedy}")
+
+    def _check_disk(self, key: str, options: dict[str, str]) -> Iterator[Finding]:
+        volume = options.get("file") or options.get("volume") or options[""]
+        if volume.startswith("/"):
+            yield from self._need(volume, volume, f"Mount it there too, or remove {key}")
+            if options.get("shared") != "1":
+                text = f"{self._node}'s own {volume}. If both nodes share it, set shared=1 on {key}"
+                yield Finding("gets", text)
+        elif volume != "none":
+            yield from self._check_volume(key, volume, options)
+
+    def _check_volume(self, key: str, volume: str, options: dict[str, str]) -> Iterator[Finding]:
+        name, _, path = volume.partition(":")
+        storage = self._target.storages.get(name)
+        status = self._target.resources.get(f"storage/{self._node}/{name}", {})
+        # A bare size stands for a pending disk, which the start creates.
+        if storage is None or re.fullmatch(r"[\d.]*", path):
+            yield Finding(NOT_CHECKED, f"this check does not know where {key} is stored")
+        elif storage.is_on("disable") or (
+            storage.get("nodes") and not storage.lists_node(self._node)
+        ):
+            yield Finding(STAYS_DOWN, f"{self._node} lacks the storage {name}. Move {key} off it")
+        elif status.get("status") != "available":
+            yield Finding(NOT_CHECKED, f"the storage {name} is not active on {self._node}")
+        elif _is_cloud_init(volume):
+            return  # Proxmox VE creates it again.
+        elif storage.kind == "zfspool":
+            yield from self._check_replica(key, storage, path, options)
+        elif storage.kind in _FILE_STORAGES or path.startswith(("iso/", "snippets/")):
+            yield from self._check_file(key, storage, path, is_shared=bool(status.get("shared")))
+        elif storage.kind in _LOCAL_STORAGES and not status.get("shared"):
+            yield Finding(STAYS_DOWN, f"{key} is on {name}. Move it to ZFS and replicate it")
+        elif storage.kind not in _BLOCK_STORAGES or not status.get("shared"):
+            yield Finding(NOT_CHECKED, f"this check does not know storages of type {storage.kind}")
+
+    def _check_file(
+        self, key: str, storage: Section, path: str, *, is_shared: bool
+    ) -> Iterator[Finding]:
+        root = storage.get("path", f"/mnt/pve/{storage.name}")
+        directories = {"iso": "template/iso", "snippets": "snippets", "images": "images"}
+        directories.update(parse_options(storage.get("content-dirs")))
+        content, _, file_name = path.partition("/")
+        if content in ("iso", "snippets"):
+            file = f"{root}/{directories[content]}/{file_name}"
+            if content == "iso":
+                yield from self._need(file, "its ISO image", "Eject it")
+                return
+            yield from self._need(file, file, "Copy it there")
+            if key == "hookscript" and self._target.probe.has("present", file):
+                yield Finding(STAYS_DOWN, f"{file} is not executable on {self._node}")
+            return
+
+        # A linked clone names its base first: "100/base-100-disk-0.qcow2/101/vm-101-disk-0.qcow2".
+        for image in re.findall(r"\d+/[^/]+", path) or [path]:
+            file = f"{root}/{directories['images']}/{image}"
+            remedy = (
+                f"Mount {storage.name} there" if is_shared else "Move it to ZFS and replicate it"
+            )
+            yield from self._need(file, f"{key} on {storage.name}", remedy)
+        if not is_shared:
+            text = (
+                f"{self._node}'s own {key}. If both nodes share {storage.name}, mark it as shared"
+            )
+            yield Finding("gets", text)
+
+    def _check_replica(
+        self, key: str, storage: Section, path: str, options: dict[str, str]
+    ) -> Iterator[Finding]:
+        # A linked clone names its base first: "base-100-disk-0/vm-101-disk-0".
+        base, _, disk = path.rpartition("/")
+        replicated_at = self._target.probe.replicated_at.get(f"{storage.get('pool')}/{disk}")
+        is_excluded = options.get("replicate", "1") not in ("1", "on", "yes", "true")
+        if is_excluded:
+            remedy = "Include it in replication"
+        elif base and replicated_at is None:
+            remedy = "Replicate its template first, and then this linked clone"
+        else:
+            remedy = self._advise_on_jobs()
+
+        if not self._target.probe.has("zfs", "."):
+            yield Finding(NOT_CHECKED, f"`zfs list` fails or hangs on {self._node}")
+        elif replicated_at is None:
+            yield Finding(STAYS_DOWN, f"{key} is not on {self._node}. {remedy}")
+        elif is_excluded or not replicated_at:
+            yield Finding("gets", f"an old copy of {key} on {self._node}. {remedy}")
+        else:
+            self.data_age_s = max(self.data_age_s or 0, self._target.now - replicated_at)
+
+    def _check_jobs(self, data_age_s: float) -> Iterator[Finding]:
+        if data_age_s > OLD_REPLICA_S or all(job.is_on("disable") for job in self._jobs):
+            yield Finding("loses", f"{format_age(data_age_s)} of data. {self._advise_on_jobs()}")
+
+    def _advise_on_jobs(self) -> str:
+        if not self._jobs:
+            return "Add a replication job"
+        if all(job.is_on("disable") for job in self._jobs):
+            # After a failover, the job protects disks that may be newer than the guest's.
+            return "Enable its replication, once you have saved any disks that you need"
+        return "Run its replication job, and see whether that fails"
+
+    def _need(self, path: str, name: str, remedy: str) -> Iterator[Finding]:
+        self.paths.append(path)
+        probe = self._target.probe
+        if probe.has("missing", path):
+            yield Finding(STAYS_DOWN, f"{self._node} lacks {name}. {remedy}")
+        elif not probe.has("present", path) and not probe.has("executable", path):
+            yield Finding(NOT_CHECKED, f"{self._node} hangs when it looks for {name}")
+
+
+def _is_cloud_init(value: str) -> bool:
+    return re.search(r"[:/](vm-\d+-)?cloudinit(\.\w+)?(,|$)", value) is not None
+
+
+def _complete(addresses: str) -> str:
+    """Return the first PCI address of a list such as "01:00;02:00", as "0000:01:00.0"."""
+    address = addresses.split(";")[0].lower()
+    domain = "0000:" if address.count(":") == 1 else ""
+    function = "" if "." in address else ".0"
+    return f"{domain}{address}{function}"
+
+
+def format_age(seconds: float) -> str:
+    """Format a replica's age. Minutes are rounded up, so that the loss is not understated."""
+    minutes = int(seconds // 60) + 1
+    if minutes < 120:
+        return f"{minutes} min"
+    return f"{minutes // 60} h" if minutes < 2 * 1440 else f"{minutes // 1440} days"
