@@ -287,6 +287,16 @@ def build_tune_command(host: str, port: int, key: str) -> str:
     return f"{_download_command(url, key)} | {_EXEC_STDIN_COMMAND} tune"
 
 
+def build_check_command(tune_command: str | None) -> str:
+    """Return the command that checks a cluster's guests, from the status field `tune_command`.
+
+    That field is None if the arbitrator does not serve the setup script.
+    """
+    if tune_command is None:
+        return "thirdvote check"
+    return f"{tune_command.removesuffix(' tune')} check"
+
+
 def _download_command(quoted_url: str, key: str) -> str:
     limits = f"--connect-timeout {CONNECT_TIMEOUT_S} -m {DOWNLOAD_TIMEOUT_S}"
     return f"curl -sSk {limits} --noproxy \\* --pinnedpubkey sha256//{key} {quoted_url}"
