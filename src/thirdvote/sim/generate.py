@@ -17,6 +17,7 @@ from thirdvote.sim import schedule
 from thirdvote.sim.generate_faults import (
     WeightColumn,
     add_slow_links,
+    add_spare_nodes,
     draw_bursts,
     draw_duration,
     draw_fault,
@@ -45,6 +46,9 @@ MAX_CHANGES = 4
 
 # The fraction of schedules with slow links. The others are as fast as a LAN or a good VPN.
 SLOW_LINK_PROBABILITY = 0.4
+
+# The fraction of clusters with three or more nodes that keep some off, and wake them later.
+SPARE_NODES_PROBABILITY = 0.4
 
 SYNC_TIMEOUTS_MS = (30_000, 12_000, 5_000)
 
@@ -94,8 +98,8 @@ def draw(seed: int, overrides: Overrides) -> schedule.Schedule:
     """Return the schedule for a seed.
 
     The main faults are either independent, or come in *bursts*: quick sequences that are aimed at
-    one node. Slow links, new certificates, changes of settings and faults of a group of
-    arbitrators may be mixed in. The repair follows the last fault after a random delay.
+    one node. Slow links, spare nodes, new certificates, changes of settings and faults of a group
+    of arbitrators may be mixed in. The repair follows the last fault after a random delay.
     """
     random = Random(seed)
     setup = _add_features(draw_setup(random, overrides), seed, overrides)
@@ -120,6 +124,11 @@ def draw(seed: int, overrides: Overrides) -> schedule.Schedule:
     link_rng = Random(f"links of {seed}")
     if link_rng.random() < SLOW_LINK_PROBABILITY:
         faults = add_slow_links(link_rng, setup, faults)
+        at = faults[-1].at
+
+    spare_rng = Random(f"spare nodes of {seed}")
+    if setup.nodes > 2 and spare_rng.random() < SPARE_NODES_PROBABILITY:
+        faults = add_spare_nodes(spare_rng, setup, faults)
         at = faults[-1].at
 
     first_at = faults[0].at

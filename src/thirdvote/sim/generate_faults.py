@@ -8,11 +8,14 @@ use has its own weights.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from enum import IntEnum
 from random import Random
 from typing import NamedTuple
 
 from thirdvote.sim import schedule
+from thirdvote.sim.invariants import liveness_s
+from thirdvote.types import Algorithm
 
 MAX_BURSTS = 2
 
@@ -36,6 +39,14 @@ MAX_LINK_CHANGES = 3
 SLOW_NODE_STORY_PROBABILITY = 0.5
 
 CLOCK_JUMP_S = 86_400.0
+
+# The limits of the gap after a spare node is woken. Nodes start together as well as one by one.
+SPARE_NODE_GAPS_S = (0.3, 4.0, 12.0)
+
+# A real node's daemon usually connects before Corosync meets the other nodes. A brief split
+# gives a simulated daemon the time for that.
+STARTS_ALONE_PROBABILITY = 0.8
+SPARE_NODE_ALONE_S = 3.0
 
 
 class _Weights(NamedTuple):
@@ -130,6 +141,41 @@ def _draw_slow_link(random: Random, setup: schedule.Setup, node: int, at: float)
     up_s = draw_duration(random, limit_s)
     down_s = random.choice((up_s, draw_duration(random, limit_s)))
     return schedule.SlowLink(at, node, up_s, down_s, wander=random.choice((0.0, 0.0, 0.3, 0.9)))
+
+
+def add_spare_nodes(
+    random: Random, setup: schedule.Setup, faults: list[schedule.Fault]
+) -> list[schedule.Fault]:
+    """Shut down some nodes, wake them in any order, and postpone the faults until about then."""
+    nodes = range(1, setup.nodes + 1)
+    # The running nodes can keep quorum without this many.
+    max_spares = setup.nodes - 1 if setup.algorithm is Algorithm.LMS else setup.nodes // 2
+    spares = random.sample(nodes, random.randint(min(2, max_spares), max_spares))
+
+    story: list[schedule.Fault] = []
+    at = faults[0].at
+    for node in spares:
+        at += random.uniform(2.0, 6.0)
+        story.append(schedule.Shutdown(round(at, 3), node))
+        if not setup.tls:
+            # This looks like a kill. Two in a row are known to exceed the limit of WAIT.
+            at += liveness_s(setup)
+    # By then, the vote has usually moved to the running nodes.
+    at += liveness_s(setup)
+
+    woken_at = at
+    for node in random.sample(spares, len(spares)):
+        story.append(schedule.PowerOn(round(at, 3), node))
+        if random.random() < STARTS_ALONE_PROBABILITY:
+            others = tuple(other for other in nodes if other != node)
+            story.append(schedule.Split(round(at, 3), ((node,), others)))
+            at += SPARE_NODE_ALONE_S
+            story.append(schedule.Split(round(at, 3)))
+        at += draw_duration(random, *SPARE_NODE_GAPS_S)
+
+    delay_s = random.uniform(woken_at, at) - faults[0].at
+    story += [replace(fault, at=round(fault.at + delay_s, 3)) for fault in faults]
+    return sorted(story, key=lambda fault: fault.at)
 
 
 def _draw_split(random: Random, setup: schedule.Setup, node: int, at: float) -> schedule.Fault:

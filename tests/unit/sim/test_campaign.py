@@ -3,12 +3,14 @@
 import os
 import signal
 from dataclasses import replace
+from itertools import permutations
 
 import pytest
 
 from thirdvote.core.portable.quorum_device import DEFAULT_SYNC_TIMEOUT_MS
 from thirdvote.errors import UserError
 from thirdvote.sim import campaign as campaign_module
+from thirdvote.sim import generate
 from thirdvote.sim import schedule as schedule_module
 from thirdvote.sim.campaign import BATCH_SIZE, MAX_SHRINK_RUNS, campaign, run_and_shrink, shrink
 from thirdvote.sim.faults import Outcome, run
@@ -32,8 +34,10 @@ from thirdvote.sim.schedule import (
     KillDaemon,
     OneWayLoss,
     PowerCut,
+    PowerOn,
     Schedule,
     Setup,
+    Shutdown,
     SlowLink,
     Split,
     StopDaemon,
@@ -106,10 +110,12 @@ def test_faults_are_bounded_and_precede_repair(random_schedules):
         enrolments = sum(isinstance(fault, Enrol) for fault in schedule.faults)
         changes = sum(isinstance(fault, ChangeSettings) for fault in schedule.faults)
         other_faults = len(schedule.faults) - enrolments - changes - links
+        # A spare node is shut down, woken, split from the others and reconnected.
+        max_spare_faults = 4 * (schedule.setup.nodes - 1) if schedule.setup.nodes > 2 else 0
 
         assert enrolments in (0, schedule.setup.nodes)
         assert changes <= MAX_CHANGES
-        assert 1 <= other_faults <= max_other_faults
+        assert 1 <= other_faults <= max_other_faults + max_spare_faults
         assert times == sorted(times)
         early = [fault for fault in schedule.faults if fault.at < FIRST_FAULT_S]
         assert all(isinstance(fault, SlowLink) for fault in early)
@@ -152,6 +158,25 @@ def test_changed_settings_never_understate_timeouts(random_schedules):
 def test_a_third_to_a_half_of_the_schedules_have_slow_links(random_schedules):
     slow = [s for s in random_schedules if any(isinstance(fault, SlowLink) for fault in s.faults)]
     assert 1 / 3 <= len(slow) / len(random_schedules) <= 1 / 2
+
+
+def test_spare_nodes_are_woken_in_any_order():
+    orders = set()
+    for seed in range(300):
+        faults = draw(seed, Overrides(nodes=6, algorithm=Algorithm.FFSPLIT)).faults
+        spares = [fault.node for fault in faults[:3] if isinstance(fault, Shutdown)]
+        woken = [fault.host for fault in faults if isinstance(fault, PowerOn)]
+        if len(set(spares)) == 3:
+            orders.add(tuple(sorted(range(3), key=lambda index: woken.index(spares[index]))))
+
+    assert orders == set(permutations(range(3)))
+
+
+def test_two_nodes_are_never_kept_off_as_spares(monkeypatch):
+    schedules = [draw(seed, Overrides(nodes=2)) for seed in range(50)]
+    monkeypatch.setattr(generate, "SPARE_NODES_PROBABILITY", 0.0)
+
+    assert [draw(seed, Overrides(nodes=2)) for seed in range(50)] == schedules
 
 
 def test_every_kind_of_fault_is_drawn(random_schedules):
