@@ -25,8 +25,8 @@ class MachineHost(LocalHost):
         super().__init__(machine.name)
         self._machine = machine
 
-    def run(self, *command, data=b""):
-        return super().run(*self._machine.command(*command), data=data)
+    def run(self, *command, **options):
+        return super().run(*self._machine.command(*command), **options)
 
 
 class Node(Machine):

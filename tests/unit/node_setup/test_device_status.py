@@ -20,7 +20,7 @@ class FakeNode:
         if state is not None:
             self._outputs["corosync-qdevice-tool"] = f"Model:\t\t\tNet\nState:\t\t\t{state}\n"
 
-    def run(self, program, *arguments):
+    def run(self, program, *arguments, **options):
         if program not in self._outputs:
             return CommandResult(1, b"", "")
         return CommandResult(0, self._outputs[program].encode(), "")
