@@ -10,6 +10,7 @@ would try to start a guest, and `guest_needs` whether the other node has what th
 from __future__ import annotations
 
 import re
+import textwrap
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any
@@ -19,22 +20,15 @@ from thirdvote.core.portable.wrapping import wrap
 from thirdvote.node_setup.guest_config import Guest, Section, parse_guests, parse_sections
 from thirdvote.node_setup.guest_facts import NodeProbe, parse_probe
 from thirdvote.node_setup.guest_ha import HaManager
-from thirdvote.node_setup.guest_needs import (
-    NOT_CHECKED,
-    STAYS_DOWN,
-    Finding,
-    GuestNeeds,
-    Target,
-    format_age,
-)
+from thirdvote.node_setup.guest_needs import NOT_CHECKED, STAYS_DOWN, GuestNeeds, Target, format_age
 
 WIDTH = 80
 FINDING_PREFIX = "  ! "
 NO_HA_GUESTS_TEXT = "This cluster has no HA guests, so no guest restarts on another node."
 LIMITS_TEXT = "This check cannot see everything. Only a test shows that a guest starts."
 
-# Matches a word that would not fit on an indented line, and captures the part that does.
-_OVERLONG_WORD_RE = re.compile(r"(\S{70})\S{4,}")
+# From U+1100 on, a character may take two columns.
+_WIDE_CHARACTER_RE = re.compile(r"[^\x00-\u10ff]")
 
 # The lines under each heading.
 Report = Mapping[str, list[str]]
@@ -99,7 +93,7 @@ class GuestCheck:
         """Yield what happens to the node's guests."""
         obstacle = self.ha.find_general_obstacle(target)
         if obstacle:
-            yield f"{FINDING_PREFIX}all HA guests stay down: {obstacle}"
+            yield f"{FINDING_PREFIX}all HA guests {obstacle}"
         clear = []
         stopped = []
         for guest in self._find_guests(node, in_ha=True):
@@ -107,16 +101,14 @@ class GuestCheck:
                 stopped.append(guest.label)
                 continue
             needs = self._compare(guest, target)
-            findings = _select_findings(
-                [*self.ha.check(guest.service, target.name), *needs.findings]
-            )
-            for finding in findings:
+            findings = [*self.ha.check(guest.service, target.name), *needs.findings]
+            # If the guest stays down anyway, the other findings do not matter.
+            obstacles = [finding for finding in findings if finding.verdict == STAYS_DOWN]
+            for finding in dict.fromkeys(obstacles or findings):
                 yield f"{FINDING_PREFIX}{guest.label} {finding.verdict} {finding.text}"
             if not findings and not obstacle:
-                age_s = needs.data_age_s
-                clear.append(
-                    guest.label + ("" if age_s is None else f" (data {format_age(age_s)} old)")
-                )
+                age = "" if needs.data_age_s is None else format_age(needs.data_age_s)
+                clear.append(f"{guest.label} (data {age} old)" if age else guest.label)
 
         unmanaged = []
         for guest in self._find_guests(node, in_ha=False):
@@ -132,12 +124,6 @@ class GuestCheck:
                 yield f"  {heading}: {', '.join(labels)}"
 
 
-def _select_findings(findings: list[Finding]) -> list[Finding]:
-    """Drop repeats, and whatever does not matter because the guest stays down anyway."""
-    obstacles = [finding for finding in findings if finding.verdict == STAYS_DOWN]
-    return list(dict.fromkeys(obstacles or findings))
-
-
 def keep_findings(report: Report) -> Report:
     """Return only the lines that need the owner's attention, without empty sections."""
     sections = {
@@ -150,8 +136,11 @@ def keep_findings(report: Report) -> Report:
 def format_report(report: Report) -> str:
     """Return the text for a terminal. The names and paths in it are not trusted."""
     lines = [line for heading, body in report.items() if body for line in (heading, *body)]
-    wrapped = []
-    for line in map(escape_unprintable, [*lines, LIMITS_TEXT]):
-        shortened = _OVERLONG_WORD_RE.sub(r"\1...", line)
-        wrapped += wrap(shortened, WIDTH, indent=" " * 6)
-    return "\n".join(wrapped)
+    return "\n".join(map(format_line, [*lines, LIMITS_TEXT]))
+
+
+def format_line(line: str) -> str:
+    """Escape and wrap a line. A word or a command is broken only if it does not fit."""
+    line = _WIDE_CHARACTER_RE.sub(lambda match: ascii(match[0])[1:-1], escape_unprintable(line))
+    wrapper = textwrap.TextWrapper(WIDTH, subsequent_indent=" " * 6, break_on_hyphens=False)
+    return "\n".join(map(wrapper.fill, wrap(line, WIDTH, wrapper.subsequent_indent)))

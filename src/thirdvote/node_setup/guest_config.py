@@ -47,7 +47,7 @@ class Section:
         return self.values.get(key, [default])[-1]
 
     def is_on(self, key: str) -> bool:
-        return self.get(key, "0") != "0"
+        return is_true(self.get(key))
 
     def get_list(self, key: str) -> list[str]:
         return re.findall(r"[^,;\s]+", self.get(key))
@@ -55,6 +55,10 @@ class Section:
     def lists_node(self, node: str) -> bool:
         """Return whether `nodes`, such as "pve1:2,pve2", has the node with any priority."""
         return any(entry.partition(":")[0] == node for entry in self.get_list("nodes"))
+
+
+def is_true(value: object) -> bool:
+    return str(value).lower() in ("1", "on", "yes", "true")
 
 
 def parse_guests(files: Mapping[str, str]) -> list[Guest]:

@@ -6,6 +6,7 @@ A storage or /etc/pve can hang for ever, so every command has a time limit.
 from __future__ import annotations
 
 import json
+import re
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -33,12 +34,12 @@ _PROBE_SCRIPT = """while IFS= read -r path; do
     else printf 'missing %s\\n' "$path"; fi &
 done
 { zfs list -H -t all -o name && echo .; } | sed -u 's/^/zfs /' &
-for unit in pve-ha-crm pve-ha-lrm; do echo "$(systemctl is-active $unit) $unit"; done
 for usb in /sys/bus/usb/devices/*/idVendor; do
-    cd "${usb%/*}" && id=$(cat idVendor):$(cat idProduct) && echo "usb $id"
-    echo "usb $id ${PWD##*/}"
+    cd "${usb%/*}" && id=$(cat idVendor):$(cat idProduct) &&
+        printf 'usb %s\\n' "$id" "$id ${PWD##*/}"
 done
 echo "cpu $(grep -m 1 '^model name' /proc/cpuinfo)"
+for unit in pve-ha-crm pve-ha-lrm; do echo "$(systemctl is-active $unit) $unit"; done
 wait"""
 
 # Runs the script "$2" for "$1" seconds. A process that waits for a disk may survive SIGKILL, so it
@@ -77,7 +78,7 @@ def read_resources(host: Host, deadline: float) -> dict[str, Any]:
     """Return Proxmox VE's status of each node, storage and guest, by IDs such as "node/pve1"."""
     try:
         return {item["id"]: item for item in json.loads(_run(host, _RESOURCES_SCRIPT, deadline))}
-    except (ValueError, TypeError, KeyError):
+    except (ValueError, TypeError, KeyError, RecursionError):
         raise UserError(
             f"{host.name}: Proxmox VE does not report the status of its storages",
             "see why: pvesh get /cluster/resources",
@@ -87,7 +88,10 @@ def read_resources(host: Host, deadline: float) -> dict[str, Any]:
 def probe_node(host: Host, paths: Iterable[str], deadline: float) -> NodeProbe:
     """Find out which of the paths a node has, and list its replicas and devices."""
     deadline = min(deadline, time.monotonic() + PROBE_TIMEOUT_S)
-    return parse_probe(_run(host, _PROBE_SCRIPT, deadline, "".join(f"{path}\n" for path in paths)))
+    probe = parse_probe(_run(host, _PROBE_SCRIPT, deadline, "".join(f"{path}\n" for path in paths)))
+    if "cpu" not in probe.facts:  # The USB devices come before it, and would seem to be missing.
+        raise UserError(f"{host.name} does not list its devices in time", "run the check again")
+    return probe
 
 
 def parse_probe(output: str) -> NodeProbe:
@@ -100,9 +104,8 @@ def parse_probe(output: str) -> NodeProbe:
     for name in facts.get("zfs", ()):
         # Each run of a job leaves a snapshot such as "@__replicate_100-0_1775000000__".
         dataset, _, snapshot = name.partition("@")
-        seconds = snapshot.strip("_").rpartition("_")[2]
-        is_replica = snapshot.startswith("__replicate_") and seconds.isdecimal()
-        snapshot_at = int(seconds) if is_replica else 0
+        replica = re.fullmatch(r"__replicate_\d+-\d+_(\d{1,12})__", snapshot)
+        snapshot_at = int(replica[1]) if replica else 0
         replicated_at[dataset] = max(replicated_at.get(dataset, 0), snapshot_at)
     return NodeProbe(facts, replicated_at)
 

@@ -3,22 +3,19 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator, Mapping
 
 from thirdvote.errors import UserError
 from thirdvote.node_setup.guest_config import Section, parse_sections
 from thirdvote.node_setup.guest_needs import NOT_CHECKED, STAYS_DOWN, Finding, Target
 
-_RESOURCE_KEYS = {
-    "state",
-    "group",
-    "comment",
-    "max_restart",
-    "max_relocate",
-    "failback",
-    "auto-rebalance",
-}
+_RESOURCE_KEY_RE = re.compile(r"state|group|comment|max_re(start|locate)|failback|auto-rebalance")
+_GROUP_KEYS = {"nodes", "restricted", "nofailback", "comment"}
 _RULE_KEYS = {"resources", "nodes", "strict", "affinity", "disable", "comment", "order"}
+# The states that a guest passes through in normal operation.
+_NORMAL_STATE_RE = re.compile(r"started|stopped|migrate|relocate|request_(start(_balance)?|stop)")
+_UNITS = ("pve-ha-crm", "pve-ha-lrm")
 
 
 class HaManager:
@@ -28,19 +25,23 @@ class HaManager:
         resources = parse_sections(files, "ha/resources.cfg")
         self.resources = {f"{resource.kind}:{resource.name}": resource for resource in resources}
         self._groups = {group.name: group for group in parse_sections(files, "ha/groups.cfg")}
-        self._rules: dict[str, list[Section]] = {}
+        started = {name for name in self.resources if self.get_requested_state(name) == "started"}
+        # Each guest's rules, along with the guests in each rule that HA keeps running.
+        self._rules: dict[str, list[tuple[Section, set[str]]]] = {}
         for rule in parse_sections(files, "ha/rules.cfg"):
-            if not rule.is_on("disable"):
-                # We cannot tell which guests a rule without a list affects.
-                for service in rule.get_list("resources") or self.resources:
-                    self._rules.setdefault(service, []).append(rule)
+            # We cannot tell which guests a rule without a list affects.
+            listed = rule.get_list("resources") or self.resources
+            running = started.intersection(listed)
+            for service in () if rule.is_on("disable") else listed:
+                self._rules.setdefault(service, []).append((rule, running))
+        self._rule_findings: dict[tuple[str, str], dict[str, Finding]] = {}
         try:
             status = json.loads(files.get("ha/manager_status") or "{}")
             self._is_disarmed = bool(status.get("disarm"))
             self._node_states = dict(status.get("node_status", {}))
             services = status.get("service_status", {})
-            self._states = {service: entry["state"] for service, entry in services.items()}
-        except (ValueError, TypeError, KeyError, AttributeError):
+            self._states = {name: str(entry["state"]) for name, entry in services.items()}
+        except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
             raise UserError(
                 "this check does not understand /etc/pve/ha/manager_status",
                 "see whether HA works: ha-manager status",
@@ -51,66 +52,75 @@ class HaManager:
         return "started" if state == "enabled" else state
 
     def find_general_obstacle(self, target: Target) -> str:
-        """Return why HA starts no guest at all on the target, or ""."""
+        """Return the rest of a sentence that starts with "all HA guests", or ""."""
+        node = target.name
+        state = self._node_states.get(node, "online")
         if self._is_disarmed:
-            return "HA is disarmed. Run `ha-manager crm-command arm-ha`"
-        if self._node_states.get(target.name) == "maintenance":
-            command = f"ha-manager crm-command node-maintenance disable {target.name}"
-            return f"{target.name} is in maintenance mode. Run `{command}`"
-        for unit in ("pve-ha-crm", "pve-ha-lrm"):
+            return "stay down: HA is disarmed. Run `ha-manager crm-command arm-ha`"
+        if state == "maintenance":
+            command = f"ha-manager crm-command node-maintenance disable {node}"
+            return f"stay down: {node} is in maintenance mode. Run `{command}`"
+        for unit in _UNITS:
             if target.probe.has("inactive", unit) or target.probe.has("failed", unit):
-                return f"HA is off on {target.name}. Run `systemctl enable --now {unit}` there"
+                return f"stay down: HA is off on {node}. Run `systemctl enable --now {unit}` there"
+        if state != "online" or not all(target.probe.has("active", unit) for unit in _UNITS):
+            return f"may stay down: HA's state on {node} is unknown. Run `ha-manager status`"
         return ""
 
     def check(self, service: str, node: str) -> Iterator[Finding]:
         """Yield what keeps HA from starting the guest on the node."""
         resource = self.resources[service]
         state = self.get_requested_state(service)
+        actual_state = self._states.get(service, "started")
         if state == "ignored":
             command = f"ha-manager set {service} --state started"
             yield Finding(STAYS_DOWN, f"HA ignores it. Unless you still need that, run `{command}`")
-        elif self._states.get(service) in ("error", "freeze"):
+        elif actual_state in ("error", "freeze"):
             hint = "See 'If an HA guest stays down' in the manual"
-            yield Finding(STAYS_DOWN, f"its HA state is {self._states[service]}. {hint}")
-        if state not in ("started", "ignored") or resource.values.keys() - _RESOURCE_KEYS:
+            yield Finding(STAYS_DOWN, f"its HA state is {actual_state}. {hint}")
+        elif not _NORMAL_STATE_RE.fullmatch(actual_state):
+            yield Finding(NOT_CHECKED, f"its HA state is {actual_state}")
+        group = self._groups.get(resource.get("group"), Section("group", "", {}))
+        has_known_keys = all(map(_RESOURCE_KEY_RE.fullmatch, resource.values))
+        if state != "started" or not has_known_keys or group.values.keys() - _GROUP_KEYS:
             yield Finding(NOT_CHECKED, "this check does not know one of its HA settings")
-
-        group = self._groups.get(resource.get("group"))
-        if group and group.is_on("restricted") and not group.lists_node(node):
+        if group.is_on("restricted") and not group.lists_node(node):
             yield Finding(STAYS_DOWN, f"the HA group {group.name} lacks {node}. Add it")
-        for member, rule in self._find_rules(service):
-            is_known = rule.kind in ("node-affinity", "resource-affinity")
-            if not is_known or rule.values.keys() - _RULE_KEYS:
-                yield Finding(NOT_CHECKED, f"this check does not know the HA rule {rule.name}")
-            elif self._forbids(rule, member, node):
-                text = f"the HA rule {rule.name} keeps it off {node}. Change or disable the rule"
-                yield Finding(STAYS_DOWN, text)
+        if (service, node) not in self._rule_findings:
+            self._judge_rules(service, node)
+        yield from self._rule_findings[service, node].values()
 
-    def _find_rules(self, service: str) -> Iterator[tuple[str, Section]]:
-        """Yield the rules that bind a guest, each with the guest that it names.
+    def _judge_rules(self, service: str, node: str) -> None:
+        """Keep the first finding of each verdict for a guest, and those that must stay with it.
 
-        Guests that must stay together inherit each other's rules.
+        Such guests inherit each other's rules, so judging each one would take quadratic time.
         """
+        findings: dict[str, Finding] = {}
         members = [service]
-        known_members = {service}
-        expanded_rules = set()
+        expanded_ids = set()
         for member in members:  # The list grows while we go through it.
-            for rule in self._rules.get(member, []):
-                if rule.name in expanded_rules:
-                    continue
-                expanded_rules.add(rule.name)
-                yield member, rule
-                if rule.kind == "resource-affinity" and rule.get("affinity") == "positive":
-                    members += sorted(set(rule.get_list("resources")) - known_members)
-                    known_members.update(members)
+            if self._rule_findings.get((member, node)) is findings:
+                continue
+            self._rule_findings[member, node] = findings
+            for rule, running in self._rules.get(member, []):
+                for finding in _check_rule(rule, node, len(running) > (member in running)):
+                    findings.setdefault(finding.verdict, finding)
+                binds = rule.kind == "resource-affinity" and rule.get("affinity") == "positive"
+                if binds and id(rule) not in expanded_ids:
+                    expanded_ids.add(id(rule))
+                    members += rule.get_list("resources")
 
-    def _forbids(self, rule: Section, member: str, node: str) -> bool:
-        is_negative = rule.get("affinity") == "negative"
-        if rule.kind == "node-affinity":
-            return rule.is_on("strict") and rule.lists_node(node) == is_negative
-        # With one node left, guests that must stay apart cannot both run.
-        others = [other for other in rule.get_list("resources") if other != member]
-        return is_negative and any(
-            other in self.resources and self.get_requested_state(other) == "started"
-            for other in others
-        )
+
+def _check_rule(rule: Section, node: str, has_other_guest: bool) -> Iterator[Finding]:
+    affinity = rule.get("affinity", "positive")
+    is_negative = affinity == "negative"
+    # With one node left, guests that must stay apart cannot both run.
+    forbids = is_negative and has_other_guest
+    if rule.kind == "node-affinity":
+        forbids = rule.is_on("strict") and rule.lists_node(node) == is_negative
+    is_known = re.fullmatch(r"(node|resource)-affinity (posi|nega)tive", f"{rule.kind} {affinity}")
+    if not is_known or not rule.get("resources") or rule.values.keys() - _RULE_KEYS:
+        yield Finding(NOT_CHECKED, f"this check does not know the HA rule {rule.name}")
+    elif forbids:
+        text = f"the HA rule {rule.name} keeps it off {node}. Change or disable the rule"
+        yield Finding(STAYS_DOWN, text)

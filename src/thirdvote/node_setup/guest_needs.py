@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from thirdvote.node_setup.guest_config import Guest, Section, parse_options
+from thirdvote.node_setup.guest_config import Guest, Section, is_true, parse_options
 from thirdvote.node_setup.guest_facts import NodeProbe
 
 STAYS_DOWN = "stays down:"
@@ -78,7 +78,7 @@ class GuestNeeds:
         self.data_age_s: float | None = None
         try:
             self.findings = list(self._check_all())
-        except (KeyError, ValueError, TypeError):
+        except (KeyError, ValueError, TypeError, OverflowError):
             self.findings = [Finding(NOT_CHECKED, "its configuration has an unexpected value")]
 
     def _check_all(self) -> Iterator[Finding]:
@@ -145,10 +145,10 @@ class GuestNeeds:
         settings = self._guest.settings
         node = self._target.resources[f"node/{self._node}"]
         sockets = int(settings.get("sockets") or settings.get("smp") or 1)
-        if sockets * int(settings.get("cores", 1)) > node["maxcpu"]:
+        if sockets * int(settings.get("cores", 1)) > int(node["maxcpu"]):
             yield Finding(STAYS_DOWN, f"{self._node} has {node['maxcpu']} CPUs. Give it no more")
         memory_mib = int(parse_options(settings.get("memory", "512"), "current")["current"])
-        if memory_mib * 2**20 > node["maxmem"] - node["mem"]:
+        if memory_mib * 2**20 > int(node["maxmem"]) - int(node["mem"]):
             yield Finding(NOT_CHECKED, f"it has more memory than is free on {self._node}")
         if settings.get("kvm") != "0":
             yield from self._need("/dev/kvm", "KVM", "Enable virtualisation in its firmware")
@@ -181,7 +181,7 @@ class GuestNeeds:
         volume = options.get("file") or options.get("volume") or options[""]
         if volume.startswith("/"):
             yield from self._need(volume, volume, f"Mount it there too, or remove {key}")
-            if options.get("shared") != "1":
+            if not is_true(options.get("shared")):
                 text = f"{self._node}'s own {volume}. If both nodes share it, set shared=1 on {key}"
                 yield Finding("gets", text)
         elif volume != "none":
@@ -191,12 +191,12 @@ class GuestNeeds:
         name, _, path = volume.partition(":")
         storage = self._target.storages.get(name)
         status = self._target.resources.get(f"storage/{self._node}/{name}", {})
+        is_shared = is_true(status.get("shared"))
+        is_listed = storage and (not storage.get("nodes") or storage.lists_node(self._node))
         # A bare size stands for a pending disk, which the start creates.
         if storage is None or re.fullmatch(r"[\d.]*", path):
             yield Finding(NOT_CHECKED, f"this check does not know where {key} is stored")
-        elif storage.is_on("disable") or (
-            storage.get("nodes") and not storage.lists_node(self._node)
-        ):
+        elif storage.is_on("disable") or not is_listed:
             yield Finding(STAYS_DOWN, f"{self._node} lacks the storage {name}. Move {key} off it")
         elif status.get("status") != "available":
             yield Finding(NOT_CHECKED, f"the storage {name} is not active on {self._node}")
@@ -205,10 +205,10 @@ class GuestNeeds:
         elif storage.kind == "zfspool":
             yield from self._check_replica(key, storage, path, options)
         elif storage.kind in _FILE_STORAGES or path.startswith(("iso/", "snippets/")):
-            yield from self._check_file(key, storage, path, is_shared=bool(status.get("shared")))
-        elif storage.kind in _LOCAL_STORAGES and not status.get("shared"):
+            yield from self._check_file(key, storage, path, is_shared=is_shared)
+        elif storage.kind in _LOCAL_STORAGES and not is_shared:
             yield Finding(STAYS_DOWN, f"{key} is on {name}. Move it to ZFS and replicate it")
-        elif storage.kind not in _BLOCK_STORAGES or not status.get("shared"):
+        elif storage.kind not in _BLOCK_STORAGES or not is_shared:
             yield Finding(NOT_CHECKED, f"this check does not know storages of type {storage.kind}")
 
     def _check_file(
@@ -229,17 +229,13 @@ class GuestNeeds:
             return
 
         # A linked clone names its base first: "100/base-100-disk-0.qcow2/101/vm-101-disk-0.qcow2".
+        remedy = f"Mount {storage.name} there" if is_shared else "Move it to ZFS and replicate it"
         for image in re.findall(r"\d+/[^/]+", path) or [path]:
             file = f"{root}/{directories['images']}/{image}"
-            remedy = (
-                f"Mount {storage.name} there" if is_shared else "Move it to ZFS and replicate it"
-            )
             yield from self._need(file, f"{key} on {storage.name}", remedy)
         if not is_shared:
-            text = (
-                f"{self._node}'s own {key}. If both nodes share {storage.name}, mark it as shared"
-            )
-            yield Finding("gets", text)
+            hint = f"If both nodes share {storage.name}, mark it as shared"
+            yield Finding("gets", f"{self._node}'s own {key}. {hint}")
 
     def _check_replica(
         self, key: str, storage: Section, path: str, options: dict[str, str]
@@ -247,7 +243,7 @@ class GuestNeeds:
         # A linked clone names its base first: "base-100-disk-0/vm-101-disk-0".
         base, _, disk = path.rpartition("/")
         replicated_at = self._target.probe.replicated_at.get(f"{storage.get('pool')}/{disk}")
-        is_excluded = options.get("replicate", "1") not in ("1", "on", "yes", "true")
+        is_excluded = not is_true(options.get("replicate", "1"))
         if is_excluded:
             remedy = "Include it in replication"
         elif base and replicated_at is None:

@@ -8,15 +8,9 @@ from collections.abc import Mapping, Sequence
 
 from thirdvote.core.portable.quoting import escape_unprintable
 from thirdvote.errors import UserError
-from thirdvote.node_setup import guest_facts
+from thirdvote.node_setup import guest_check, guest_facts
 from thirdvote.node_setup.cluster import parse_cluster
-from thirdvote.node_setup.guest_check import (
-    NO_HA_GUESTS_TEXT,
-    GuestCheck,
-    Report,
-    format_report,
-    keep_findings,
-)
+from thirdvote.node_setup.guest_check import GuestCheck, Report, format_report, keep_findings
 from thirdvote.node_setup.guest_facts import NodeProbe
 from thirdvote.node_setup.host import Host, LinePrinter, LocalHost, connect_to_node, map_hosts
 from thirdvote.node_setup.running_cluster import RunningCluster, query_quorum
@@ -47,26 +41,28 @@ def check_guests(ssh: Sequence[str], print_line: LinePrinter) -> bool:
         )
     check = GuestCheck(files)
     if not check.ha.resources:
-        print_line(NO_HA_GUESTS_TEXT)
+        print_line(guest_check.NO_HA_GUESTS_TEXT)
         return False
 
     config = parse_cluster(files["corosync.conf"])
-    if len(config.nodes) != 2:
+    names = {node.label for node in config.nodes}
+    if len(names) != 2:
         raise UserError(
-            f"this check supports only two nodes, and the cluster has {len(config.nodes)}",
+            f"this check supports only two nodes, and the cluster has {len(names)}",
             "see 'Check your guests' in the manual for what each guest needs",
         )
     quorum = query_quorum(local_host, CONNECT_TIMEOUT_S)
     local_node = config.get_node(quorum.node)
-    (peer,) = [node for node in config.nodes if node != local_node]
+    peer = next(node for node in config.nodes if node.label != local_node.label)
     if peer.node_id not in quorum.members:
         raise UserError(
-            f"{peer.label} is off or unreachable, so the guests were not checked",
+            escape_unprintable(f"{peer.label} is off or unreachable, so no guest was checked"),
             "run the check again while both nodes are up",
         )
     # By default, ssh would add the node's other keys to known_hosts.
     ssh = (*ssh, "-o", "UpdateHostKeys=no")
-    peer_host = connect_to_node(peer, ssh, is_proxmox=True, timeout_s=CONNECT_TIMEOUT_S)
+    timeout_s = min(CONNECT_TIMEOUT_S, (deadline - time.monotonic()) / (len(peer.addresses) + 1))
+    peer_host = connect_to_node(peer, ssh, is_proxmox=True, timeout_s=timeout_s)
     report = _run(check, {local_node.label: local_host, peer.label: peer_host}, deadline)
     print_line(format_report(report))
     return bool(keep_findings(report))
@@ -82,8 +78,8 @@ def warn_about_guests(cluster: RunningCluster, print_line: LinePrinter) -> None:
         check = GuestCheck(guest_facts.read_files(cluster.hosts[0], deadline))
         findings = keep_findings(_run(check, hosts, deadline)) if check.ha.resources else {}
     except Exception as error:
-        reason = escape_unprintable(str(error))
-        print_line(f"the guests were not checked ({reason}). The dashboard has a command for that")
+        text = f"the guests were not checked ({error}). The dashboard has a command for that"
+        print_line(guest_check.format_line(text))
         return
     if findings:
         print_line(f"\nThe vote works, but check these HA guests.\n{format_report(findings)}")
