@@ -1,0 +1,86 @@
+"""A directory in which the guest check runs its real shell scripts, with fake programs.
+
+Both nodes are this machine. The fake `ssh` runs its command here, with NODE=pve2.
+"""
+
+import json
+import os
+import time
+from contextlib import contextmanager
+from unittest.mock import patch
+
+from tests.support.samples.corosync_confs import PROXMOX
+from tests.support.samples.guests import make_resources, replica
+from thirdvote.node_setup import guest_facts
+
+# A program that hangs. The check must end it, so this limit only guards against a bug.
+HANG_SCRIPT = "exec sleep 60"
+
+QUORUM_SCRIPT = """cat << END
+Node ID:          1
+Quorate:          Yes
+Expected votes:   3
+Total votes:      3
+Quorum:           2
+
+Membership information
+----------------------
+    Nodeid      Votes    Qdevice Name
+         1          1    A,V,NMW pve1 (local)
+         2          1    A,V,NMW pve2
+END"""
+
+# A container with a replica, which needs nothing else from this machine.
+REPLICATED_CT = "hostname: pihole\nrootfs: tank:subvol-100-disk-0,size=8G\n"
+
+
+def make_fake_programs():
+    """Return scripts for Proxmox VE's `pvesh` and `zfs`, by name."""
+    snapshot = replica("subvol-100-disk-0", 0, int(time.time())).removeprefix("zfs ")
+    return {"pvesh": f"echo '{json.dumps(make_resources())}'", "zfs": f"echo {snapshot}"}
+
+
+class FakeGuestCluster:
+    """Has the `files` in its /etc/pve."""
+
+    def __init__(self, root, files):
+        self.root = root
+        self.search_path = f"{root}/bin:{os.environ['PATH']}"
+        self.write({"corosync.conf": PROXMOX, **files})
+        (root / "bin").mkdir()
+        programs = {
+            **make_fake_programs(),
+            "systemctl": "echo active",
+            "corosync-quorumtool": QUORUM_SCRIPT,
+            "ssh": 'while [ "$1" != -- ]; do shift; done; NODE=pve2 exec sh -c "$2"',
+        }
+        for name, script in programs.items():
+            self.install(name, script)
+
+    def write(self, files):
+        for name, text in files.items():
+            path = self.root / "pve" / name
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_bytes(text.encode("utf-8", "surrogateescape"))
+
+    def install(self, name, script):
+        program = self.root / "bin" / name
+        program.write_text(f"#!/bin/sh\n{script}\n")
+        program.chmod(0o755)
+
+    def relocate(self, code):
+        """Point the scripts in `code` at this cluster's /etc/pve and USB devices."""
+        code = code.replace("cd /etc/pve ", f"cd {self.root}/pve ")
+        return code.replace("/sys/bus/usb/devices", f"{self.root}/usb")
+
+    @contextmanager
+    def activate(self):
+        """Let this process run the check here, as if it were root."""
+        names = ("_READ_FILES_SCRIPT", "_PROBE_SCRIPT")
+        scripts = {name: self.relocate(getattr(guest_facts, name)) for name in names}
+        with (
+            patch.multiple(guest_facts, **scripts),
+            patch.dict(os.environ, PATH=self.search_path),
+            patch("os.geteuid", return_value=0),
+        ):
+            yield self

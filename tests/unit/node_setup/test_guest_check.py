@@ -1,0 +1,414 @@
+"""Tests for the verdicts of the guest check, with recorded facts."""
+
+import json
+import random
+import unicodedata
+
+import pytest
+
+from tests.support.samples.guests import (
+    VM_CONF,
+    VM_PATH,
+    make_crowd,
+    make_files,
+    make_resources,
+    manager_status,
+    replica,
+    run_check,
+    section,
+)
+from thirdvote.errors import UserError
+from thirdvote.node_setup.guest_check import format_report, keep_findings
+from thirdvote.node_setup.guest_config import Section
+
+CLEAR = "no obstacle found: 100 web"
+UNEXPECTED = "not checked: its configuration has an unexpected value"
+UNKNOWN_SETTING = "not checked: this check does not know one of its HA settings"
+UNKNOWN_RULE = "not checked: this check does not know the HA rule r"
+FORBIDDEN = "stays down: the HA rule r keeps it off pve2. Change or disable the rule"
+UNKNOWN_HA = "! all HA guests may stay down: HA's state on pve2 is unknown. Run `ha-manager status`"
+TO_ZFS = "Move it to ZFS and replicate it"
+RUN_JOB = "Run its replication job, and see whether that fails"
+ENABLE_JOB = "Enable its replication, once you have saved any disks that you need"
+
+DISK = "scsi1: tank:vm-100-disk-1,size=8G"
+FRESH = replica("vm-100-disk-1", 600)
+HOOK = "/var/lib/vz/snippets/hook.sh"
+ISO = "ide2: local:iso/a.iso,media=cdrom"
+NO_ISO = "missing /var/lib/vz/template/iso/a.iso"
+MOUNT = "lxc.mount.entry: /dev/dri dev/dri none bind"
+MAPPINGS = {
+    "mapping/usb.cfg": section("stick", "map id=10c4:ea60,node=pve1", "map id=10c4:ea60,node=pve2")
+    + section("port", "map id=10c4:ea60,node=pve2,path=1-4")
+    + section("lonely", "map id=10c4:ea60,node=pve1"),
+    "mapping/pci.cfg": section("gpu", "map id=8086:46d1,iommugroup=7,node=pve2,path=0000:00:02"),
+    "mapping/directory.cfg": section("media", "map node=pve2,path=/srv/media"),
+}
+
+
+def describe(files, **facts):
+    """Return the lines about the failure of pve1, without guest 100's name in its findings."""
+    lines = run_check(files, **facts)["If pve1 fails:"]
+    return "\n".join(line.strip().removeprefix("! 100 web ") for line in lines)
+
+
+def lacks(name, remedy):
+    return f"stays down: pve2 lacks {name}. {remedy}"
+
+
+# fmt: off
+# Each row has a guest's additional lines, a line of pve2's probe, and the verdict.
+VM_CASES = [
+    ("", "", CLEAR),
+    *((f"scsi1: {name}:vm-100-disk-1", "", CLEAR) for name in ("san", "lun", "zfs-san")),
+    *((f"scsi1: {name}:100/a.raw", "", CLEAR) for name in ("nas", "smb", "cephfs")),
+    *((f"scsi1: {name}:vm-100-disk-1", "", f"stays down: scsi1 is on {name}. {TO_ZFS}")
+      for name in ("thin", "butter", "vg")),
+    *((f"efidisk0: {name}:100/a.raw", "", lacks(f"the storage {name}", "Move efidisk0 off it"))
+      for name in ("ssd", "old")),
+    ("scsi1: smb:100/a.raw", "missing /mnt/pve/smb/images/100/a.raw",
+     lacks("scsi1 on smb", "Mount smb there")),
+    ("scsi1: local:100/a.raw", "missing /var/lib/vz/images/100/a.raw",
+     lacks("scsi1 on local", TO_ZFS)),
+    ("scsi1: local:100/a.raw", "",
+     "gets pve2's own scsi1. If both nodes share local, mark it as shared"),
+    ("scsi1: nas:9/base.qcow2/100/a.qcow2", "", CLEAR),
+    ("scsi1: nas:9/base.qcow2/100/a.qcow2", "missing /mnt/pve/nas/images/9/base.qcow2",
+     lacks("scsi1 on nas", "Mount nas there")),
+    ("scsi1: asleep:100/a.raw", "", "not checked: the storage asleep is not active on pve2"),
+    ("scsi1: linstor:pm-1", "", "not checked: this check does not know storages of type drbd"),
+    ("scsi1: gone:a", "", "not checked: this check does not know where scsi1 is stored"),
+    ("scsi1: /dev/sdb", "missing /dev/sdb",
+     lacks("/dev/sdb", "Mount it there too, or remove scsi1")),
+    ("unused0: thin:vm-100-disk-1", "", CLEAR),
+    (ISO, "", CLEAR),
+    (ISO, NO_ISO, lacks("its ISO image", "Eject it")),
+    ("ide2: nas:iso/a.iso", "missing /mnt/pve/nas/cds/a.iso", lacks("its ISO image", "Eject it")),
+    ("ide0: thin:vm-100-cloudinit,media=cdrom", "", CLEAR),
+    ("cicustom: user=local:snippets/hook.sh", f"missing {HOOK}", CLEAR),
+    ("ide0: thin:vm-100-cloudinit\ncicustom: user=local:snippets/hook.sh", f"missing {HOOK}",
+     lacks(HOOK, "Copy it there")),
+    ("hookscript: local:snippets/hook.sh", "", CLEAR),
+    ("hookscript: local:snippets/hook.sh", f"missing {HOOK}", lacks(HOOK, "Copy it there")),
+    ("hookscript: local:snippets/hook.sh", f"present {HOOK}",
+     f"stays down: {HOOK} is not executable on pve2"),
+    (f"[PENDING]\n{ISO}", NO_ISO, lacks("its ISO image", "Eject it")),
+    (f"{ISO}\n[PENDING]\ndelete: tablet,ide2", NO_ISO, CLEAR),
+    ("[PENDING]\nscsi1: ceph:32", "",
+     "not checked: this check does not know where scsi1 is stored"),
+    (f"parent: old\n\n[old]\n{ISO}\nsnaptime: 1", NO_ISO, CLEAR),
+    (f"[old]\nsnaptime: 1\n[PENDING]\n{ISO}", NO_ISO, lacks("its ISO image", "Eject it")),
+    ("[special:cloudinit]\nname: other", "", CLEAR),
+    ("", "missing /sys/class/net/vmbr0", lacks("the bridge vmbr0", "Create it")),
+    ("net1: bridge=vmbr0,mtu=9000", "", "not checked: the bridge on pve2 must allow net1's MTU"),
+    ("", "missing /dev/kvm", lacks("KVM", "Enable virtualisation in its firmware")),
+    ("kvm: 0", "missing /dev/kvm", CLEAR),
+    ("sockets: 2", "", CLEAR),
+    ("sockets: 3", "", "stays down: pve2 has 4 CPUs. Give it no more"),
+    ("memory: current=12288", "", CLEAR),
+    ("memory: 12289", "", "not checked: it has more memory than is free on pve2"),
+    ("cpu: EPYC", "", CLEAR),
+    ("cpu: host", "cpu other", CLEAR),
+    ("cpu: EPYC", "cpu other", "not checked: pve2 has another CPU, which must support its type"),
+    ("usb0: host=10c4:ea60", "", "runs without its device usb0, unless pve2 has one too"),
+    ("usb0: spice\nserial0: socket\nlock: backup", "", CLEAR),
+    ("usb0: mapping=stick", "usb 10c4:ea60", CLEAR),
+    ("usb0: mapping=port", "usb 10c4:ea60 1-4", CLEAR),
+    ("usb0: mapping=port", "usb 10c4:ea60 1-3",
+     lacks("what port is mapped to", "Correct the mapping")),
+    ("usb0: mapping=lonely", "", "stays down: the mapping lonely has no entry for pve2. Add one"),
+    ("hostpci0: mapping=gpu", "", CLEAR),
+    ("hostpci0: mapping=gpu", "missing /sys/kernel/iommu_groups/7/devices/0000:00:02.0",
+     lacks("what gpu is mapped to", "Correct the mapping")),
+    ("hostpci0: 01:00", "", "not checked: hostpci0 may be another device on pve2. Map it"),
+    ("hostpci0: 01:00;02:00,pcie=1", "missing /sys/bus/pci/devices/0000:01:00.0",
+     lacks("its device hostpci0", "Remove it")),
+    ("virtiofs0: media", "", CLEAR),
+    ("virtiofs0: dirid=media", "missing /srv/media", lacks("/srv/media", "Create it")),
+    ("args: -x", "", "not checked: this check does not know its setting args"),
+    ("vga: virtio-gl", "", "not checked: this check does not know its setting vga"),
+    ("cores: many", "", UNEXPECTED),
+    (f"args: -x\n{ISO}", NO_ISO, lacks("its ISO image", "Eject it")),
+]
+CT_CASES = [
+    ("", "", CLEAR),
+    ("mp0: /srv,mp=/srv,shared=1", "", CLEAR),
+    ("mp0: /srv,mp=/srv", "", "gets pve2's own /srv. If both nodes share it, set shared=1 on mp0"),
+    ("dev0: /dev/dri,gid=44", "missing /dev/dri",
+     lacks("/dev/dri", "Add the device, or remove dev0")),
+    ("[pve:pending]\nmp0: thin:vm-100-disk-1", "", f"stays down: mp0 is on thin. {TO_ZFS}"),
+    ("mp0: thin:vm-100-disk-1\n[pve:pending]\ndelete: mp0", "", CLEAR),
+    ("[pve:pending]\ndelete: rootfs", "", "not checked: it has no disk"),
+    (f"lxc.cgroup2.devices.allow: c 226:0 rwm\n{MOUNT}", "", CLEAR),
+    (f"{MOUNT}\nlxc.mount.entry: /srv srv none bind", "missing /dev/dri",
+     lacks("/dev/dri", "Create it, or remove the lxc.mount.entry")),
+    (f"{MOUNT},optional", "missing /dev/dri", "runs without /dev/dri, which pve2 lacks"),
+    ("lxc.idmap: u 0 1000 1", "", "not checked: this check does not know its line lxc.idmap:"),
+]
+# Each row has a disk, the settings of the guest's job, pve2's datasets, and the verdict.
+REPLICA_CASES = [
+    (DISK, [], [FRESH, replica("vm-100-disk-1", 9000)], f"{CLEAR} (data 11 min old)"),
+    (f"{DISK}\nscsi2: tank:b", [], [FRESH, replica("b", 7200)], f"{CLEAR} (data 2 h old)"),
+    (DISK, [], [replica("vm-100-disk-1", 27 * 3600)], f"loses 27 h of data. {RUN_JOB}"),
+    (DISK, ["disable"], [FRESH], f"loses 11 min of data. {ENABLE_JOB}"),
+    (DISK, None, [replica("vm-100-disk-1", 3 * 86400)],
+     "loses 3 days of data. Add a replication job"),
+    (DISK, ["remove_job full"], [FRESH], "loses 11 min of data. Add a replication job"),
+    (DISK, None, [], "stays down: scsi1 is not on pve2. Add a replication job"),
+    (DISK, [], [replica("old-vm-100-disk-1", 0)], f"stays down: scsi1 is not on pve2. {RUN_JOB}"),
+    (DISK, [], ["zfs rpool/data/vm-100-disk-1@daily_1798556982"],
+     f"gets an old copy of scsi1 on pve2. {RUN_JOB}"),
+    (f"{DISK},replicate=0", [], [], "stays down: scsi1 is not on pve2. Include it in replication"),
+    (f"{DISK},replicate=0", [], [FRESH],
+     "gets an old copy of scsi1 on pve2. Include it in replication"),
+    ("scsi1: tank:base-9-disk-0/vm-100-disk-1", [], [FRESH], f"{CLEAR} (data 11 min old)"),
+    ("scsi1: tank:base-9-disk-0/vm-100-disk-1", [], [],
+     "stays down: scsi1 is not on pve2. Replicate its template first, and then this linked clone"),
+]
+PINNED = ("node-affinity: r", "strict 1", "nodes pve1")
+APART = ("resource-affinity: r", "affinity negative")
+TOGETHER = ("resource-affinity: t", "affinity positive")
+# Each row has the rules and the verdict. HA runs vm:101 and vm:102, but has stopped vm:103.
+RULE_CASES = [
+    ([(*PINNED, "resources vm:100")], FORBIDDEN),
+    ([(*PINNED, "resources vm:101")], CLEAR),
+    ([(*PINNED, "resources vm:100", "disable")], CLEAR),
+    ([(*PINNED, "resources vm:100", "strict no")], CLEAR),
+    ([(*PINNED, "resources vm:100", "disable no")], FORBIDDEN),
+    ([(*PINNED, "resources vm:100", "nodes pve1:2,pve2:1")], CLEAR),
+    ([(*PINNED, "resources vm:100", "affinity negative")], CLEAR),
+    ([(*PINNED, "resources vm:100", "affinity negative", "nodes pve2")], FORBIDDEN),
+    ([(*APART, "resources vm:100,vm:101")], FORBIDDEN),
+    ([(*APART, "resources vm:100,vm:103")], CLEAR),
+    ([(*TOGETHER, "resources vm:100,vm:101")], CLEAR),
+    ([(*TOGETHER, "resources vm:100,vm:101"), (*APART, "resources vm:101,vm:102")], FORBIDDEN),
+    ([(*TOGETHER, "resources vm:100,vm:101"), (*TOGETHER, "resources vm:101,vm:102"),
+      (*PINNED, "resources vm:102")], FORBIDDEN),
+    ([("colour: r", "resources vm:100")], UNKNOWN_RULE),
+    ([(*APART, "resources vm:100", "weight 3")], UNKNOWN_RULE),
+    ([(*APART, "resources vm:100,vm:101", "affinity sideways")], UNKNOWN_RULE),
+    ([PINNED], UNKNOWN_RULE),
+]
+STUCK = "See 'If an HA guest stays down' in the manual"
+# Each row has the guest's HA settings, the manager's status, and the verdict.
+HA_CASES = [
+    (["state enabled", "max_restart 2", "group both"], {}, CLEAR),
+    (["group prefers"], {}, CLEAR),
+    (["group only"], {}, "stays down: the HA group only lacks pve2. Add it"),
+    (["group odd"], {}, UNKNOWN_SETTING),
+    (["state paused"], {}, UNKNOWN_SETTING),
+    (["weight 3"], {}, UNKNOWN_SETTING),
+    (["state stopped"], {}, "stopped in HA, so not checked: 100 web"),
+    (["state disabled"], {}, "stopped in HA, so not checked: 100 web"),
+    (["state ignored"], {}, "stays down: HA ignores it. "
+     "Unless you still need that, run `ha-manager set vm:100 --state started`"),
+    ([], {"state": "error"}, f"stays down: its HA state is error. {STUCK}"),
+    ([], {"state": "freeze"}, f"stays down: its HA state is freeze. {STUCK}"),
+    ([], {"state": "recovery"}, "not checked: its HA state is recovery"),
+    ([], {"state": "migrate"}, CLEAR),
+    ([], {"pve2": "fence"}, UNKNOWN_HA),
+    ([], {"pve2": "maintenance"}, "! all HA guests stay down: pve2 is in maintenance mode. "
+     "Run `ha-manager crm-command node-maintenance disable pve2`"),
+    ([], {"disarm": {"mode": "freeze"}},
+     "! all HA guests stay down: HA is disarmed. Run `ha-manager crm-command arm-ha`"),
+]
+# Each row has what pve2's probe leaves out, what it adds, and the verdict.
+PROBE_CASES = [
+    ("zfs .", "", "not checked: `zfs list` fails or hangs on pve2"),
+    ("/dev/kvm", "", "not checked: pve2 hangs when it looks for KVM"),
+    ("active pve-ha-lrm", "", UNKNOWN_HA),
+    *((f"active {unit}", f"{state} {unit}",
+       f"! all HA guests stay down: HA is off on pve2. Run `systemctl enable --now {unit}` there")
+      for unit, state in (("pve-ha-crm", "failed"), ("pve-ha-lrm", "inactive"))),
+]
+# fmt: on
+
+
+@pytest.mark.parametrize(("lines", "fact", "verdict"), VM_CASES)
+def test_vm_is_judged_by_its_settings(lines, fact, verdict):
+    assert describe(make_files(vm=lines) | MAPPINGS, pve2=[fact]) == verdict
+
+
+@pytest.mark.parametrize(("lines", "fact", "verdict"), CT_CASES)
+def test_container_is_judged_by_its_settings(lines, fact, verdict):
+    assert describe(make_files(ct=lines), pve2=[fact]) == verdict
+
+
+@pytest.mark.parametrize(("disk", "job", "datasets", "verdict"), REPLICA_CASES)
+def test_zfs_disk_is_judged_by_its_replica(disk, job, datasets, verdict):
+    files = make_files(vm=disk)
+    files["replication.cfg"] = section("local: 1000-0", "target pve2")
+    if job is not None:
+        files["replication.cfg"] += section("local: 100-0", "target pve2", *job)
+    assert describe(files, pve2=datasets) == verdict
+
+
+@pytest.mark.parametrize(("rules", "verdict"), RULE_CASES)
+def test_guest_is_bound_by_own_and_inherited_rules(rules, verdict):
+    files = make_files()
+    files["ha/resources.cfg"] += "vm: 101\n\nvm: 102\n\nvm: 103\n\tstate stopped\n"
+    files["ha/rules.cfg"] = "".join(section(*rule) for rule in rules)
+    assert describe(files) == verdict
+
+
+@pytest.mark.parametrize(("settings", "status", "verdict"), HA_CASES)
+def test_guest_is_judged_by_its_ha_state_and_group(settings, status, verdict):
+    files = make_files()
+    files["ha/resources.cfg"] = section("vm: 100", *settings)
+    files["ha/manager_status"] = manager_status(**status)
+    files["ha/groups.cfg"] = (
+        section("group: both", "nodes pve1:2,pve2", "restricted 1")
+        + section("group: prefers", "nodes pve1", "restricted 0")
+        + section("group: only", "nodes pve1,pve22", "restricted 1")
+        + section("group: odd", "nodes pve1,pve2", "weight 3")
+    )
+    assert describe(files) == verdict
+
+
+@pytest.mark.parametrize(("omitted", "added", "verdict"), PROBE_CASES)
+def test_incomplete_probe_clears_no_guest(omitted, added, verdict):
+    files = make_files(vm=DISK) | {"replication.cfg": section("local: 100-0")}
+    assert describe(files, pve2=[FRESH, added], without=[omitted]) == verdict
+
+
+def test_report_covers_both_nodes_and_guests_without_ha():
+    files = make_files()
+    files["ha/resources.cfg"] += "ct: 103\n\nvm: 999\n"
+    files["nodes/pve1/lxc/101.conf"] = "hostname: test"
+    files["nodes/pve1/lxc/102.conf"] = "hostname: stopped"
+    files["nodes/pve2/lxc/103.conf"] = "hostname: nextcloud\nrootfs: tank:subvol-103-disk-0"
+    resources = [*make_resources(), {"id": "lxc/102", "status": "stopped"}]
+
+    report = run_check(files, resources=resources)
+
+    assert format_report(report).splitlines() == [
+        "If pve1 fails:",
+        "  no obstacle found: 100 web",
+        "  not under HA, so they stay down: 101 test",
+        "If pve2 fails:",
+        "  ! 103 nextcloud stays down: rootfs is not on pve1. Add a replication job",
+        "In HA, but on neither node:",
+        "  ! vm:999 not checked: its configuration is missing or empty",
+        "This check cannot see everything. Only a test shows that a guest starts.",
+    ]
+    assert list(keep_findings(report)) == ["If pve2 fails:", "In HA, but on neither node:"]
+
+
+@pytest.mark.parametrize(
+    ("path", "text"),
+    [
+        ("storage.cfg", "dir: a\n\n\tpath /\x1b[2J"),
+        ("ha/rules.cfg", "<<<<<<< HEAD"),
+        ("ha/manager_status", '{"node_status":'),
+        ("ha/manager_status", "[" * 5_000),
+    ],
+    ids=["stray setting", "rubbish", "truncated", "nested"],
+)
+def test_damaged_file_is_named_in_an_error(path, text):
+    with pytest.raises(UserError, match=f"/etc/pve/{path}") as caught:
+        run_check(make_files() | {path: text})
+    assert caught.value.with_hint.isprintable()
+
+
+@pytest.mark.parametrize("key", ["maxcpu", "maxmem", "mem"])
+@pytest.mark.parametrize("value", [None, "many", [], float("nan"), float("inf")])
+def test_nonsense_about_a_node_clears_no_vm(key, value):
+    resources = [{**resource, key: value} for resource in make_resources()]
+    assert describe(make_files(), resources=resources) == UNEXPECTED
+
+
+def test_rules_cost_the_same_for_each_guest(monkeypatch):
+    get_list = Section.get_list
+    entries = []
+    monkeypatch.setattr(
+        Section, "get_list", lambda *args: entries.extend(get_list(*args)) or get_list(*args)
+    )
+    report = run_check(make_crowd(90))
+    assert len(entries) < 10 * 90
+    assert len(report["If pve1 fails:"]) < 3 * 90
+    # Each of the last 60 is either kept apart, or inherits a rule through the chain.
+    assert sum("keeps it off" in line for line in report["If pve1 fails:"]) == 60
+
+
+# fmt: off
+NOISE = [
+    "\x1b[2J", "\x00", "\x07", "\x7f", "\x9b", "\r", "\r\n", "\n", "\t", "\u202e", "\u2028",
+    "\udcff", "\udc9b", "日本語" * 15, "\U0001f600" * 45, "é", "²", "٣", "`", "` a b c " * 3,
+    f"`{'a b ' * 30}`", "x" * 200, "9" * 400, "9" * 5_000, "-1", " ", ":", ",", "=", "/", "[", "#",
+]
+ODD_VALUES = [None, True, -1, 10**400, 1e308, float("nan"), "", "0", "\x1b[2J", [], [[]], {"a": {}}]
+# fmt: on
+
+
+def assert_fits_terminal(text):
+    for line in text.split("\n"):
+        assert line.isprintable(), ascii(line)
+        assert sum(1 + (unicodedata.east_asian_width(char) in "WF") for char in line) <= 80, line
+
+
+def damage_text(rng, text):
+    start = rng.randrange(len(text) + 1)
+    return text[:start] + rng.choice(NOISE) + text[start + rng.choice((0, 0, 1, 9)) :]
+
+
+def damage_json(rng, value):
+    """Replace a random part of a JSON value."""
+    if not value or not isinstance(value, dict | list) or rng.random() < 0.1:
+        return rng.choice(ODD_VALUES)
+    key = rng.choice(list(value) if isinstance(value, dict) else range(len(value)))
+    copy = value.copy()
+    copy[key] = damage_json(rng, value[key])
+    return copy
+
+
+def make_damaged_facts(rng):
+    kind, cases = rng.choice((("vm", VM_CASES), ("ct", CT_CASES)))
+    lines, fact, _ = rng.choice(cases)
+    files = make_files(**{kind: lines}) | MAPPINGS
+    files["ha/rules.cfg"] = "".join(section(*rule) for rule in rng.choice(RULE_CASES)[0])
+    files["replication.cfg"] = section("local: 100-0", "target pve2")
+    resources = make_resources()
+    if rng.random() < 0.3:
+        resources = damage_json(rng, resources)
+    if rng.random() < 0.3:
+        status = damage_json(rng, json.loads(files["ha/manager_status"]))
+        files["ha/manager_status"] = json.dumps(status)
+    guest_path = next(iter(files))
+    for path in rng.choices([guest_path] * 6 + list(files), k=rng.randrange(4)):
+        files[path] = damage_text(rng, files[path])
+    probe = [fact, damage_text(rng, FRESH)]
+    return files, {"resources": resources, "pve2": probe}
+
+
+@pytest.mark.parametrize("count", [200, pytest.param(2_000, marks=pytest.mark.slow)])
+def test_damaged_facts_give_a_safe_report_or_an_error(count):
+    errors = []
+    for seed in range(count):
+        rng = random.Random(seed)
+        files, facts = make_damaged_facts(rng)
+        guest_path = next(iter(files))
+        unknown = rng.choice(["novel: 1", "lxc.novel: 1", "sata5: novel:a", "sata5: linstor:a", ""])
+        files[guest_path] = f"{unknown}\n{files[guest_path]}"
+        try:
+            report = run_check(files, **facts)
+        except UserError as error:
+            errors.append(error.with_hint)
+            continue
+        assert_fits_terminal(format_report(report))
+        assert not unknown or "no obstacle found" not in str(report), seed
+    assert all(map(str.isprintable, errors))
+    assert 0 < len(errors) < count / 2
+
+
+@pytest.mark.parametrize("noise", NOISE, ids=range(len(NOISE)))
+def test_names_and_paths_cannot_disturb_the_terminal(noise):
+    word = noise.replace("\n", "")
+    files = make_files(vm=f"#{word}\nname: a{word}a\nserial0: /{word}/\nscsi1: /{word}/")
+    files["nodes/pve1/lxc/101.conf"] = f"hostname: {word}\r\n"
+    assert_fits_terminal(format_report(run_check(files, pve2=[f"missing /{word}/"])))
+
+
+def test_crlf_changes_no_verdict():
+    files = {path: text.replace("\n", "\r\n") for path, text in make_files().items()}
+    assert files[VM_PATH] != VM_CONF
+    assert describe(files) == CLEAR
