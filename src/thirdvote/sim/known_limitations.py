@@ -303,7 +303,9 @@ class KnownLimitations:
     def _awaits_slow_token(self, node: int) -> bool:
         """Return whether the node waits for a token that is slower than assumed."""
         setup = self.setup
-        token_is_known = self._token_is_configured or setup.tells_times or node in setup.own_daemons
+        # `thirdvote node` reports the token timeout with its lease, which a limit may refuse.
+        has_lease = node in setup.own_daemons and setup.leases is None
+        token_is_known = self._token_is_configured or setup.tells_times or has_lease
         if token_is_known or setup.token_ms <= DEFAULT_TOKEN_MS:
             return False
         ring = self.nodes[node].corosync.ring
