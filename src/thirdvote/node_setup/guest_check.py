@@ -17,7 +17,13 @@ from typing import Any
 
 from thirdvote.core.portable.quoting import escape_unprintable
 from thirdvote.core.portable.wrapping import wrap
-from thirdvote.node_setup.guest_config import Guest, Section, parse_guests, parse_sections
+from thirdvote.node_setup.guest_config import (
+    Guest,
+    Section,
+    parse_guests,
+    parse_options,
+    parse_sections,
+)
 from thirdvote.node_setup.guest_facts import NodeProbe, parse_probe
 from thirdvote.node_setup.guest_ha import HaManager
 from thirdvote.node_setup.guest_needs import NOT_CHECKED, STAYS_DOWN, GuestNeeds, Target, format_age
@@ -57,7 +63,8 @@ class GuestCheck:
     def run(
         self, nodes: tuple[str, str], resources: dict[str, Any], probe: Prober, now: float
     ) -> Report:
-        blank = Target("", parse_probe(""), False, resources, self._storages, self._mappings, now)
+        no_answer = parse_probe("")
+        blank = Target("", no_answer, False, set(), resources, self._storages, self._mappings, now)
         pairs = (nodes, (nodes[1], nodes[0]))
 
         # A first pass without answers shows which paths the guests need.
@@ -71,6 +78,7 @@ class GuestCheck:
         report = {}
         for node, other in pairs:
             target = replace(blank, name=other, probe=probes[other], has_same_cpu=has_same_cpu)
+            target = replace(target, used_pci_mappings=self._find_pci_mappings(other))
             report[f"If {node} fails:"] = list(self._describe(node, target))
         located = {guest.service for guest in self._guests if guest.node in nodes}
         report["In HA, but on neither node:"] = [
@@ -85,6 +93,14 @@ class GuestCheck:
             for guest in self._guests
             if guest.node == node and (guest.service in self.ha.resources) == in_ha
         ]
+
+    def _find_pci_mappings(self, node: str) -> set[str]:
+        return {
+            parse_options(value).get("mapping", "")
+            for guest in self._guests
+            for key, value in guest.settings.items()
+            if guest.node == node and key.startswith("hostpci")
+        }
 
     def _compare(self, guest: Guest, target: Target) -> GuestNeeds:
         return GuestNeeds(guest, self._jobs.get(str(guest.vmid), []), target)

@@ -29,7 +29,8 @@ _RESOURCES_SCRIPT = "pvesh get /cluster/resources --output-format json"
 # Prints one "KIND TEXT" for each fact. The paths come from stdin. Whatever may hang runs in the
 # background, so that a storage does not hide the answers about the others.
 _PROBE_SCRIPT = """while IFS= read -r path; do
-    if [ -x "$path" ]; then printf 'executable %s\\n' "$path"
+    if cd -P "$path" && [ "$PWD" != "${path%/}" ]; then printf 'linked %s\\n' "$path"
+    elif [ -x "$path" ]; then printf 'executable %s\\n' "$path"
     elif [ -e "$path" ]; then printf 'present %s\\n' "$path"
     else printf 'missing %s\\n' "$path"; fi &
 done

@@ -15,6 +15,7 @@ _GROUP_KEYS = {"nodes", "restricted", "nofailback", "comment"}
 _RULE_KEYS = {"resources", "nodes", "strict", "affinity", "disable", "comment", "order"}
 # The states that a guest passes through in normal operation.
 _NORMAL_STATE_RE = re.compile(r"started|stopped|migrate|relocate|request_(start(_balance)?|stop)")
+_THREE_GUESTS_RE = re.compile(r"[^,]+,[^,]+,[^,]")
 _UNITS = ("pve-ha-crm", "pve-ha-lrm")
 
 
@@ -121,6 +122,8 @@ def _check_rule(rule: Section, node: str, has_other_guest: bool) -> Iterator[Fin
     is_known = re.fullmatch(r"(node|resource)-affinity (posi|nega)tive", f"{rule.kind} {affinity}")
     if not is_known or not rule.get("resources") or rule.values.keys() - _RULE_KEYS:
         yield Finding(NOT_CHECKED, f"this check does not know the HA rule {rule.name}")
+    elif forbids and "nodes" not in rule.values and _THREE_GUESTS_RE.match(rule.get("resources")):
+        yield Finding(NOT_CHECKED, f"HA ignores the rule {rule.name}, which needs more nodes")
     elif forbids:
         text = f"the HA rule {rule.name} keeps it off {node}. Change or disable the rule"
         yield Finding(STAYS_DOWN, text)

@@ -57,6 +57,8 @@ class Target:
     name: str
     probe: NodeProbe
     has_same_cpu: bool
+    # The mappings of the PCI devices that its own guests have. "" stands for an unmapped device.
+    used_pci_mappings: set[str]
     # The result of `read_resources`, which covers both nodes.
     resources: dict[str, Any]
     storages: dict[str, Section]
@@ -164,6 +166,8 @@ class GuestNeeds:
         entries = [entry for entry in entries if entry["node"] == self._node]
         if not entries:
             yield Finding(STAYS_DOWN, f"the mapping {name} has no entry for {self._node}. Add one")
+        if kind == "hostpci" and self._target.used_pci_mappings & {name, ""}:
+            yield Finding(NOT_CHECKED, f"a guest on {self._node} may already use {name}")
         label = f"what {name} is mapped to"
         remedy = "Correct the mapping"
         for entry in entries:
@@ -181,7 +185,10 @@ class GuestNeeds:
         volume = options.get("file") or options.get("volume") or options[""]
         if volume.startswith("/"):
             yield from self._need(volume, volume, f"Mount it there too, or remove {key}")
-            if not is_true(options.get("shared")):
+            if self._target.probe.has("linked", volume):
+                text = f"{volume} has a symbolic link on {self._node}. Use a bind mount instead"
+                yield Finding(STAYS_DOWN, text)
+            elif not is_true(options.get("shared")):
                 text = f"{self._node}'s own {volume}. If both nodes share it, set shared=1 on {key}"
                 yield Finding("gets", text)
         elif volume != "none":
@@ -277,7 +284,7 @@ class GuestNeeds:
         probe = self._target.probe
         if probe.has("missing", path):
             yield Finding(STAYS_DOWN, f"{self._node} lacks {name}. {remedy}")
-        elif not probe.has("present", path) and not probe.has("executable", path):
+        elif not any(probe.has(kind, path) for kind in ("present", "executable", "linked")):
             yield Finding(NOT_CHECKED, f"{self._node} hangs when it looks for {name}")
 
 

@@ -133,6 +133,8 @@ VM_CASES = [
 CT_CASES = [
     ("", "", CLEAR),
     ("mp0: /srv,mp=/srv,shared=1", "", CLEAR),
+    ("mp0: /srv,mp=/srv,shared=1", "linked /srv",
+     "stays down: /srv has a symbolic link on pve2. Use a bind mount instead"),
     ("mp0: /srv,mp=/srv", "", "gets pve2's own /srv. If both nodes share it, set shared=1 on mp0"),
     ("dev0: /dev/dri,gid=44", "missing /dev/dri",
      lacks("/dev/dri", "Add the device, or remove dev0")),
@@ -180,6 +182,8 @@ RULE_CASES = [
     ([(*PINNED, "resources vm:100", "affinity negative", "nodes pve2")], FORBIDDEN),
     ([(*APART, "resources vm:100,vm:101")], FORBIDDEN),
     ([(*APART, "resources vm:100,vm:103")], CLEAR),
+    ([(*APART, "resources vm:100,vm:101,vm:103")],
+     "not checked: HA ignores the rule r, which needs more nodes"),
     ([(*TOGETHER, "resources vm:100,vm:101")], CLEAR),
     ([(*TOGETHER, "resources vm:100,vm:101"), (*APART, "resources vm:101,vm:102")], FORBIDDEN),
     ([(*TOGETHER, "resources vm:100,vm:101"), (*TOGETHER, "resources vm:101,vm:102"),
@@ -227,6 +231,17 @@ PROBE_CASES = [
 @pytest.mark.parametrize(("lines", "fact", "verdict"), VM_CASES)
 def test_vm_is_judged_by_its_settings(lines, fact, verdict):
     assert describe(make_files(vm=lines) | MAPPINGS, pve2=[fact]) == verdict
+
+
+@pytest.mark.parametrize(
+    ("device", "is_in_use"), [("mapping=gpu", True), ("00:02", True), ("mapping=nic", False)]
+)
+def test_pci_device_may_be_in_use_on_the_other_node(device, is_in_use):
+    files = make_files(vm="hostpci0: mapping=gpu") | MAPPINGS
+    files["nodes/pve2/qemu-server/200.conf"] = f"hostpci0: {device}"
+
+    in_use = "not checked: a guest on pve2 may already use gpu"
+    assert describe(files) == (in_use if is_in_use else CLEAR)
 
 
 @pytest.mark.parametrize(("lines", "fact", "verdict"), CT_CASES)
