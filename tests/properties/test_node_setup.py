@@ -1,6 +1,7 @@
 """The dashboard, `status` and `doctor` give the same advice about an unfinished setup."""
 
 import html
+import re
 import subprocess
 from dataclasses import replace
 
@@ -80,7 +81,7 @@ def test_every_output_has_the_risk_and_one_command(risk, tmp_path, capsys):
 def test_command_is_withheld_if_it_could_cost_quorum(cluster, status, tmp_path):
     for text in (render_page(tmp_path, cluster, status), repr(run_doctor(cluster, status))):
         assert "crashes its HA guests" in text
-        assert "pinnedpubkey" not in text
+        assert not re.search(r"pinnedpubkey.* tune\b", text)
 
 
 def test_installed_command_is_advised_without_https():

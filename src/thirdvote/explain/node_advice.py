@@ -95,7 +95,7 @@ def advise_on_proxmox_split(quorate: str, cut_off: str, survivor: str, *, is_plu
 def _check_guests_step(absent: str, survivor: str) -> Step:
     return Step(
         title="check the guests",
-        text="HA guests usually fail over within three minutes. Before you move another guest, "
+        text="HA tries to restart its guests within three minutes. Before you move another guest, "
         f"disconnect {absent} from power, or the guest could run twice",
         host=survivor,
         command="ha-manager status",

@@ -1,7 +1,7 @@
 """Check whether a cluster is ready for a failure.
 
 A check is met only if there is evidence for it. The arbitrator knows nothing about a cluster's
-guests or their disks, so no check covers them.
+guests or their disks, so neither a check nor the verdict speaks of them.
 
 The dashboard shows the whole list. `thirdvote status`, `clusters` and `doctor` report most of it as
 problems, and add `check_node_setup`, which never changes their exit status.
@@ -39,7 +39,6 @@ from thirdvote.explain.risks import find_risks
 from thirdvote.explain.status_response import StatusResponse
 from thirdvote.explain.steps import capitalize
 
-GUESTS_TEXT = "its HA guests need 2 to 3 minutes to restart. Others stay down"
 NO_HTTPS_HINT = "to let the nodes report their setup, first turn on `enroll-https` in the settings"
 
 
@@ -163,7 +162,7 @@ def _summarize(checks: Sequence[Check]) -> Verdict:
         return Verdict("odd", f"{format_count(unmet_count, 'thing')} to do")
     if any(check.mark is Mark.UNKNOWN for check in checks):
         return Verdict("off", "Not confirmed")
-    return Verdict("good", "Yes")
+    return Verdict("good", "Vote ready")
 
 
 def _check_votes(view: ClusterView) -> Check:
@@ -192,7 +191,6 @@ def _check_next_failure(view: ClusterView, cluster: Cluster, status: Status) -> 
         yield check(
             Mark.MET if are_timeouts_confirmed(cluster) else Mark.UNKNOWN,
             f"Quorum{failover_time_suffix(cluster)}",
-            note=GUESTS_TEXT if is_proxmox(cluster) else "",
         )
 
 
@@ -268,6 +266,13 @@ def _list_timeout_risks(cluster: Cluster) -> Iterator[str]:
         )
     if contradiction := describe_contradicting_settings(cluster):
         yield f"{contradiction}. The setting applies until you remove it from the settings file"
+
+
+def can_check_guests(cluster: Cluster, condition: Condition) -> bool:
+    """Return whether the task `check` would work: on two Proxmox VE nodes that have contact."""
+    configured = {peer.node for node in cluster.nodes for peer in node.config_list}
+    has_both_nodes = any(len(partition.nodes) == 2 for partition in condition.partitions)
+    return is_proxmox(cluster) and len(configured) == 2 and has_both_nodes
 
 
 def advise_on_tuning(

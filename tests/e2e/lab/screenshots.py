@@ -52,7 +52,7 @@ class Screenshot:
 
 
 SCREENSHOTS = (
-    Screenshot("healthy", "/clusters/office", (1200, 660), logs_in=True),
+    Screenshot("healthy", "/clusters/office", (1200, 692), logs_in=True),
     Screenshot("overview", "/"),
     Screenshot("phone", "/clusters/shop-porto", PHONE_SIZE, color_scheme="dark"),
     Screenshot("cluster", "/clusters/branch-lyon", (1120, 860)),

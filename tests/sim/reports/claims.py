@@ -139,7 +139,7 @@ PRESENT = {
     "^N (is|are) back$": is_running,
     "the nodes may be down, or it may be only the network": is_disconnected,
     "no guest can start without quorum": has_no_quorum,
-    "HA guests usually restart within three minutes": (
+    "HA tries to restart its guests within three minutes": (
         lambda truth, _: truth.has_quorum and not truth.have_contact
     ),
     # The rows of the nodes.

@@ -55,7 +55,7 @@ def test_link_works_under_any_host_name(fetch, link):
 
 
 def test_demo_opens_ready_for_a_failure(fetch, link):
-    assert 'class="state pill good">Yes' in fetch(link)
+    assert 'class="state pill good">Vote ready' in fetch(link)
 
 
 def test_form_of_another_site_is_refused(fetch, link):

@@ -1,5 +1,6 @@
-"""Tests for the answer to "Ready for a failure?", which is "Yes" only if there is evidence."""
+"""Tests for the answer to "Ready for a failure?", which is green only if there is evidence."""
 
+import html
 import re
 from dataclasses import replace
 
@@ -25,7 +26,8 @@ from thirdvote.dashboard.web.pages.readiness import (
     check_heartbeat,
     check_notifications,
 )
-from thirdvote.explain.readiness import assess_readiness, check_group
+from thirdvote.explain.node_commands import build_tune_command
+from thirdvote.explain.readiness import assess_readiness, can_check_guests, check_group
 
 GUARDED = build_cluster(ha_guests="possible", times=BOOT_GUARD_TIMEOUTS)
 DELIVERED = Notified(name="email", sent_at=NOW)
@@ -95,7 +97,42 @@ def test_untested_failover_is_only_a_suggestion(tmp_path):
     record_deliveries(dashboard)
     page = create_test_client(make_app(dashboard.context)).get("/").text
     assert "How to test" in page
-    assert 'pill good">Yes<' in page
+    assert 'pill good">Vote ready<' in page
+
+
+TUNE_COMMAND = build_tune_command("tune.example", 5443, "KEY")
+
+
+@pytest.mark.parametrize(
+    ("tune_command", "command"),
+    [(TUNE_COMMAND, TUNE_COMMAND[: -len("tune")] + "check"), (None, "thirdvote check")],
+)
+def test_guests_row_is_neutral_and_has_the_command(tmp_path, tune_command, command):
+    dashboard = create_dashboard(tmp_path, GUARDED, **ALERT_SETTINGS)
+    record_deliveries(dashboard)
+    dashboard.context.live_state.tune_command = tune_command
+    page = create_test_client(make_app(dashboard.context)).get("/").text
+    row = re.search(r'id="guests">.*?</details>', page, re.DOTALL)[0]
+    assert f">{command}</pre>" in html.unescape(row)
+    assert 'class="icon off"' in row
+    assert 'pill good">Vote ready<' in page
+
+
+FOUR_IDS = (1, 2, 3, 4)
+FOUR_NODES = [build_node(node_id, FOUR_IDS, configured=FOUR_IDS) for node_id in FOUR_IDS]
+
+
+@pytest.mark.parametrize(
+    "cluster",
+    [
+        build_cluster(ha_guests="none"),
+        build_cluster(*FOUR_NODES, ha_guests="possible"),
+        build_degraded_cluster(ha_guests="possible"),
+        build_split_cluster(ha_guests="possible"),
+    ],
+)
+def test_guests_row_needs_two_proxmox_nodes_in_contact(cluster):
+    assert not can_check_guests(cluster, build_view(cluster).condition)
 
 
 def test_no_readiness_without_quorum_or_arbitrator():
