@@ -40,6 +40,7 @@ from pathlib import Path
 from types import NoneType
 from typing import Any
 
+from thirdvote.core.portable.bootstrap_command import TUNE_HINT
 from thirdvote.core.portable.quorum_device import PARTS, Dependency, compute_files_checksum
 from thirdvote.core.settings import MAX_TOKEN_MS, ReportedTimeouts
 from thirdvote.core.settings.options import MAX_CLUSTER_MS, MIN_CLUSTER_MS
@@ -82,9 +83,7 @@ def parse_timeouts(fields: object) -> ReportedTimeouts:
         )
     direct = fields.get("direct")
     if not isinstance(direct, bool | None):
-        raise UserError(
-            f"direct is {direct!r:.40}, but must be true, false or null", "thirdvote tune"
-        )
+        raise UserError(f"direct is {direct!r:.40}, but must be true, false or null", TUNE_HINT)
     config_version = fields.get("config_version")
     if config_version is not None and type(config_version) is not int:
         raise UserError(
@@ -133,7 +132,7 @@ def _parse_dependencies(entries: object) -> tuple[Dependency, ...] | None:
     if not isinstance(entries, list) or not all(map(_is_dependency, entries)):
         raise UserError(
             f"dependencies is {entries!r:.40}, but must be a list of parts, each with its node",
-            "thirdvote tune",
+            TUNE_HINT,
         )
     dependencies = [
         Dependency(part, entry.get("node"))

@@ -290,19 +290,19 @@ class FindingKind(Enum):
     """TLS is off on the node, so any host can pretend to be the arbitrator."""
     HAND_OVER_SLOW = ("hand-over-slow", _NOTE)
     """quorum.device.timeout is so long that the other node waits longer than necessary after a
-    power cut. Run `thirdvote tune`."""
+    power cut. Run `tune`."""
     TIMEOUT_SHORT = ("timeout-short", _NOTE)
     """quorum.device.timeout is so short that a node that is left alone loses its quorum when the
     arbitrator pauses for 2 s."""
     SBD_RESETS = ("sbd-resets", _FAILURE)
     """Pacemaker's SBD fences the node, because quorum.device.sync_timeout is longer than the
-    timeout of SBD's watchdog. Run `thirdvote tune`."""
+    timeout of SBD's watchdog. Run `tune`."""
     ARBITRATOR_TO_BE_TOLD = ("arbitrator-to-be-told", _NOTE)
     """The cluster may have a long timeout, which the stock daemon does not report. After `pvecm
-    qdevice setup`, it also lacks the helper files. Run `thirdvote tune`."""
+    qdevice setup`, it also lacks the helper files. Run `tune`."""
     ARBITRATOR_NOT_TOLD = ("arbitrator-not-told", _WARNING)
     """The arbitrator assumes other timeouts than the nodes have, which the stock daemon does not
-    report. Run `thirdvote tune`."""
+    report. Run `tune`."""
     HA_GUESTS_NOT_REPORTED = ("ha-guests-not-reported", _WARNING)
     """Only earlier versions report this: clusters no longer have to report HA guests."""
     HA_GUESTS_GONE = ("ha-guests-gone", _NOTE)
@@ -310,10 +310,10 @@ class FindingKind(Enum):
     STOPS_BEFORE_GUESTS = ("stops-before-guests", _NOTE)
     """At shutdown, the Proxmox VE node loses the arbitrator's vote before its guests have
     stopped. If it is the last node and has HA guests, its watchdog fences it while they are
-    running. Run `thirdvote tune`."""
+    running. Run `tune`."""
     BOOT_GUARD_FILES = ("boot-guard-files", _NOTE)
     """A helper file, such as the boot guard or the upgrade hook, is missing or outdated on a node.
-    `thirdvote tune` installs the current files."""
+    `tune` installs the current files."""
     ARBITRATOR_ON_ITS_NODE = ("arbitrator-on-its-node", _FAILURE)
     """The arbitrator runs on a node of its own cluster or as a guest there, or nodes reach it
     through such a node: the cluster would lose two votes at once."""

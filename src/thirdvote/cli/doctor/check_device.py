@@ -324,5 +324,5 @@ def check_other_members(node: NodeFacts, examined_ids: Collection[int]) -> Itera
                 where,
                 NO_VOTE_TEXT,
                 evidence=evidence,
-                remedy=("thirdvote doctor   # there",),
+                remedy=("corosync-qdevice-tool -sv   # there",),
             )

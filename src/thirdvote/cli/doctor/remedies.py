@@ -10,6 +10,11 @@ from thirdvote.explain import split_trailing_command
 
 ON_ARBITRATOR_COMMENT = "   # on the arbitrator"
 
+# `doctor NODE...` also examines nodes without thirdvote, on which `thirdvote join` would not work.
+PASTE_COMMENT = f"{ON_ARBITRATOR_COMMENT}: prints a command to paste on a node"
+CONNECT_STEP = f"thirdvote enroll open{PASTE_COMMENT}"
+RECONNECT_STEP = f"thirdvote enroll open --replace{PASTE_COMMENT}"
+
 RELOAD_STEP = "corosync-cfgtool -R"
 RESTART_COROSYNC_STEP = (
     "systemctl restart corosync   "
