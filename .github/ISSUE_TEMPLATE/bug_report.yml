@@ -6,7 +6,7 @@ body:
     attributes:
       value: >
         Report a vulnerability privately, on the **Security** tab.
-        Do not paste keys, passwords, tokens or dashboard links here.
+        Do not paste keys, passwords, dashboard links or the setup command, which contains a token.
   - type: textarea
     id: problem
     attributes:
@@ -48,4 +48,17 @@ body:
       description: >
         The lines around the time of the problem, from `docker logs thirdvote` or
         `journalctl -u thirdvote`.
+      render: text
+  - type: textarea
+    id: node
+    attributes:
+      label: Output from a Proxmox VE node
+      description: |
+        Run this on each node that is up. The output contains host names and addresses.
+
+        ```sh
+        pveversion; pvecm status; ha-manager status; cat /etc/corosync/corosync.conf
+        corosync-qdevice-tool -sv; systemctl list-jobs; tail -n 40 /var/log/thirdvote-take-over.log
+        journalctl --no-pager -n 200 -u corosync -u corosync-qdevice -u 'pve-ha-*' -u pve-guests
+        ```
       render: text

@@ -13,6 +13,7 @@ import pytest
 from tests.e2e.lab.corosync_conf import config_version, with_version, write_and_reload
 from tests.e2e.lab.joining import joining_lab
 from tests.e2e.lab.joining_checks import assert_removal_recorded, assert_votes
+from tests.support.doc_commands import read_doc_commands
 from thirdvote.node_setup.conf_edit import TWO_NODE_MARKER_COMMENT
 
 pytestmark = pytest.mark.slow
@@ -47,6 +48,15 @@ def lab(real_nodes, tmp_path_factory):
 
 def read_systemctl_calls(node):
     return (node.logs / "systemctl.log").read_text()
+
+
+def test_manuals_check_explains_that_it_needs_proxmox(lab):
+    (command,) = read_doc_commands("check-guests")
+
+    status, output = lab.on(lab.nodes[0], *command.removeprefix("thirdvote ").split())
+
+    assert status == 1
+    assert "needs a Proxmox VE cluster" in output
 
 
 def test_two_nodes_join(lab):
