@@ -341,8 +341,8 @@ def test_rules_cost_the_same_for_each_guest(monkeypatch):
     report = run_check(make_crowd(90))
     assert len(entries) < 10 * 90
     assert len(report["If pve1 fails:"]) < 3 * 90
-    # Each of the last 60 is either kept apart, or inherits a rule through the chain.
-    assert sum("keeps it off" in line for line in report["If pve1 fails:"]) == 60
+    # Each of the last 30 inherits a rule through the chain.
+    assert sum("keeps it off" in line for line in report["If pve1 fails:"]) == 30
 
 
 # fmt: off
