@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -46,10 +46,6 @@ _GROUP_AND_OTHERS = stat.S_IRWXG | stat.S_IRWXO
 _MOVE_HINT = (
     "the file system or an ACL overrides the modes: "
     "move the data directory to a file system such as ext4, or to a named volume"
-)
-_RENEW_HINT = (
-    "someone you do not trust can log in to this host or open its shares, "
-    "replace the keys with `thirdvote ca renew --all`"
 )
 
 
@@ -86,6 +82,10 @@ class ModeGuard:
         # With the certificates of corosync-qnetd, its Unix group needs the data directory.
         self._is_shared_with_group = bool(settings.certificates)
         self._is_managed = has_managed_volume()
+        self._owner_files = own_files.find_owner_files(settings)
+        # These directories include the top, and may contain other people's files as well.
+        self._owner_directories = {up for name in self._owner_files for up in Path(name).parents}
+        self._sockets = {self._control, Path(settings.qnetd_socket)}
         self._still_open: list[_OpenFile] = []
 
     def check(self) -> list[Exposure]:
@@ -149,9 +149,9 @@ class ModeGuard:
         """
         is_top = not directory.name
         for name in sorted(os.listdir(parent)):
-            if own_files.is_clutter(name) or (is_top and not own_files.is_own_file(name)):
-                continue
             path = directory / name
+            if own_files.is_clutter(name) or not self._is_own(path):
+                continue
             with suppress(OSError):
                 status = os.stat(name, dir_fd=parent, follow_symlinks=False)
                 is_symlink = stat.S_ISLNK(status.st_mode)
@@ -159,7 +159,8 @@ class ModeGuard:
                     status = os.stat(name, dir_fd=parent)
                 mode = status.st_mode
                 is_directory = stat.S_ISDIR(mode)
-                if is_top and is_directory and not own_files.is_own_directory(name):
+                is_expected = own_files.is_own_directory(name) or path in self._owner_directories
+                if is_top and is_directory and not is_expected:
                     continue
                 if stat.S_ISSOCK(mode) and name not in own_files.PRIVILEGED_SOCKETS:
                     continue
@@ -168,8 +169,11 @@ class ModeGuard:
                 is_secret = stat.S_ISREG(mode) and own_files.is_secret(path)
                 # An open secret counts even in a closed directory, which may have been open too.
                 extra_bits = find_excess_bits(mode, is_secret=is_secret)
-                exposed_bits = extra_bits & ~shared_bits & (mode if is_secret else own_reach)
                 is_behind_link = is_linked or is_symlink
+                # An editor leaves the owner's file readable, which is safe in a closed directory.
+                if self._owner_files.get(str(path)) and not is_behind_link:
+                    extra_bits |= mode & reach
+                exposed_bits = extra_bits & ~shared_bits & (mode if is_secret else own_reach)
                 if extra_bits:
                     yield _to_open_file(
                         self._data / path, status, is_secret, bool(exposed_bits), is_behind_link
@@ -178,6 +182,11 @@ class ModeGuard:
                     with _open_directory(name, parent, follow=is_symlink) as child:
                         inner_reach = own_reach & _reach(mode)
                         yield from self._walk(child, path, inner_reach, shared_bits, is_behind_link)
+
+    def _is_own(self, path: Path) -> bool:
+        """Return whether the arbitrator uses a path, which is relative to the data directory."""
+        is_named = str(path) in self._owner_files or self._data / path in self._sockets
+        return is_named or path in self._owner_directories or own_files.is_own_file(path.parts[0])
 
     def _close(self, file: _OpenFile) -> None:
         if file.is_linked or self._is_shared(file) or os.geteuid() not in (0, file.owner_uid):
@@ -194,13 +203,13 @@ class ModeGuard:
         """Return whether others rely on a directory's mode, as with /tmp or a shared folder."""
         if stat.S_ISDIR(file.mode) and file.mode & stat.S_ISVTX:
             return True
-        if file.path != self._data:
-            return False
-        with suppress(OSError), _open_directory(self._data) as descriptor:
-            names = os.listdir(descriptor)  # noqa: PTH208 - this is a descriptor
-            return not all(
-                own_files.is_own_file(name) or own_files.is_clutter(name) for name in names
-            )
+        for directory in self._owner_directories:
+            if not (self._data / directory).is_relative_to(file.path):
+                continue
+            with suppress(OSError), _open_directory(self._data / directory) as descriptor:
+                for name in os.listdir(descriptor):  # noqa: PTH208 - this is a descriptor
+                    if not (self._is_own(directory / name) or own_files.is_clutter(name)):
+                        return True
         return False
 
     def _record(self, open_files: Sequence[_OpenFile]) -> bool:
@@ -234,11 +243,13 @@ class ModeGuard:
 
     def _describe(self, exposed: Sequence[_OpenFile]) -> list[Exposure]:
         if not exposed:
-            return describe_past_exposure(self._data, ", and the files are private again")
-        access = _describe_access(any(file.is_secret for file in exposed))
+            outcome = ", and the files are private again"
+            return describe_past_exposure(self._data, self._owner_files, outcome)
+        names = self._list_names(exposed)
+        access, remedy = _assess(names, self._owner_files)
         hint = (
-            f"this affects {self._data} ({_join(self._list_names(exposed))}); "
-            f"{self._closing_hint(exposed[0])}. Then, if {_RENEW_HINT}"
+            f"this affects {self._data} ({_join(names)}); "
+            f"{self._closing_hint(exposed[0])}. Then, if {remedy}"
         )
         return [Exposure("files-open", f"other users can {access}", hint)]
 
@@ -312,24 +323,37 @@ def _read_record(data: Path) -> list[str]:
     return []
 
 
-def describe_past_exposure(data: Path, outcome: str = "") -> list[Exposure]:
+def describe_past_exposure(
+    data: Path, owner_files: Mapping[str, bool], outcome: str = ""
+) -> list[Exposure]:
     """Return a report if files were open earlier, and the owner has not dealt with that yet."""
     names = _read_record(data)
     if not names:
         return []
-    access = _describe_access(any(own_files.is_secret(Path(name)) for name in names))
+    access, remedy = _assess(names, owner_files)
     remove = format_host_command(format_command("rm", data / own_files.EXPOSED_FILE))
     hint = (
         f"this affected {data} ({_join(names)}){outcome}. "
-        f"If {_RENEW_HINT}. Otherwise, dismiss this warning: {remove}"
+        f"If {remedy}. Otherwise, dismiss this warning: {remove}"
     )
     return [Exposure("files-were-open", f"other users could {access}", hint)]
 
 
-def _describe_access(has_secret: bool) -> str:
-    if has_secret:
-        return "read the arbitrator's keys or passwords"
-    return "change the arbitrator's files"
+def _assess(names: Sequence[str], owner_files: Mapping[str, bool]) -> tuple[str, str]:
+    """Return what others could do with these files, and the remedy, which follows an "if"."""
+    access = "change the arbitrator's files"
+    if any(own_files.is_secret(Path(name)) for name in names):
+        access = "read the arbitrator's keys or passwords"
+    elif any(map(owner_files.get, names)):
+        access = "read secrets in the arbitrator's settings"
+    steps = []
+    if supplied := [name for name in names if name in owner_files]:
+        steps.append(f"check {', '.join(supplied)}, and replace any passwords or keys there")
+    # This step comes last, because the command also ends the warning.
+    if len(supplied) < len(names):
+        steps.append("replace the keys with `thirdvote ca renew --all`")
+    condition = "someone you do not trust can log in to this host or open its shares"
+    return access, f"{condition}, {'. Then '.join(steps)}"
 
 
 def _join(names: Sequence[str]) -> str:

@@ -75,6 +75,84 @@ def test_password_marker_is_no_secret(data):
     assert report.text == "other users could change the arbitrator's files"
 
 
+SECRET_SETTINGS = (
+    "notify_file",
+    "mqtt_password_file",
+    "enroll_password_file",
+    "dashboard_password_file",
+    "dashboard_key",
+)
+
+
+def create_file(path, mode):
+    path.parent.mkdir(0o755, exist_ok=True)
+    path.touch()
+    path.chmod(mode)
+    return str(path)
+
+
+def assert_is_closed_after_chmod(data, name, **settings):
+    create_file(data / name, 0o777)
+    paths = (data, (data / name).parent, data / name)
+    for path in paths:
+        path.chmod(0o777)
+    (report,) = check(data, **settings)
+    assert {get_mode(path) for path in paths} == {0o700}
+    assert name in report.hint
+
+
+@pytest.mark.parametrize("name", ["notify", "mqtt-password", "pki.expired/ca.key"])
+def test_file_from_the_manual_is_closed(data, name):
+    assert_is_closed_after_chmod(data, name)
+
+
+@pytest.mark.parametrize("name", ["mine", "tls/mine"])
+@pytest.mark.parametrize("setting", [*SECRET_SETTINGS, "dashboard_certificate", "mqtt_ca_file"])
+def test_file_that_a_setting_names_is_closed(data, setting, name):
+    assert_is_closed_after_chmod(data, name, **{setting: str(data / name)})
+
+
+def test_password_file_of_etcd_is_closed(data):
+    assert_is_closed_after_chmod(data, "mine", ledger=f"etcd://me@a?password-file={data}/mine")
+
+
+def test_export_for_corosync_qnetd_keeps_its_modes(data):
+    create_file(data / "nssdb/key4.db", 0o660)
+    assert check(data) == []
+    assert_is_closed_after_chmod(data, "notify")
+    assert get_mode(data / "nssdb/key4.db") == 0o660
+
+
+def test_settings_file_is_closed(data, monkeypatch):
+    monkeypatch.setenv("THIRDVOTE_CONFIG", str(data / "mine"))
+    assert_is_closed_after_chmod(data, "mine")
+
+
+@pytest.mark.parametrize("setting", SECRET_SETTINGS)
+def test_readable_secret_of_the_owner_needs_no_new_keys(data, setting):
+    settings = {setting: create_file(data / "tls/my.key", 0o644)}
+    data.chmod(0o700)
+    assert check(data, **settings) == []
+    data.chmod(0o755)
+    (report,) = check(data, **settings)
+    assert report.text == "other users could read secrets in the arbitrator's settings"
+    assert "check tls/my.key, and replace any passwords" in report.hint
+    assert "ca renew" not in report.hint
+    assert get_mode(data / "tls/my.key") == 0o600
+
+
+def test_readable_public_file_causes_no_report(data):
+    create_file(data / "thirdvote.toml", 0o644)
+    assert check(data, mqtt_ca_file=create_file(data / "broker.pem", 0o644)) == []
+
+
+def test_shared_subdirectory_keeps_its_mode(data):
+    create_file(data / "tls/other.key", 0o666)
+    (data / "tls").chmod(0o777)
+    check(data, dashboard_key=create_file(data / "tls/my.key", 0o600))
+    assert (get_mode(data / "tls"), get_mode(data / "tls/other.key")) == (0o777, 0o666)
+
+
 def test_unused_directory_is_closed_silently(tmp_path):
     tmp_path.chmod(0o777)
     assert check(tmp_path) == []
