@@ -151,6 +151,38 @@ def test_arbitrator_votes_or_names_the_remedy(row):
             check_row(row, Container(directory, prefix, row.user))
 
 
+@pytest.mark.parametrize(
+    ("options", "is_unstable"),
+    [
+        ("use_ino", True),
+        ("use_ino,inodecalc=hybrid-hash32", True),
+        ("use_ino,inodecalc=path-hash", False),
+        ("use_ino,inodecalc=passthrough", False),
+    ],
+)
+def test_pool_is_reported_until_the_data_is_moved(options, is_unstable):
+    if shutil.which("mergerfs") is None:
+        pytest.skip("needs mergerfs")
+    with tempfile.TemporaryDirectory() as name, real_namespaces(name) as prefix:
+        container = Container(Path(name), prefix, USER)
+        container.run_on_host(
+            f"chmod 755 .; mkdir disk pool data; install -d -o {USER} -m 700 disk/old; "
+            f"mergerfs -o allow_other,minfreespace=1M,{options} $PWD/disk pool; "
+            "mount --bind pool/old data"
+        )
+        with container.serve():
+            assert ("fuse.mergerfs" in container.run("status").stdout) == is_unstable
+        if not is_unstable:
+            return
+        report = container.run("doctor", "--as", "arbitrator", "--json").stdout
+        assert "data-inodes-unstable" in report
+
+        container.run_on_host("cp -a pool/old disk/new; umount -l data; mount --bind disk/new data")
+        with container.serve() as arbitrator:
+            assert has_vote(arbitrator.port)
+            assert "unstable_inodes" not in json.loads(container.run("status", "--json").stdout)
+
+
 def check_row(row, container):
     container.run_on_host(f"{row.setup}; mount --bind volume data")
     if row.obstacle:
@@ -166,6 +198,7 @@ def check_row(row, container):
     with container.serve() as arbitrator:
         assert has_vote(arbitrator.port)
         status = json.loads(container.run("status", "--json").stdout)
+        assert ("unstable_inodes" in status) == (row.program == "mergerfs")
         warnings = status["certificates"]["warnings"]
         assert [warning["key"] for warning in warnings] == ([row.warning] if row.warning else [])
 

@@ -45,6 +45,16 @@ AUTO_RESTART_HINT = (
     "why the process stopped"
 )
 
+# mergerfs's `inodecalc=path-hash` is no remedy: a restored ledger would pass for the original.
+STABLE_INODES_HINT = (
+    "while all nodes are up, stop the arbitrator, and copy its data directory with `cp -a` to a "
+    "file system such as ext4, XFS or Btrfs. In a pool, use the path of one disk. Then change the "
+    "volume or the `data` setting, and start the arbitrator"
+)
+
+# The keys of the certificate warnings that are about file modes. Stored alerts contain them.
+EXPOSURE_KEYS = ("files-open", "files-were-open", "key-open")
+
 # This speaks only for this arbitrator: etcd may be healthy, and another one may be able to lead.
 CANNOT_LEAD_TEXT = "this arbitrator cannot become the leader"
 
@@ -73,7 +83,8 @@ class ArbitratorProblem:
 
     @property
     def is_about_certificate(self) -> bool:
-        return self.until is not None or self.kind is FindingKind.CERTIFICATES_DOUBTFUL
+        kinds = (FindingKind.CERTIFICATES_DOUBTFUL, FindingKind.FILES_EXPOSED)
+        return self.until is not None or self.kind in kinds
 
     @property
     def is_failure(self) -> bool:
@@ -108,6 +119,8 @@ def _check_active_arbitrator(status: StatusResponse) -> Iterator[ArbitratorProbl
     if memory := status.get("data_in_memory"):
         is_alone = status.get("group") is None
         yield memory_problem(memory["storage"], memory["hint"], is_alone=is_alone)
+    if storage := status.get("unstable_inodes"):
+        yield inode_problem(storage)
     yield from _check_child_processes(status)
     yield from _check_settings(status)
 
@@ -197,6 +210,18 @@ def memory_problem(storage: str, hint: str, *, is_alone: bool) -> ArbitratorProb
     )
 
 
+def inode_problem(storage: str) -> ArbitratorProblem:
+    """Describe a data directory in which the ledger can look like a copy after a reboot."""
+    text = (
+        "the arbitrator may distrust its ledger after a restart of its host. "
+        "A cluster with a missing node may then have no quorum"
+    )
+    reason = f"its file system ({storage}) can renumber files, so the ledger looks like a copy"
+    return ArbitratorProblem(
+        FindingKind.DATA_INODES_UNSTABLE, text, STABLE_INODES_HINT, reason=reason
+    )
+
+
 def parse_certificate_warnings(
     warnings: Iterable[Mapping[str, Any]],
 ) -> Iterator[ArbitratorProblem]:
@@ -204,6 +229,8 @@ def parse_certificate_warnings(
     for warning in warnings:
         expiry = warning.get("until")
         kind = FindingKind.CERTIFICATE_ENDS if expiry else FindingKind.CERTIFICATES_DOUBTFUL
+        if warning.get("key") in EXPOSURE_KEYS:
+            kind = FindingKind.FILES_EXPOSED
         yield ArbitratorProblem(
             kind=FindingKind.CERTIFICATE_ENDED if warning.get("critical") else kind,
             text=warning.get("what") or warning["text"],

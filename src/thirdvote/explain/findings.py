@@ -102,6 +102,8 @@ class FindingKind(Enum):
     KEY_OPEN = ("key-open", _FAILURE)
     """Other users can read a private key or use the control socket. If someone may have read a key,
     run `thirdvote ca renew --all`."""
+    FILES_EXPOSED = ("files-exposed", _WARNING, "the arbitrator's files are private again")
+    """Other users can or could read keys or passwords, or change the arbitrator's files."""
     DATA_OF_ANOTHER_USER = ("data-of-another-user", _FAILURE)
     """Files in the data directory belong to another user, often because the arbitrator was once
     started as root."""
@@ -115,6 +117,14 @@ class FindingKind(Enum):
     """The data directory is on tmpfs, zram or an overlay file system in memory, so the ledger is
     lost when the host restarts. Under the stock name, this is the case until THIRDVOTE_DATA is set
     to a directory on a disk."""
+    DATA_INODES_UNSTABLE = (
+        "data-inodes-unstable",
+        _WARNING,
+        "the arbitrator's data is on a suitable file system now",
+    )
+    """Inode numbers can change at a mount, so the ledger then looks like a copy. This applies to
+    mergerfs by default, Unraid's `/mnt/user`, FAT, exFAT, SMB without `serverino`, and FUSE without
+    `use_ino`."""
     LEDGER_FAILING = ("ledger-failing", _FAILURE, "the arbitrator can write to its ledger again")
     """The running arbitrator cannot write to its ledger."""
     LEDGER_DAMAGED = ("ledger-damaged", _FAILURE)

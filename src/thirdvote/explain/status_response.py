@@ -46,6 +46,8 @@ class StatusResponse(TypedDict, total=False):
     ledger: dict[str, Any]
     # Only if the data directory is not on a disk.
     data_in_memory: dict[str, str]
+    # The type of the ledger's file system, only if its inode numbers can change.
+    unstable_inodes: str
     history: dict[str, Any]
     control: str
     qnetd_socket: str | None

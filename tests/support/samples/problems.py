@@ -56,6 +56,20 @@ STATUS_BY_FINDING: dict[FindingKind, dict[str, Any]] = {
         FindingKind.DATA_IN_MEMORY: {
             "data_in_memory": {"storage": "tmpfs", "hint": "restart the arbitrator with a disk"}
         },
+        FindingKind.DATA_INODES_UNSTABLE: {"unstable_inodes": "fuse.mergerfs"},
+        FindingKind.FILES_EXPOSED: {
+            "certificates": {
+                "warnings": [
+                    {
+                        "text": "other users could read the keys: replace them",
+                        "what": "other users could read the keys",
+                        "advice": "replace them",
+                        "cluster": None,
+                        "key": "files-were-open",
+                    }
+                ]
+            }
+        },
         FindingKind.DASHBOARD_NOT_RUNNING: {"dashboard": {"pid": None}},
         FindingKind.ENROLMENT_NOT_RUNNING: {"enrolment": {"pid": None, "always": False}},
         FindingKind.SETTING_WRONG: {

@@ -295,6 +295,8 @@ class ArbitratorFacts:
     # None if there is no data directory.
     file_system: FileSystem | None = None
     ledger_problem: str = ""
+    # The type of a stopped arbitrator's file system, if its inode numbers can change.
+    unstable_inodes: str | None = None
     # What would keep a stopped arbitrator from using its data directory, with the remedy.
     obstacle: str = ""
 
