@@ -175,10 +175,11 @@ class History:
             raise UserError("the arbitrator is stopping", "try again when it is running")
         if len(self._reads) >= MAX_PENDING_READS:
             raise UserError("too many programs read the history", "try again in a moment")
+        self._database.disk.check()
         future: Future[Any] = Future()
         self._reads.append((operation, future))
         self._wake_immediately()
-        return await asyncio.wrap_future(future)
+        return await self._database.disk.wait(asyncio.wrap_future(future))
 
     def _wake_immediately(self) -> None:
         self._has_work.set()

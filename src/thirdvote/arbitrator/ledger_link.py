@@ -68,6 +68,11 @@ class LedgerLink:
         )
         self._server: Server | None = None
         self._is_closed = False
+        self._hang_reports = asyncio.create_task(
+            self.writer.watch.report_changes(
+                lambda _is_hung: self._on_error_changed(self.writer.get_problem())
+            )
+        )
 
     def connect(self, server: Server) -> None:
         """Report to `server`, which can only be created after the ledger was read."""
@@ -79,6 +84,7 @@ class LedgerLink:
     async def close(self) -> None:
         """Wait for the pending writes. The server does not receive their results."""
         self._is_closed = True
+        self._hang_reports.cancel()
         await asyncio.to_thread(self.writer.close)
 
     def _on_written(self, tickets: tuple[int, ...], error_message: str) -> None:

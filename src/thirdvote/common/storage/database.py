@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, Generic, NamedTuple, TypeVar
 from urllib.parse import quote
 
+from thirdvote.common.storage.hangs import get_disk_watch
 from thirdvote.common.storage.private_file import open_private
 from thirdvote.common.system.deployment import disk_usage_command, format_host_command
 from thirdvote.common.system.storage import is_mmap_unsafe
@@ -187,6 +188,7 @@ class ManagedDatabase(Generic[FileT]):
 
     Attributes:
         error: The latest failure, or None if there was none or a write has succeeded since.
+        disk: Times the operations. Unlike the rest, it may be used from any thread.
     """
 
     def __init__(
@@ -197,6 +199,7 @@ class ManagedDatabase(Generic[FileT]):
         on_data_loss: Callable[[str], object] = lambda _text: None,
     ) -> None:
         self.path = path
+        self.disk = get_disk_watch(path.parent)
         self.error: UserError | None = None
         self._open_file = open_file
         self._report = report
@@ -229,6 +232,10 @@ class ManagedDatabase(Generic[FileT]):
         Raises:
             UserError: If the operation fails for any reason.
         """
+        with self.disk.operation():
+            return self._run(operation)
+
+    def _run(self, operation: Callable[[FileT], T]) -> T:
         try:
             try:
                 return operation(self._ensure_open())

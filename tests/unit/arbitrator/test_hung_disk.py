@@ -1,0 +1,83 @@
+"""Tests that the arbitrator notices a ledger or history that never returns."""
+
+import asyncio
+import threading
+import time
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from tests.support.loop_clock import wait_until
+from tests.support.samples.ledgers import WEB, make_record
+from thirdvote.arbitrator.history import History
+from thirdvote.arbitrator.ledger_file import LedgerFile, LedgerLoadResult
+from thirdvote.arbitrator.ledger_link import open_ledger
+from thirdvote.common.history.history_file import HistoryFile
+from thirdvote.common.storage import hangs
+from thirdvote.core.model.events import LogEvent
+from thirdvote.core.settings import Limits, Settings
+from thirdvote.types import LogLevel
+
+
+class FakeHang:
+    """Blocks a call until `thawed` is set, and lets the test skip time."""
+
+    def __init__(self):
+        self.started = threading.Event()
+        self.thawed = threading.Event()
+        self.skipped_s = 0.0
+
+    def block(self, *_):
+        self.started.set()
+        self.thawed.wait()
+        return 0
+
+
+@pytest.fixture
+def hang(monkeypatch):
+    fake = FakeHang()
+    clock = SimpleNamespace(monotonic=lambda: time.monotonic() + fake.skipped_s)
+    monkeypatch.setattr(hangs, "time", clock)
+    monkeypatch.setattr(hangs, "POLL_INTERVAL_S", 0.01)
+    yield fake
+    fake.thawed.set()
+
+
+async def test_hung_history_reveals_the_ledgers_disk(tmp_path, hang, monkeypatch):
+    monkeypatch.setattr(HistoryFile, "append", hang.block)
+    link = (await open_ledger(LedgerFile(tmp_path / "ledger.db"), Settings(str(tmp_path)))).link
+    logged = []
+    link.connect(Mock(emit=lambda event: logged.append(event.text)))
+    history = History(tmp_path / "history.db", Limits(), print)
+    history.append(LogEvent(LogLevel.INFO, "dashboard", "anything"))
+    read = asyncio.create_task(history.load_cluster_states(0.0))
+    await wait_until(hang.started.is_set)
+
+    hang.skipped_s = 20.0
+    assert link.writer.status()["state"] == "ok"
+    hang.skipped_s = 31.0
+    assert link.writer.status()["problem"] == f"the disk of {tmp_path} hangs"
+    with pytest.raises(hangs.HangError):
+        await asyncio.wait_for(read, 10)
+    await wait_until(lambda: logged)
+
+    hang.thawed.set()
+    await wait_until(lambda: len(logged) == 2)
+    assert f"the disk of {tmp_path} hangs" in logged[0]
+    assert logged[1] == "the ledger can be written again"
+    assert link.writer.status()["state"] == "ok"
+    history.stop()
+    await link.close()
+
+
+async def test_hung_etcd_is_not_called_a_disk(tmp_path, hang):
+    store = Mock(open=LedgerLoadResult, write=hang.block)
+    link = (await open_ledger(store, Settings(str(tmp_path)))).link
+    link.writer.submit(1, WEB, make_record(1))
+    await wait_until(hang.started.is_set)
+
+    hang.skipped_s = 31.0
+    assert link.writer.status()["problem"] == "etcd does not respond"
+    hang.thawed.set()
+    await link.close()
