@@ -497,6 +497,25 @@ def test_damage_is_repaired_while_idle(tmp_path, monkeypatch, name, damage):
     reopened.close()
 
 
+@pytest.mark.parametrize("pattern", ["ledger.db", "ledger*"])
+def test_ledger_touched_before_the_stop_is_trusted(tmp_path, pattern):
+    path = tmp_path / "ledger.db"
+    create_ledger_file(path)
+    harness = Harness(LedgerFile(path))
+    assert harness.write(ticket=1) == SUCCESS
+
+    for touched in tmp_path.glob(pattern):
+        os.utime(touched, (0, 0))
+    harness.writer.close()
+
+    reopened = LedgerFile(path)
+    result = reopened.open()
+    reopened.close()
+    assert result.records[WEB] == make_record(1)
+    assert not result.is_stale
+    assert not result.incomplete_reason
+
+
 def test_deferred_records_are_part_of_the_next_write():
     harness = Harness(FakeLedgerStore(write_errors=[DISK_FULL]))
     harness.store.defer = lambda batch: batch == {WEB: make_record(1)}
