@@ -15,6 +15,7 @@ from pathlib import Path
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from thirdvote.certificates import files
+from thirdvote.common.storage.hangs import get_disk_watch
 from thirdvote.common.system.time_zone import check_time_zone
 from thirdvote.errors import UserError
 
@@ -32,7 +33,9 @@ def record_login_zone(data: Path, name: str) -> None:
     """Store a browser's time zone. Neither an unknown zone nor a full disk fails the login."""
     if _find_zone(name) not in (None, _read_zone(data)):
         with suppress(UserError):
-            files.write(data / ZONE_FILE, f"{name}\n".encode(), files.KEY_MODE, _FILE_LABEL)
+            get_disk_watch(data).run_blocking(
+                files.write, data / ZONE_FILE, f"{name}\n".encode(), files.KEY_MODE, _FILE_LABEL
+            )
 
 
 def load_time_formatter(data: Path, now: float) -> TimeFormatter:

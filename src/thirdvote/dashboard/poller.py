@@ -11,11 +11,11 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 
-from thirdvote.api.shapes import Event, ProblemKind
+from thirdvote.api.shapes import Cluster, Event, ProblemKind
 from thirdvote.common.system.formatting import format_iso_ms
-from thirdvote.common.system.tasks import wait_with_timeout
+from thirdvote.common.system.tasks import spawn_task, wait_with_timeout
 from thirdvote.common.system.tracebacks import report_exception
 from thirdvote.dashboard.context import await_or_default
 from thirdvote.dashboard.state.arbitrator_client import ArbitratorClient
@@ -42,11 +42,14 @@ MAX_INDIVIDUAL_REFRESHES = 16
 # arbitrator thus spends at most a fifth of its time on these requests.
 BACKOFF_FACTOR = 4
 
-# Caps both of these delays. A refresh also takes long if the disk stalls or the process is
-# suspended, which must not delay alerts many times over.
+# Caps both of these delays. A refresh also takes long if the process is suspended, which must
+# not delay alerts many times over.
 MAX_BACKOFF_S = 120.0
 
 RETRY_INTERVAL_S = 1.0
+
+# How long a refresh waits for its snapshot to be stored. Alerts need the next refresh.
+STORE_TIMEOUT_S = 1.0
 
 # The number of distinct internal errors that are reported as events.
 MAX_REPORTED_ERRORS = 20
@@ -68,6 +71,7 @@ class StatePoller:
         self._report_error = report_error
         self._events = EventReader(arbitrator, store, self._publish_event, self._mark_changed)
         self._reported_errors: set[str] = set()
+        self._writes: set[asyncio.Task[None]] = set()
         # Clusters whose snapshot is out of date.
         self._changed: set[str] = set()
         self._has_changed = asyncio.Event()
@@ -180,7 +184,7 @@ class StatePoller:
                 )
             self._recheck_if_joining(name)
             connected += clusters
-        await self._store.record_snapshot(connected, known_until)
+        await self._record(connected, known_until)
 
     async def _update_all(self) -> None:
         known_until = self._events.known_until()
@@ -189,7 +193,12 @@ class StatePoller:
             self._state.set_clusters(clusters, format_iso_ms(time.time()), offline)
         for cluster in clusters:
             self._recheck_if_joining(cluster.name)
-        await self._store.record_snapshot(clusters, known_until)
+        await self._record(clusters, known_until)
+
+    async def _record(self, clusters: Sequence[Cluster], known_until: float | None) -> None:
+        """Store a snapshot. On a slow disk, that continues in the background."""
+        write = await_or_default(self._store.record_snapshot(clusters, known_until), None)
+        await wait_with_timeout(asyncio.shield(spawn_task(self._writes, write)), STORE_TIMEOUT_S)
 
     def _recheck_if_joining(self, name: str) -> None:
         """Schedule a refresh if a cluster has several partitions, but is not reported as split.

@@ -28,6 +28,7 @@ from pathlib import Path
 from typing import Any
 
 from thirdvote.certificates import files
+from thirdvote.common.storage.hangs import get_disk_watch
 from thirdvote.common.system.deployment import format_host_command
 from thirdvote.common.system.wall_clock import EARLIEST_PLAUSIBLE_DATE
 from thirdvote.core.portable.quoting import format_command
@@ -208,7 +209,9 @@ class Credentials:
 
     def _write_logins(self, logins: dict[str, int | None]) -> None:
         lines = [f"{key} {started_at}" if started_at else key for key, started_at in logins.items()]
-        _write(self._data, LOGINS_FILE, "\n".join(lines[-MAX_LOGINS:]))
+        text = "\n".join(lines[-MAX_LOGINS:])
+        # This runs in the event loop, which also has to send the alert about a disk that hangs.
+        get_disk_watch(self._data).run_blocking(_write, self._data, LOGINS_FILE, text)
 
     def _cookie_digest(self, cookie: str, password_id: str) -> str:
         return digest(f"{self.token} {password_id} {cookie}")

@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from thirdvote.certificates import files
+from thirdvote.common.storage.hangs import get_disk_watch
 from thirdvote.core.portable.parsing import is_loopback, split_host_port
 from thirdvote.core.settings import Settings
 from thirdvote.errors import UserError
@@ -44,7 +45,9 @@ def record_login_origin(data: Path, host: str, *, secure: bool) -> None:
     if previous and _is_local(origin) and not _is_local(previous):
         return
     with suppress(UserError):
-        files.write(data / ORIGIN_FILE, f"{origin}\n".encode(), files.KEY_MODE, _FILE_LABEL)
+        get_disk_watch(data).run_blocking(
+            files.write, data / ORIGIN_FILE, f"{origin}\n".encode(), files.KEY_MODE, _FILE_LABEL
+        )
 
 
 def _read_origin(data: Path) -> str:

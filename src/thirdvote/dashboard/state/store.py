@@ -63,7 +63,8 @@ class Store:
     """Retains at most `max_events` events, for at most `retention_days`.
 
     Beyond that number, the clusters with the most events lose their oldest. `warn` is called on the
-    worker thread. Methods that read raise `UserError` if the file cannot be read.
+    worker thread. Methods that read raise `UserError` if the file cannot be read. All except `add`
+    and `close` raise `HangError` while the disk hangs.
     """
 
     def __init__(
@@ -100,7 +101,8 @@ class Store:
 
         Return the events with their IDs, even if they could not be written.
         """
-        return await self._run_in_worker(partial(self._add, events, gaps, cursor))
+        # This outwaits a disk that hangs. The arbitrator keeps the later events until then.
+        return await self._submit(partial(self._add, events, gaps, cursor))
 
     async def record_snapshot(
         self, clusters: Sequence[Cluster], known_until: float | None = None
@@ -155,13 +157,16 @@ class Store:
         await self._with_file(lambda file: file.set_node_names(cluster, names))
 
     async def close(self) -> None:
-        await self._run_in_worker(self._close_file)
+        await self._submit(self._close_file)
         self._executor.shutdown()
 
     async def _with_file(self, operation: Callable[[StoreFile], T]) -> T:
         return await self._run_in_worker(partial(self._database.read, operation))
 
     async def _run_in_worker(self, operation: Callable[[], T]) -> T:
+        return await self._database.disk.wait(self._submit(operation))
+
+    async def _submit(self, operation: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._executor, operation)
 
     def _read_history(self, cluster: str, file: StoreFile) -> StoredHistory:
