@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 
 from thirdvote.certificates.worker_client import ServerCredentials
-from thirdvote.core.model.cluster import KnownNode
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.explain.cluster_state import STATE_EVENTS, LastKnownCluster
 from thirdvote.types import strip_port
@@ -93,9 +92,6 @@ class KnownClusters:
             for name, record in self._records.items()
             if record.left_at > cutoff and not record.is_removed
         ]
-
-    def list_disconnected_nodes(self, cluster: str, now: float) -> tuple[KnownNode, ...]:
-        return self.get(cluster).list_disconnected(now)
 
     def get_node_addresses(self, cluster: str | None) -> dict[int, str]:
         """Return the last known address of each of a cluster's nodes, by node ID."""

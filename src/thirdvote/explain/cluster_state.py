@@ -45,6 +45,7 @@ class OutageCause(StrEnum):
     # The reason is unknown, because the node was not connected when it went offline. For example,
     # the arbitrator was off.
     UNSEEN = "unseen"
+    # The daemon failed to respond or to close its connection properly. Packet loss looks the same.
     CRASHED = "crashed"
     # The host is running, but Corosync has exited, and the daemon with it.
     NO_COROSYNC = "no-corosync"
@@ -141,7 +142,8 @@ def find_confirmed_shutdowns(cluster: Cluster) -> set[int]:
 def find_planned_absences(cluster: Cluster) -> set[int]:
     """Return the nodes that may be off, and are shutting down, are off or are starting."""
     absent = find_shut_down_nodes(cluster)
-    joining = {node.node for node in cluster.nodes if node.connected_for_s < JOIN_GRACE_S}
+    just_connected = {node.node for node in cluster.nodes if node.connected_for_s < JOIN_GRACE_S}
+    joining = just_connected.intersection(cluster.back_from_shutdown)
     rejected = {rejection.node for rejection in cluster.refused}
     return (absent | joining).intersection(cluster.may_be_off) - rejected
 
@@ -216,6 +218,8 @@ class LastKnownNode:
     is_unwitnessed: bool = False
     # Whether a connected node had it in its ring at the last event, although it is disconnected.
     is_in_ring: bool = False
+    # While it is connected: the ID of its last ring, if a clean stop ended its previous connection.
+    ring_id_at_stop: str | None = None
 
     @property
     def is_connected(self) -> bool:
@@ -275,7 +279,9 @@ class LastKnownCluster:
         node = self.nodes.setdefault(node_id, LastKnownNode())
         self.is_removed = False
         if event.event == EventKind.JOINED:
-            self.nodes[node_id] = LastKnownNode(host, ring=frozenset())
+            was_stopped = _is_in_power_cycle(node.to_known_node(node_id, now))
+            ring_id = node.ring_id if was_stopped else None
+            self.nodes[node_id] = LastKnownNode(host, ring=frozenset(), ring_id_at_stop=ring_id)
             self.has_joined = True
             self.own_address = details.local_address
             self.ending = None
@@ -317,7 +323,10 @@ class LastKnownCluster:
         self.configured = configured
         for other in (configured | members | {node_id}) - self.nodes.keys():
             self.nodes[other] = LastKnownNode()
-        self.nodes[node_id] = LastKnownNode(self.nodes[node_id].host, members, ring_id)
+        old = self.nodes[node_id]
+        self.nodes[node_id] = LastKnownNode(
+            old.host, members, ring_id, ring_id_at_stop=old.ring_id_at_stop
+        )
         for node in self.nodes.values():
             if ring_id and node.ring_id == ring_id:
                 # It has never left this ring, even if no node was connected to say so.
@@ -332,6 +341,14 @@ class LastKnownCluster:
             self.nodes[node_id].to_known_node(node_id, until)
             for node_id in sorted(self.configured)
             if not self.nodes[node_id].is_connected
+        )
+
+    def list_back_from_shutdown(self) -> tuple[int, ...]:
+        """Return the connected nodes that were shut down. A node in its old ring kept running."""
+        return tuple(
+            node_id
+            for node_id, node in sorted(self.nodes.items())
+            if node.is_connected and node.ring_id_at_stop not in (None, node.ring_id)
         )
 
     def on_arbitrator_restart(self) -> None:

@@ -459,15 +459,14 @@ class IncidentPlayer:
                 clock_reading.make_reason_formatter(self._names.get(site.name).by_node),
             )
             if snapshot is not None:
-                disconnected = self._rejections.known_clusters.list_disconnected_nodes(
-                    site.name, clock_reading.now
-                )
+                last_known = self._rejections.known_clusters.get(site.name)
                 clusters.append(
                     self._names.annotate_cluster(
                         replace(
                             snapshot,
                             name=site.name,
-                            unconnected=disconnected,
+                            unconnected=last_known.list_disconnected(clock_reading.now),
+                            back_from_shutdown=last_known.list_back_from_shutdown(),
                             may_be_off=self._may_be_off.get(site.name, ()),
                         )
                     )

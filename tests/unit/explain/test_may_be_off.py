@@ -15,6 +15,7 @@ from thirdvote.explain.cluster_health import (
     assess_cluster,
     assess_offline_cluster,
 )
+from thirdvote.explain.cluster_state import LastKnownCluster
 from thirdvote.types import LogLevel, NodeId
 
 BOTH = (1, 2)
@@ -168,9 +169,30 @@ def test_node_that_boots_alone_has_ten_seconds(connected_for_s, is_split):
         2, members=(2,), ring="2.b", has_vote=False, connected_for_s=connected_for_s
     )
     cluster = build_cluster(build_node(1, members=ALONE), booting, may_be_off=(2,))
-    condition = assess_cluster(cluster)
+    assert assess_cluster(cluster).health is Health.ODD
+    condition = assess_cluster(replace(cluster, back_from_shutdown=(2,)))
     assert (condition.health is not Health.GOOD) is is_split
     assert condition.health is (Health.ODD if is_split else Health.GOOD)
+
+
+@pytest.mark.parametrize(
+    ("ending", "ring_id", "expected"),
+    [
+        (DisconnectKind.STOPPED, "2.14", (2,)),
+        (DisconnectKind.STOPPED, "2.f", ()),
+        (DisconnectKind.SILENT, "2.14", ()),
+        (None, "2.14", ()),
+    ],
+    ids=["shutdown", "daemon restart", "fence", "unseen"],
+)
+def test_only_a_clean_shutdown_excuses_a_boot(ending, ring_id, expected):
+    record = LastKnownCluster()
+    record.on_ring(2, frozenset({2}), frozenset(BOTH), 0, "2.f")
+    if ending:
+        record.on_event(left(10, ending), 2, 10, None)
+    record.on_event(joined(70, 2), 2, 70, None)
+    record.on_ring(2, frozenset({2}), frozenset(BOTH), 70, ring_id)
+    assert record.list_back_from_shutdown() == expected
 
 
 @pytest.mark.parametrize(
