@@ -716,7 +716,7 @@ class LedgerFile:
         )
         return (
             f"begin a new one with `{command}`; each cluster with a missing node then waits once, "
-            "until earlier votes have expired"
+            "with Proxmox VE until that node is back or you take over"
         )
 
     def _permissions_hint(self) -> str:

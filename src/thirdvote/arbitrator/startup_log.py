@@ -14,6 +14,7 @@ from thirdvote.common.children.enrolment_settings import ADDRESS_PLACEHOLDER
 from thirdvote.common.system.deployment import format_host_command
 from thirdvote.core.model.event_details import EventDetails
 from thirdvote.core.model.events import EventKind, LogEvent
+from thirdvote.core.model.reasons import INCOMPLETE_LEDGER_TEXT
 from thirdvote.core.portable.parsing import is_loopback
 from thirdvote.core.settings import OFF
 from thirdvote.core.settings.options import parse_listen
@@ -60,10 +61,7 @@ def report_ledger_state(
     if not result.incomplete_reason or result.already_reported:
         return
 
-    text = (
-        f"{result.incomplete_reason}; a cluster with a missing node waits for its vote "
-        "until earlier votes have expired, usually less than a minute"
-    )
+    text = f"{result.incomplete_reason}; {INCOMPLETE_LEDGER_TEXT}"
     if result.is_first_start:
         server.emit(LogEvent(LogLevel.INFO, "ledger", f"first start: {text}"))
     else:

@@ -15,10 +15,10 @@ CAUSE_SUMMARIES: Mapping[OutageCause, str] = {
     OutageCause.SHUT_DOWN: "it was shut down, or its daemon was stopped",
     OutageCause.LOST: "it is down, or has lost its network connection",
     OutageCause.UNSEEN: "it is down, or Corosync or the network has failed",
-    OutageCause.CRASHED: "it crashed, or its Corosync did",
+    OutageCause.CRASHED: "it has stopped responding (a crash or a network fault)",
     OutageCause.NO_COROSYNC: "its Corosync has stopped, or its network was down",
     OutageCause.NO_DAEMON: "it is running, but is not connected to the arbitrator",
-    OutageCause.HANGS: "it is running, but its daemon, corosync-qdevice, does not answer",
+    OutageCause.HANGS: "it is running, but its daemon does not answer (a hang or a network fault)",
     OutageCause.CUT_OFF: "it is running, but is not connected to the arbitrator",
 }
 

@@ -88,6 +88,10 @@ TEST_ALGORITHM_TEXT = (
     "the algorithm test gives the vote to every partition. Do not use it in production"
 )
 
+UNTRUSTED_LEDGER_TEXT = (
+    "The arbitrator's ledger was lost or is outdated, so it cannot tell which node had quorum last"
+)
+
 SPLIT_BRAIN_RISK_TEXT = (
     ". If another arbitrator answers at the same address, both sides can get quorum after a split"
 )
@@ -312,6 +316,8 @@ def _summarize(
         sentence += " for a moment"
     elif awaited:
         sentence += f" until {format_nodes_of(cluster, awaited)} {is_or_are(awaited)} back"
+        if pmxcfs_divergence.is_newest_copy_unknown(cluster):
+            sentence += f" or you take over. {UNTRUSTED_LEDGER_TEXT}"
     elif _needs_wait_reason(cluster):
         sentence += f". The vote waits {cluster.waiting}"
     return Health.BAD, sentence

@@ -122,8 +122,6 @@ def _first_check_step(cause: OutageCause, node: str) -> Step:
                 title=f"start {node} again when you need it",
                 text=f"if {node} is already running, check its network cable",
             )
-        case OutageCause.CRASHED:
-            return Step(title=f"check whether {node} is running")
         case OutageCause.NO_COROSYNC:
             return Step(
                 title=f"check Corosync on {node}",

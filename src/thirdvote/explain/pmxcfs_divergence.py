@@ -407,7 +407,7 @@ def _advise_starting(cluster: Cluster, lost: Collection[int]) -> Steps:
             Step(title=f"otherwise, {start}", text=wait),
         )
 
-    if were_stopped and not _is_newest_copy_unknown(cluster):
+    if were_stopped and not is_newest_copy_unknown(cluster):
         start += f", which {'was' if len(lost) == 1 else 'were'} shut down last"
     # The HA service becomes active when it passes the boot guard, which cannot hold it back again.
     check_guard = Step(
@@ -504,14 +504,14 @@ def _needs_safe_order(cluster: Cluster) -> bool:
     Without the boot guard, they would start guests before /etc/pve is synchronised. And if their
     own copy was abandoned in an earlier takeover, it could replace a current copy that is unmarked.
     """
-    if _is_newest_copy_unknown(cluster):
+    if is_newest_copy_unknown(cluster):
         # No node gets the vote alone, so shutting one down would only swap the roles.
         return False
     has_abandoned_copy = _is_any_connected(cluster, find_unmarked_stale_nodes(cluster))
     return has_abandoned_copy or not has_boot_guard(cluster)
 
 
-def _is_newest_copy_unknown(cluster: Cluster) -> bool:
+def is_newest_copy_unknown(cluster: Cluster) -> bool:
     """Return whether the ledger was lost or stale. The waiting node is then awaited, too."""
     return any(holder.connected for holder in find_awaited_holders(cluster))
 
@@ -523,7 +523,7 @@ def _is_takeover_in_doubt(cluster: Cluster | Absent) -> bool:
     if isinstance(cluster, Absent):
         return not cluster.last
     # A confirmation means that an administrator has chosen the copy.
-    return _is_newest_copy_unknown(cluster) and not _find_confirmed_nodes(cluster)
+    return is_newest_copy_unknown(cluster) and not _find_confirmed_nodes(cluster)
 
 
 def _may_run_guests_twice(cluster: Cluster | Absent) -> bool:

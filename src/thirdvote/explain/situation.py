@@ -11,6 +11,7 @@ from thirdvote.explain.cluster_health import (
     is_failing_over,
 )
 from thirdvote.explain.plan.plans import format_nodes_of
+from thirdvote.explain.pmxcfs_divergence import is_newest_copy_unknown
 from thirdvote.explain.readiness import has_quorum
 
 
@@ -40,6 +41,8 @@ def describe_situation(view: ClusterView) -> str:
         return f"failing over to {format_nodes_of(view, nodes)}"
     if len(condition.partitions) == 1:
         failures.append(f"and {format_nodes_of(view, nodes)} {is_or_are(nodes)} waiting")
+    if is_newest_copy_unknown(cluster):
+        failures[-1] += " (the arbitrator cannot trust its ledger)"
     return f"no quorum: {', '.join(failures)}"
 
 

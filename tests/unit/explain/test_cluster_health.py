@@ -422,7 +422,7 @@ def test_hint_checks_crashed_last_node_first():
     )
     hint = assess_offline_cluster(absent).to_do
     assert hint.startswith(
-        "check whether node 1 is running. If node 1 is running, check Corosync. "
+        "check the power and network of node 1. If node 1 is running, check Corosync. "
         "Run `systemctl status corosync` on node 1. Start node 1. "
     )
 

@@ -27,7 +27,9 @@ from thirdvote.explain.pmxcfs_divergence import (
     advise_after_release,
     recommend_take_over,
 )
+from thirdvote.explain.problems import build_view
 from thirdvote.explain.readiness import check_node_setup
+from thirdvote.explain.situation import describe_situation
 
 # Node 2 waits for node 1, which is offline and has the latest HA state.
 WAITING = build_stale_waiting_cluster()
@@ -192,6 +194,14 @@ def test_without_a_record_no_node_is_called_stale():
     assert waiting.steps[0].title == "find out which node had quorum last"
     assert waiting.steps[1].title == "if node 1 did, shut down node 2"
     assert "shut down" not in waiting.sentence
+
+
+def test_wait_without_a_record_is_blamed_on_the_ledger():
+    waiting_holder = replace(LAST_QUORATE_HOLDER, node=2, connected=True)
+    view = build_view(replace(WAITING, holders=(LAST_QUORATE_HOLDER, waiting_holder)))
+    assert "is back or you take over. The arbitrator's ledger was lost" in view.condition.sentence
+    assert "ledger" in describe_situation(view)
+    assert "ledger" not in describe_situation(build_view(WAITING))
 
 
 @pytest.mark.parametrize("released", [(1,), (2,)])

@@ -32,6 +32,7 @@ from thirdvote.arbitrator.ledger_file import Batch, LedgerError, LedgerFile, Led
 from thirdvote.arbitrator.ledger_records import decode_records, encode_batch
 from thirdvote.common.system.deployment import format_host_command
 from thirdvote.core.model.node_names import format_count
+from thirdvote.core.model.reasons import INCOMPLETE_LEDGER_TEXT
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings import LEDGER_FILE
 from thirdvote.core.voting.interface import ClusterRecord
@@ -122,10 +123,8 @@ class EtcdLedger:
             # Either ledger may be older than votes that the other one recorded, so use neither.
             reason = b"this arbitrator has voted with a ledger of its own before"
             self._write({self._incomplete_key: reason}, clear_prefix=self._group.ledger)
-            consequence = (
-                "a cluster with a missing node waits for its vote until earlier votes have expired"
-            )
-            outcome = f"a new ledger begins in etcd, because there was also one here: {consequence}"
+            outcome = "a new ledger begins in etcd, because there was also one here"
+            outcome += f": {INCOMPLETE_LEDGER_TEXT}"
         else:
             sqlite_ledger = LedgerFile(path)
             loaded = sqlite_ledger.open()

@@ -651,7 +651,7 @@ def test_power_cut_after_late_reply_is_not_a_hang():
     node2.acks_tcp = True
     node1.membership(ring(1, 14), 1)
     world.pass_time(1.5, node1)
-    assert "its daemon has been hanging" in world.snapshot().waiting
+    assert "its daemon has not answered" in world.snapshot().waiting
 
     node2.reply_to(*node2.drain_vote_infos())
     node2.acks_tcp = False

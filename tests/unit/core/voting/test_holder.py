@@ -41,7 +41,7 @@ def test_slowest_node_is_named_first():
     blockers = [Blocker(NodeId(1), SILENT, until=9.0), Blocker(NodeId(2), HANGS, until=30.0)]
     expected = (
         "until 30 s for node 2 (also for node 1), which may still report quorum: its "
-        "daemon has been hanging since 4 s"
+        "daemon has not answered since 4 s (a hang or a network fault)"
     )
     assert wait_text(blockers) == expected
 

@@ -160,7 +160,7 @@ class TestConnectedLoser:
         world, node1, node2 = make_split_pair()
         node2.acks_tcp = True
         world.pass_time(2.0, node1)
-        assert "its daemon has been hanging" in world.snapshot().waiting
+        assert "its daemon has not answered" in world.snapshot().waiting
 
         wait_s = world.remaining_wait_s()
         assert wait_s is not None
@@ -693,7 +693,7 @@ class TestMessages:
 
         snapshot = world.snapshot()
 
-        reason = "for node 2, which may still report quorum: its daemon was killed at 1012.0 s"
+        reason = "for node 2, which may still report quorum: its connection ended abruptly at 1012"
         assert snapshot.waiting.startswith("until 104")  # About 30 s after the kill.
         assert reason in snapshot.waiting
         (survivor,) = snapshot.nodes
