@@ -99,7 +99,7 @@ def read_condition(cluster):
     [
         # After a kill of corosync-qdevice, the failover would take half a minute.
         (STOCK_SETTINGS, {"lost": make_daemon_give_up}),
-        (LEASE_SETTINGS, {"lost": make_daemon_give_up, "crashed": kill_after_echo}),
+        (LEASE_SETTINGS, {"lost": make_daemon_give_up, "stopped responding": kill_after_echo}),
     ],
     ids=["corosync-qdevice", "thirdvote node"],
 )
@@ -116,5 +116,5 @@ def test_only_a_clean_stop_is_a_shutdown(settings, failures, real_nodes, certifi
         assert "2 was shut down" in stop_and_restart_corosync(cluster)
 
         history = cluster.arbitrator.thirdvote("history", settings.cluster_name)
-        causes = re.findall("2 (was shut down|crashed|lost)", history)
+        causes = re.findall("2 (was shut down|stopped responding|lost)", history)
         assert causes == [*failures, "was shut down"]

@@ -15,7 +15,8 @@ first seems cut off from the arbitrator, until the others notice that it is gone
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from itertools import zip_longest
 
 from thirdvote.core.settings import RECONNECT_GRACE_S
@@ -84,13 +85,38 @@ def correct(states: Sequence[State], now: float) -> None:
         _correct_split(split, now)
 
 
+def postpone_quorum_losses(states: Sequence[State]) -> Iterator[State]:
+    """Yield the states, with quorum lasting through a silence if the node has stayed in its ring.
+
+    Such a node was running, and kept the vote until its connection timed out.
+    """
+    for run in find_runs(states, lambda state: state.may_lack_quorum):
+        lost_at = run.states[0].noticed_at or run.since
+        if not (run.value and run.before and run.after and run.since < lost_at <= run.until):
+            yield from run.states
+            continue
+        rings = {report.ring_id for report in run.before.reports.values() if report.is_quorate}
+        later = (report for state in (*run.states, run.after) for report in state.reports.values())
+        if not any(report.ring_id and report.ring_id in rings for report in later):
+            yield from run.states
+            continue
+        silent = [state for state in run.states if state.at < lost_at]
+        for state in silent:
+            yield replace(state, quorum=Quorum.YES, quorate=run.before.quorate, is_in_doubt=False)
+        yield replace(silent[-1], at=lost_at, noticed_at=lost_at)
+        yield from run.states[len(silent) :]
+
+
 def _correct_split(run: Run[frozenset[int]], now: float) -> None:
     earlier = frozenset() if run.before is None else run.before.split
     follows_start = run.before is None or not run.value <= run.before.reachable
     if not run.value:
         # The side without quorum fences itself or is rebooted, which does not end the split.
         resumes = run.after is not None and run.after.split == earlier
-        is_reboot = resumes and run.length_s(now) < MAX_SHUTDOWN_S
+        # After a clean shutdown, the incident was shown as over, and must stay so.
+        was_stopped = any(run.states[0].nodes.get(node) in PLANNED for node in earlier)
+        limit_s = SETTLE_TIME_S if was_stopped else MAX_SHUTDOWN_S
+        is_reboot = resumes and run.length_s(now) < limit_s
         for state in run.states:
             absences = {state.nodes.get(node) for node in earlier - state.reachable}
             if not (absences if is_reboot else absences & _FAILURES):

@@ -51,11 +51,11 @@ class IncidentKind(Enum):
 
     LOST = "{nodes} lost power or {its} network connection"
     SHUT_DOWN = "{nodes} {was} shut down"
-    CRASHED = "{nodes} crashed"
+    CRASHED = "{nodes} stopped responding (a crash or a network fault)"
     UNSEEN = "{nodes} went offline for an unknown reason"
     NO_COROSYNC = "{nodes} lost {its} network connection, or {its} Corosync stopped"
     NO_DAEMON = "corosync-qdevice was not running on {nodes}"
-    HANGS = "corosync-qdevice did not answer on {nodes}"
+    HANGS = "corosync-qdevice did not answer on {nodes} (a hang or a network fault)"
     CUT_OFF = "{nodes} lost {its} connection to the arbitrator"
     STOPPING = "corosync-qdevice was stopped on {nodes}"
     OFF = "{nodes} {was} shut down, or {its} {daemon} {was} stopped"
@@ -123,6 +123,8 @@ class TimelineEntry(NamedTuple):
     is_dated: bool = True
     # For `RECURRED`.
     occurrences: int = 1
+    # For `QUORATE` and `SPLIT`: whether an earlier entry reports the loss of quorum or contact.
+    follows_loss: bool = False
 
     @property
     def is_planned(self) -> bool:
@@ -216,11 +218,18 @@ def _describe_nodes(record: Record) -> Iterator[TimelineEntry]:
 
 
 def _describe_splits(record: Record) -> Iterator[TimelineEntry]:
+    interrupted: frozenset[int] = frozenset()
     for run in find_runs(record.states, lambda state: state.split):
         if not run.value:
+            # Nodes that have not met since a split do not lose contact again when one starts.
+            earlier = frozenset() if run.before is None else run.before.split
+            rings = (report.members for state in run.states for report in state.reports.values())
+            have_met = any(earlier <= ring and len(ring) > 1 for ring in rings)
+            interrupted = frozenset() if have_met else earlier
             continue
         nodes = tuple(sorted(run.value))
-        yield TimelineEntry(run.since, IncidentKind.SPLIT, nodes, until=run.until)
+        split = TimelineEntry(run.since, IncidentKind.SPLIT, nodes, until=run.until)
+        yield split._replace(follows_loss=run.value == interrupted)
         # A split also ends when one side is shut down.
         if run.after is not None and not run.after.split and run.value <= run.after.reachable:
             yield TimelineEntry(run.until, IncidentKind.REUNITED, nodes)
@@ -253,6 +262,10 @@ def _describe_quorum_loss(run: Run[bool], record: Record) -> Iterator[TimelineEn
         limit_s = MAX_WAIT_AFTER_START_S if ended_by_itself else MIN_REPORTED_OUTAGE_S
 
     is_reported = seconds >= limit_s
+    if kind is IncidentKind.NO_QUORUM and _is_dropout(run):
+        is_reported = True
+        # Durations are shown in whole seconds, and "0 s" would deny the loss.
+        seconds = max(seconds, 1.0)
     if is_reported:
         for state in run.states:
             if cause := _KINDS_BY_ARBITRATOR_STATE.get(state.arbitrator):
@@ -272,7 +285,21 @@ def _describe_quorum_loss(run: Run[bool], record: Record) -> Iterator[TimelineEn
             # After a clean shutdown, Corosync keeps its quorum while it waits for the vote.
             seconds = 0.0
         nodes = tuple(sorted(quorate))
-        yield TimelineEntry(run.until, IncidentKind.QUORATE, nodes, seconds, is_exact=is_exact)
+        regained = TimelineEntry(run.until, IncidentKind.QUORATE, nodes, seconds, is_exact=is_exact)
+        yield regained._replace(follows_loss=is_reported)
+
+
+def _is_dropout(run: Run[bool]) -> bool:
+    """Return whether a fault has interrupted the vote, and a node has confirmed its loss of quorum.
+
+    Unlike a restart, such a fault is likely to recur, so it is listed however brief it was.
+    """
+    first = run.states[0]
+    is_fault = first.noticed_at is not None or first.arbitrator in UNDATED_ABSENCES
+    if not (is_fault and run.before and run.after and run.before.needs_vote):
+        return False
+    reports = (state.reports.get(node) for state in run.states for node in run.before.quorate)
+    return any(report and report.is_quorate is False for report in reports)
 
 
 def list_incidents(

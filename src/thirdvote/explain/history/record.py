@@ -110,7 +110,7 @@ def build_record(
         changes = _date_changes(_treat_pauses_as_restarts(stretch), alive_at)
         if replayed := replay.run(changes, earlier_witnesses):
             hindsight.correct(replayed, min(until, now))
-            states += replayed
+            states += hindsight.postpone_quorum_losses(replayed)
             if until < inf:
                 end = max(until, states[-1].at)
                 states.append(State(end, {}, Quorum.UNKNOWN, Arbitrator.UNKNOWN, reports={}))
@@ -362,6 +362,8 @@ class _Replay:
             del self._reports[node]
             self._split = self._find_split()
             self._add_state(at)
+            if event.details.likely_ending is not DisconnectKind.STOPPED:
+                self._states[-1].noticed_at = event.at
 
     def _on_ring(self, event: LogEvent, node: int, at: float) -> None:
         details = event.details

@@ -119,6 +119,8 @@ class State:
     maybe_back: frozenset[int] = frozenset()
     # While blind: whether anything but the arbitrator's own absence casts doubt on quorum.
     is_in_doubt: bool = False
+    # If the state begins with the failure of a connection: when the arbitrator noticed that.
+    noticed_at: float | None = None
 
     @property
     def reachable(self) -> frozenset[int]:

@@ -20,8 +20,11 @@ IMMEDIATE_THRESHOLD_S = 2.0
 def format_entry(entry: TimelineEntry, names: NodeNames) -> str:
     """Format one timeline entry, such as "pve1 regained quorum after 9 s"."""
     nodes = join_words(format_node(node, names) for node in entry.nodes)
-    if entry.kind is IncidentKind.QUORATE and entry.seconds >= IMMEDIATE_THRESHOLD_S:
+    was_missing = entry.follows_loss or entry.seconds >= IMMEDIATE_THRESHOLD_S
+    if entry.kind is IncidentKind.QUORATE and was_missing:
         return f"{nodes} regained quorum after {format_length(entry)}"
+    if entry.kind is IncidentKind.SPLIT and entry.follows_loss:
+        return f"{nodes} still had no contact"
 
     template = entry.kind.value
     words = _SINGULAR_WORDS
@@ -51,7 +54,7 @@ def format_seconds(seconds: float) -> str:
 
 def format_title(entry: TimelineEntry, names: NodeNames) -> str:
     """Format an entry as the title of its incident, which is shorter where possible."""
-    if entry.kind is IncidentKind.SPLIT and len(entry.nodes) > 1:
+    if entry.kind is IncidentKind.SPLIT and len(entry.nodes) > 1 and not entry.follows_loss:
         return "the nodes lost contact"
     if entry.kind is IncidentKind.LOST and len(entry.nodes) == 1:
         return f"{format_node(entry.nodes[0], names)} lost power or its network"
