@@ -60,14 +60,14 @@ def _absence_pattern(node):
 
 
 def _has_lost_split(truth, node):
-    return _is_visible_split(truth) and truth.has_quorum and not truth.nodes[node].is_quorate
+    return is_visible_split(truth) and truth.has_quorum and not truth.nodes[node].is_quorate
 
 
-def _is_visible_split(truth):
+def is_visible_split(truth):
     return not truth.have_contact and all(node.is_connected for node in truth.nodes.values())
 
 
-def _has_left_cleanly(recording, node, at):
+def has_left_cleanly(recording, node, at):
     """Return whether a node's last connection ended with a stop, which hides what followed."""
     connection = find_periods(recording, lambda truth: truth.nodes[node].is_connected, 0, at + 1)[
         -1
@@ -96,7 +96,7 @@ def check_failed_nodes(recording):
             due_at = span.start + (MINUTE_S if was_healthy else MINUTE_S + LAG_S)
             is_noticed = len(span) > DETECTION_S if was_healthy else span.stop > due_at
             is_overtaken = find_periods(recording, is_blind, span.start, due_at)
-            if not is_noticed or is_overtaken or _has_left_cleanly(recording, node, span.start):
+            if not is_noticed or is_overtaken or has_left_cleanly(recording, node, span.start):
                 continue
             pattern = _absence_pattern(node)
             if _has_lost_split(before, node):
@@ -122,7 +122,7 @@ def check_absent_nodes(recording):
                 for span in find_periods(recording, about(node, condition), seen.start, seen.stop):
                     due_at = span.start + NOTIFY_S
                     if condition is is_unconnected and len(span) > NOTIFY_S:
-                        due_at += SHUTDOWN_S * _has_left_cleanly(recording, node, span.start)
+                        due_at += SHUTDOWN_S * has_left_cleanly(recording, node, span.start)
                     is_reported = _is_reported(
                         recording, span.start, due_at, _absence_pattern(node)
                     )
@@ -136,7 +136,7 @@ def check_absent_cluster(recording):
         if len(span) <= NOTIFY_S + LAG_S:
             continue
         due_at = span.start + NOTIFY_S + LAG_S
-        are_clean = [_has_left_cleanly(recording, node, span.start) for node in NODES]
+        are_clean = [has_left_cleanly(recording, node, span.start) for node in NODES]
         is_planned = all(are_clean) and recording.story.nodes_that_may_be_off == NODES
         if not is_planned and not _is_reported(recording, span.start, due_at, NO_NODE_PATTERN):
             yield "absent cluster is not reported", f"from {span.start}"
@@ -155,7 +155,7 @@ def check_outages(recording):
         kind = classify_outage(recording, outage)
         if kind is None:
             continue
-        are_clean = [_has_left_cleanly(recording, node, outage.start) for node in NODES]
+        are_clean = [has_left_cleanly(recording, node, outage.start) for node in NODES]
         if kind != "node waits" and all(are_clean):
             # The arbitrator cannot tell this from a shutdown. `check_absent_cluster` applies.
             continue
@@ -179,7 +179,7 @@ def check_outages(recording):
 def check_splits(recording):
     """A split that both nodes can tell the arbitrator about is reported, and is in the history."""
     lines = recording.looks[-1].history_command
-    for span in find_periods(recording, _is_visible_split):
+    for span in find_periods(recording, is_visible_split):
         if len(span) > LAG_S:
             example = f"from {span.start} to {span.stop}"
             if not _is_reported(recording, span.start, span.start + LAG_S, SPLIT_PATTERN):
@@ -202,9 +202,7 @@ def check_fences(recording):
 
 def _is_plain_split(recording, span):
     """Return whether a time without contact is a split, in which at most the loser was reset."""
-    gaps = find_periods(
-        recording, lambda truth: not _is_visible_split(truth), span.start, span.stop
-    )
+    gaps = find_periods(recording, lambda truth: not is_visible_split(truth), span.start, span.stop)
 
     def is_reset(gap, node):
         truths = recording.truths[gap.start : gap.stop]

@@ -31,6 +31,9 @@ from tests.sim.reports.stories import NODES
 from thirdvote.api.shapes import Health
 from thirdvote.explain.banner import State
 
+# The truth and the history both round a brief loss of quorum to whole seconds.
+DROPOUT_TOLERANCE_S = 2
+
 # Events that are no incident if they do not overlap.
 ROUTINE_EVENTS = {
     "night",
@@ -213,6 +216,49 @@ def check_outages(recording):
             yield "wrong duration: longest", f"{stated_s:.0f} s, really {shortest_s} s"
 
 
+def check_dropouts(recording):
+    """Each loss of quorum that only a lone node's link has caused is listed, with its length."""
+    final = recording.looks[-1]
+    steps = [step for row in final.rows for step in row.steps if "regained quorum" in step[1]]
+    for gap in find_periods(recording, lambda truth: not truth.has_quorum, RECONNECT_S):
+        around = recording.truths[max(0, gap.start - LAG_S) : gap.stop + RECONNECT_S]
+        situations = {
+            (truth.is_arbitrator_running, *(node.has_daemon for node in truth.nodes.values()))
+            for truth in around
+        }
+        is_alone = all(sum(node.is_running for node in t.nodes.values()) == 1 for t in around)
+        if not is_alone or len(situations) > 1 or not around[0].has_quorum or len(gap) > LAG_S:
+            continue
+        example = f"no quorum from {gap.start} to {gap.stop}"
+        texts = [text for at, text in steps if abs(at - gap.stop) < DROPOUT_TOLERANCE_S]
+        if not texts:
+            yield "dropout is not in history", example
+        elif abs(claims.parse_duration(texts[0]) - len(gap)) > DROPOUT_TOLERANCE_S:
+            yield "wrong duration: dropout", f"{example}: {texts[0]}"
+        elif claims.parse_duration(final.longest_without_quorum) < claims.parse_duration(texts[0]):
+            yield "wrong duration: longest", example
+
+
+def check_split_is_not_well(recording):
+    """Nodes that cannot reach each other are not shown as well, except after a clean shutdown."""
+    for look in recording.looks:
+        recent = recording.truths[look.at - 3 : look.at]
+        if look.state not in (State.GOOD, State.OFF):
+            continue
+        if not all(map(alert_checks.is_visible_split, recent)):
+            continue
+        for node in NODES:
+            gaps = find_periods(
+                recording, about(node, claims.is_disconnected), RECONNECT_S, look.at
+            )
+            for gap in gaps[-1:]:
+                has_just_returned = look.at - gap.stop < RECONNECT_S
+                if has_just_returned and not alert_checks.has_left_cleanly(
+                    recording, node, gap.start
+                ):
+                    yield "well during a split", f"{look.at}: {look.headline}"
+
+
 def check_routine(recording):
     """Planned nights and restarts cause no incident."""
     story = recording.story
@@ -273,6 +319,8 @@ CHECKS = (
     check_durations,
     check_lanes,
     check_outages,
+    check_dropouts,
+    check_split_is_not_well,
     alert_checks.check_alerts,
     check_routine,
     check_agreement,

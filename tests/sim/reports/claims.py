@@ -124,7 +124,7 @@ PRESENT = {
     "until N is back": lambda truth, node: not is_healthy(truth, node),
     "the nodes cannot reach each other": is_split,
     "(^|has |have )no quorum": has_no_quorum,
-    "(is )?probably down: N (failed|disconnected)": (
+    "(is )?probably down: N (stopped responding|disconnected)": (
         lambda truth, node: not node.is_quorate or truth.have_contact
     ),
     "probably no quorum|the cluster may be running without the arbitrator's vote": is_disconnected,
@@ -176,6 +176,7 @@ PRESENT_REMARKS = (
     "(^the problem )?keeps coming back|^with interruptions",
     r"(the vote waits|waiting) until [\d:]+ for N, which may still report quorum",
     r"(its daemon was stopped at|silent since|its connection ended at) [\d:]+",
+    r"its daemon has not answered since [\d:]+ \(a hang or a network fault\)",
     r"its daemon gave up the connection at [\d:]+",
     r"it is not connected, and may have lost contact with the other nodes just before [\d:]+",
     r"not heard since the arbitrator started at [\d:]+",
@@ -232,12 +233,14 @@ PAST = {
     "N lost power or": is_lost,
     "N lost (its|their) network connection, or": is_offline,
     "N crashed": lambda _, node: node.down_by is Kind.POWER_CUT,
+    r"N stopped responding \(a crash or a network fault\)": is_lost,
     "N went offline for an unknown reason": is_offline,
     "corosync-qdevice was not running on N": has_no_daemon,
-    "corosync-qdevice did not answer on N": is_disconnected,
+    r"corosync-qdevice did not answer on N \(a hang or a network fault\)": is_disconnected,
     "N lost (its|their) connection to the arbitrator": is_disconnected,
     "no node could reach the arbitrator": is_disconnected,
     "N lost contact": is_split,
+    "N still had no contact": is_split,
     "the nodes lost contact": is_split,
     r"the arbitrator was not shut down: it was killed, or its host failed, at [\d: -]+ or later": (
         lambda truth, _: not truth.is_arbitrator_running

@@ -44,6 +44,8 @@ MIN_OFF_S = 10
 
 # Somebody looks this long after each change.
 LOOK_DELAYS_S = (25, 50, 130, 400)
+# A node that boots into a split is given a few seconds to find the other one.
+BOOT_LOOK_DELAY_S = 6
 
 # How long a story goes on after its last event, unless an alert is still open.
 AFTERMATH_S = 200
@@ -322,6 +324,8 @@ class Player:
 
     def _boot(self, node):
         faults.power_on(self._world, node)
+        if self._has(Kind.SPLIT, *NODES):
+            self._look_times.add(self._now + BOOT_LOOK_DELAY_S)
         if self._has(Kind.DISABLE, node):
             self._world.nodes[node].daemon.lose_power()
         # systemd starts a daemon that was only stopped.

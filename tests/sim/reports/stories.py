@@ -35,6 +35,8 @@ ANY_NAS_REBOOT_S = (10, 900)
 # From the stop of a daemon until its new package is configured.
 UPGRADE_S = (8, 40)
 
+DROPOUT_S = (3, 25)
+
 # Some alerts take an hour. Such stories are rare, because they are slow to play.
 VERY_LONG_S = (3_700, 4_000)
 VERY_LONG_PROBABILITY = 0.04
@@ -158,7 +160,35 @@ def _draw_events(random):
     }
 
 
-EVENTS = tuple(_draw_events(Random(0)))
+def _draw_link_events(random):
+    """Return more events. They have their own generator, so that old seeds keep their stories."""
+    host = random.choice(HOSTS)
+    dropouts = [
+        (Kind.UNPLUG, host, delay_s + random.randrange(20), random.randint(*DROPOUT_S))
+        for delay_s in range(120, 120 + 80 * random.randint(1, 4), 80)
+    ]
+    reboot = random.choice((Kind.POWER_CUT, Kind.POWER_CUT, Kind.SHUTDOWN))
+    return {
+        "link drops out": dropouts,
+        "link drops out at night": [(Kind.SHUTDOWN, SPARE_NODE, 0, 500), *dropouts],
+        "reboot in a split": [
+            (Kind.SPLIT, SPARE_NODE, 0, random.randint(250, 400)),
+            (reboot, SPARE_NODE, random.randint(30, 70), random.randint(*NODE_BOOT_S)),
+        ],
+    }
+
+
+# The first event of a story, by its seed modulo 20. No seed that a test names has these remainders.
+LINK_EVENTS = {
+    8: "link drops out",
+    9: "link drops out at night",
+    14: "link drops out at night",
+    18: "reboot in a split",
+    19: "reboot in a split",
+}
+
+USUAL_EVENTS = tuple(_draw_events(Random(0)))
+EVENTS = (*USUAL_EVENTS, *_draw_link_events(Random(0)))
 
 
 def draw_story(seed, events=(), **choices):
@@ -166,17 +196,20 @@ def draw_story(seed, events=(), **choices):
     random = Random(seed)
     switches = ("is_pasted", "has_ha_guests", "may_be_off", "has_overlap", "is_switch_on_all")
     choices = {name: random.random() < 0.5 for name in switches} | choices
-    drawn_events = random.choices(EVENTS, k=1 + seed % 3)
+    drawn_events = random.choices(USUAL_EVENTS, k=1 + seed % 3)
     if choices["has_overlap"] and len(drawn_events) > 1 and random.random() < 0.5:
         # Nights are long, so they are what other events most often fall into.
         drawn_events[0] = "night"
+    drawn_events[0] = LINK_EVENTS.get(seed % 20, drawn_events[0])
     events = tuple(events or drawn_events)
+    choices["may_be_off"] |= "reboot in a split" in events
+    link_events = _draw_link_events(Random(f"links {seed}"))
     choices["has_overlap"] &= len(events) > 1
 
     disruptions = []
     at = FIRST_EVENT_AT + random.randrange(30)
     for event in events:
-        for kind, host, delay_s, duration_s in _draw_events(random)[event]:
+        for kind, host, delay_s, duration_s in (_draw_events(random) | link_events)[event]:
             disruptions.append(Disruption(kind, host, at + delay_s, at + delay_s + duration_s))
         ends_at = max(disruption.until for disruption in disruptions)
         if choices["has_overlap"]:
