@@ -14,7 +14,7 @@ from tests.e2e.lab.arbitrator import DATA_DIR, ThirdvoteArbitrator
 from tests.e2e.lab.cluster import running_cluster
 from tests.e2e.lab.settings import QUICK_TOKEN_MS, Settings
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 ALERT_TIMEOUT_S = 180
 HANG_S = float(os.environ.get("HANG_S", "0"))
