@@ -40,7 +40,8 @@ class HaManager:
             status = json.loads(files.get("ha/manager_status") or "{}")
             self._is_disarmed = bool(status.get("disarm"))
             self._node_states = dict(status.get("node_status", {}))
-            services = status.get("service_status", {})
+            # Disarming freezes every guest, which would repeat one obstacle for each of them.
+            services = {} if self._is_disarmed else status.get("service_status", {})
             self._states = {name: str(entry["state"]) for name, entry in services.items()}
         except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
             raise UserError(

@@ -73,8 +73,10 @@ class GuestNeeds:
     def __init__(self, guest: Guest, jobs: list[Section], target: Target) -> None:
         self._guest = guest
         self._jobs = [job for job in jobs if not job.get("remove_job")]
+        self._is_replicating = not all(job.is_on("disable") for job in self._jobs)
         self._target = target
         self._node = target.name
+        self._probe = target.probe
         self.paths: list[str] = []
         # The age of its oldest replica, or None if it has none.
         self.data_age_s: float | None = None
@@ -95,8 +97,9 @@ class GuestNeeds:
             yield Finding(NOT_CHECKED, "it has no disk")
         if self._guest.is_vm:
             yield from self._check_hardware()
-        if self.data_age_s is not None:
-            yield from self._check_jobs(self.data_age_s)
+        age_s = self.data_age_s
+        if age_s is not None and (age_s > OLD_REPLICA_S or not self._is_replicating):
+            yield Finding("loses", f"{format_age(age_s)} of data. {self._advise_on_jobs()}")
 
     def _check_setting(self, key: str, value: str) -> Iterator[Finding]:
         kind = key.rstrip("0123456789")
@@ -105,8 +108,9 @@ class GuestNeeds:
             yield from self._check_disk(key, options)
         elif kind == "net":
             if "bridge" in options:
-                name = f"the bridge {options['bridge']}"
-                yield from self._need(f"/sys/class/net/{options['bridge']}", name, "Create it")
+                path = f"/sys/class/net/{options['bridge']}"
+                remedy = "Create it, and apply the network configuration"
+                yield from self._need(path, f"the bridge {options['bridge']}", remedy)
             if int(options.get("mtu", 0)) > 1500:
                 yield Finding(NOT_CHECKED, f"the bridge on {self._node} must allow {key}'s MTU")
         elif key == "hookscript":
@@ -116,16 +120,17 @@ class GuestNeeds:
             if any(map(_is_cloud_init, self._guest.settings.values())):
                 for volume in options.values():
                     yield from self._check_volume(key, volume, {})
+        elif options.keys() & {"mdev", "romfile"}:
+            yield Finding(NOT_CHECKED, f"{self._node} needs the mdev type or ROM file of {key}")
         elif kind == "virtiofs" or (kind in ("usb", "hostpci") and "mapping" in options):
             name = options.get("mapping") or options.get("dirid") or options[""]
             yield from self._check_mapping(kind, name)
         elif kind == "usb":
             yield Finding("runs without", f"its device {key}, unless {self._node} has one too")
         elif kind == "hostpci":
-            address = options.get("host") or options[""]
-            name = f"its device {key}"
-            yield from self._need(f"/sys/bus/pci/devices/{_complete(address)}", name, "Remove it")
-            yield Finding(NOT_CHECKED, f"{key} may be another device on {self._node}. Map it")
+            path = f"/sys/bus/pci/devices/{_complete(options.get('host') or options[''])}"
+            yield from self._need(path, f"its device {key}", "Remove it, or use a resource mapping")
+            yield Finding(NOT_CHECKED, f"{key} may differ on {self._node}. Use a resource mapping")
         elif kind in ("dev", "serial", "parallel", "rng"):
             path = options.get("path") or options.get("source") or options[""]
             yield from self._need(path, path, f"Add the device, or remove {key}")
@@ -137,7 +142,7 @@ class GuestNeeds:
         if mount is None:
             yield Finding(NOT_CHECKED, f"this check does not know its line {line.split()[0]}")
             return
-        for finding in self._need(mount[1], mount[1], "Create it, or remove the lxc.mount.entry"):
+        for finding in self._need(mount[1], mount[1], "Mount it there, or remove its lxc line"):
             if finding.verdict == STAYS_DOWN and re.search(r"[\s,]optional\b", line):
                 yield Finding("runs without", f"{mount[1]}, which {self._node} lacks")
             else:
@@ -148,7 +153,7 @@ class GuestNeeds:
         node = self._target.resources[f"node/{self._node}"]
         sockets = int(settings.get("sockets") or settings.get("smp") or 1)
         if sockets * int(settings.get("cores", 1)) > int(node["maxcpu"]):
-            yield Finding(STAYS_DOWN, f"{self._node} has {node['maxcpu']} CPUs. Give it no more")
+            yield Finding(STAYS_DOWN, f"{self._node} has {node['maxcpu']} CPUs. Use fewer cores")
         memory_mib = int(parse_options(settings.get("memory", "512"), "current")["current"])
         if memory_mib * 2**20 > int(node["maxmem"]) - int(node["mem"]):
             yield Finding(NOT_CHECKED, f"it has more memory than is free on {self._node}")
@@ -168,25 +173,23 @@ class GuestNeeds:
             yield Finding(STAYS_DOWN, f"the mapping {name} has no entry for {self._node}. Add one")
         if kind == "hostpci" and self._target.used_pci_mappings & {name, ""}:
             yield Finding(NOT_CHECKED, f"a guest on {self._node} may already use {name}")
-        label = f"what {name} is mapped to"
+        label = f"the device of the mapping {name}"
         remedy = "Correct the mapping"
         for entry in entries:
             if kind == "virtiofs":
-                yield from self._need(entry["path"], entry["path"], "Create it")
+                yield from self._need(entry["path"], entry["path"], "Mount or copy it there")
             elif kind == "hostpci":
                 group = f"/sys/kernel/iommu_groups/{entry.get('iommugroup')}"
                 yield from self._need(f"{group}/devices/{_complete(entry['path'])}", label, remedy)
-            elif not self._target.probe.has(
-                "usb", f"{entry['id']} {entry.get('path', '')}".strip()
-            ):
+            elif not self._probe.has("usb", f"{entry['id']} {entry.get('path', '')}".strip()):
                 yield Finding(STAYS_DOWN, f"{self._node} lacks {label}. {remedy}")
 
     def _check_disk(self, key: str, options: dict[str, str]) -> Iterator[Finding]:
         volume = options.get("file") or options.get("volume") or options[""]
         if volume.startswith("/"):
             yield from self._need(volume, volume, f"Mount it there too, or remove {key}")
-            if self._target.probe.has("linked", volume):
-                text = f"{volume} has a symbolic link on {self._node}. Use a bind mount instead"
+            if self._probe.has("linked", volume):
+                text = f"{volume} has a symbolic link on {self._node}. Replace that with a mount"
                 yield Finding(STAYS_DOWN, text)
             elif not is_true(options.get("shared")):
                 text = f"{self._node}'s own {volume}. If both nodes share it, set shared=1 on {key}"
@@ -204,7 +207,8 @@ class GuestNeeds:
         if storage is None or re.fullmatch(r"[\d.]*", path):
             yield Finding(NOT_CHECKED, f"this check does not know where {key} is stored")
         elif storage.is_on("disable") or not is_listed:
-            yield Finding(STAYS_DOWN, f"{self._node} lacks the storage {name}. Move {key} off it")
+            remedy = f"Move {key} to shared storage, or to ZFS with replication"
+            yield Finding(STAYS_DOWN, f"{self._node} lacks the storage {name}. {remedy}")
         elif status.get("status") != "available":
             yield Finding(NOT_CHECKED, f"the storage {name} is not active on {self._node}")
         elif _is_cloud_init(volume):
@@ -231,8 +235,8 @@ class GuestNeeds:
                 yield from self._need(file, "its ISO image", "Eject it")
                 return
             yield from self._need(file, file, "Copy it there")
-            if key == "hookscript" and self._target.probe.has("present", file):
-                yield Finding(STAYS_DOWN, f"{file} is not executable on {self._node}")
+            if key == "hookscript" and self._probe.has("present", file):
+                yield Finding(STAYS_DOWN, f"{file} is not executable on {self._node}. Use chmod +x")
             return
 
         # A linked clone names its base first: "100/base-100-disk-0.qcow2/101/vm-101-disk-0.qcow2".
@@ -249,7 +253,7 @@ class GuestNeeds:
     ) -> Iterator[Finding]:
         # A linked clone names its base first: "base-100-disk-0/vm-101-disk-0".
         base, _, disk = path.rpartition("/")
-        replicated_at = self._target.probe.replicated_at.get(f"{storage.get('pool')}/{disk}")
+        replicated_at = self._probe.replicated_at.get(f"{storage.get('pool')}/{disk}")
         is_excluded = not is_true(options.get("replicate", "1"))
         if is_excluded:
             remedy = "Include it in replication"
@@ -258,7 +262,7 @@ class GuestNeeds:
         else:
             remedy = self._advise_on_jobs()
 
-        if not self._target.probe.has("zfs", "."):
+        if not self._probe.has("zfs", "."):
             yield Finding(NOT_CHECKED, f"`zfs list` fails or hangs on {self._node}")
         elif replicated_at is None:
             yield Finding(STAYS_DOWN, f"{key} is not on {self._node}. {remedy}")
@@ -267,29 +271,24 @@ class GuestNeeds:
         else:
             self.data_age_s = max(self.data_age_s or 0, self._target.now - replicated_at)
 
-    def _check_jobs(self, data_age_s: float) -> Iterator[Finding]:
-        if data_age_s > OLD_REPLICA_S or all(job.is_on("disable") for job in self._jobs):
-            yield Finding("loses", f"{format_age(data_age_s)} of data. {self._advise_on_jobs()}")
-
     def _advise_on_jobs(self) -> str:
         if not self._jobs:
             return "Add a replication job"
-        if all(job.is_on("disable") for job in self._jobs):
+        if not self._is_replicating:
             # After a failover, the job protects disks that may be newer than the guest's.
             return "Enable its replication, once you have saved any disks that you need"
         return "Run its replication job, and see whether that fails"
 
     def _need(self, path: str, name: str, remedy: str) -> Iterator[Finding]:
         self.paths.append(path)
-        probe = self._target.probe
-        if probe.has("missing", path):
+        if self._probe.has("missing", path):
             yield Finding(STAYS_DOWN, f"{self._node} lacks {name}. {remedy}")
-        elif not any(probe.has(kind, path) for kind in ("present", "executable", "linked")):
+        elif not any(self._probe.has(kind, path) for kind in ("present", "executable", "linked")):
             yield Finding(NOT_CHECKED, f"{self._node} hangs when it looks for {name}")
 
 
 def _is_cloud_init(value: str) -> bool:
-    return re.search(r"[:/](vm-\d+-)?cloudinit(\.\w+)?(,|$)", value) is not None
+    return re.search(r"[:/](vm-\d+-)?cloudinit(\.(raw|qcow2|vmdk))?(,|$)", value) is not None
 
 
 def _complete(addresses: str) -> str:
