@@ -74,7 +74,7 @@ class IncidentKind(Enum):
     WAITED = "{nodes} waited {length} for quorum"
     QUORATE = "{nodes} kept quorum"
     RECURRED = "the same thing happened again"
-    RELEASED = "an administrator released {nodes}"
+    RELEASED = "an administrator declared {nodes} off"
     TOOK_OVER = "an administrator completed a takeover on {nodes}"
 
 

@@ -239,7 +239,7 @@ async def test_release_and_takeover_are_listed(load, is_from_0_5):
 
     (row,) = history.build_rows(9)
     assert row.outcome == "Takeover on node 2"
-    assert (ago(1), "An administrator released node 1.") in row.steps
+    assert (ago(1), "An administrator declared node 1 off.") in row.steps
     assert history.last_failover is None
 
 
