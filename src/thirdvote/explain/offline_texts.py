@@ -26,6 +26,7 @@ from thirdvote.explain.steps import Steps
 NO_NODES_TEXT = "no node is connected. The nodes may be down, or it may be only the network"
 STOPPED_TEXT = "no node is connected, because the last one was shut down, or its daemon was stopped"
 RECONNECTING_TEXT = "no node has connected again yet, because the arbitrator has just started"
+OUTAGE_PREFIX = "probably down: "
 
 # For a cluster that seems to be shut down, in case only its daemons were stopped.
 RESTART_DAEMONS_STEP = Step(
@@ -151,7 +152,7 @@ def _describe_inquorate_cluster(cluster: Absent) -> Description:
     start_order = Step(title=f"start {last}"), node_advice.fallback_step(last, others)
     endings = {node.ending for node in cluster.unconnected if node.node in cluster.last}
     has_failed = bool(endings) and endings.isdisjoint({None, DisconnectKind.STOPPED})
-    sentence = f"probably down: {last} {'stopped responding' if has_failed else 'disconnected'}"
+    sentence = f"{OUTAGE_PREFIX}{last} {'stopped responding' if has_failed else 'disconnected'}"
     if other_nodes:
         known = (node for node in cluster.unconnected if not node.unwitnessed)
         are_off = other_nodes <= {node.node for node in known if node.stopped_cleanly}

@@ -124,7 +124,7 @@ PRESENT = {
     "until N is back": lambda truth, node: not is_healthy(truth, node),
     "the nodes cannot reach each other": is_split,
     "(^|has |have )no quorum": has_no_quorum,
-    "(is )?probably down: N (stopped responding|disconnected)": (
+    "((is )?probably down: )?N (stopped responding|disconnected)": (
         lambda truth, node: not node.is_quorate or truth.have_contact
     ),
     "probably no quorum|the cluster may be running without the arbitrator's vote": is_disconnected,
@@ -180,6 +180,7 @@ PRESENT_REMARKS = (
     r"its daemon gave up the connection at [\d:]+",
     r"it is not connected, and may have lost contact with the other nodes just before [\d:]+",
     r"not heard since the arbitrator started at [\d:]+",
+    "N has not reported the new ring yet",
     "it gets the vote as soon as the ledger has a record of it",
     "Then it gets the vote: the other half is not connected",
     # The simulator has no guests.
@@ -192,7 +193,7 @@ PRESENT_REMARKS = (
     "^If a node fails: Not predicted",
     "^Remaining steps: $",
     r"^Votes: \d of 3",
-    "^(Node setup|Timeouts|Boot guard|Notifications|Heartbeat|Last failover): (Installed)?$",
+    "^(Node setup|Timeouts|Boot guard|Notifications|Heartbeat|Last failover|Network): (Installed)?$",
     "no guest can start without N, which may have a newer configuration",
     "If another arbitrator answers at the same address, both sides can get quorum after a split",
     # Instructions. The title of a step that starts like this states no fact.
@@ -215,7 +216,9 @@ PRESENT_REMARKS = (
     "then turn replication and HA on again|replication or a migration overwrites them",
     "rejoining replaces its configuration, so save it beforehand if you still need it",
     "do this even if N is only restarting",
-    "before you start N, check whether pve[12] must be rebooted",
+    "before you start N, (check whether pve[12] must be rebooted|open the dashboard)",
+    "with ZFS replication, open the dashboard before you (start|reconnect) N",
+    "only if N cannot start, pve[12] can take over",
     "otherwise, an HA guest could start twice",
     "(or a guest could start|and could start a guest) twice",
     "the stale configuration there could replace the current one",
@@ -246,7 +249,7 @@ PAST = {
         lambda truth, _: not truth.is_arbitrator_running
     ),
     "the arbitrator was started": is_arbitrator_running,
-    "an administrator released N": is_released,
+    "an administrator declared N off": is_released,
     "an administrator completed a takeover on N": is_taking_over,
     "N can reach": has_contact,
     "the cluster (lost|waited for) quorum": has_no_quorum,
