@@ -48,8 +48,8 @@ AUTO_RESTART_HINT = (
 # mergerfs's `inodecalc=path-hash` is no remedy: a restored ledger would pass for the original.
 STABLE_INODES_HINT = (
     "while all nodes are up, stop the arbitrator, and copy its data directory with `cp -a` to a "
-    "file system such as ext4, XFS or Btrfs. In a pool, use the path of one disk. Then change the "
-    "volume or the `data` setting, and start the arbitrator"
+    "file system such as ext4, XFS or Btrfs. In a pool, use the path of one disk. Then point "
+    "the volume, or the data setting, to the copy, and start the arbitrator"
 )
 
 # The keys of the certificate warnings that are about file modes. Stored alerts contain them.
