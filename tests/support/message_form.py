@@ -7,6 +7,7 @@ from thirdvote.dashboard.notify.messages import render
 DASHBOARD_URL = "https://192.0.2.20:5480"
 
 MAX_LENGTH = 500
+MAX_WORDS = 70
 
 # The bare name of a program is not a command line, and survives Markdown.
 COMMAND_RE = re.compile(r"\*|`\w\S* [^`]*`|\b(thirdvote|systemctl|pvesr) [a-z]")
@@ -20,7 +21,7 @@ def render_text(item, dashboard_url=DASHBOARD_URL):
 
 def find_form_errors(text):
     errors = []
-    if len(text) > MAX_LENGTH:
+    if len(text) > MAX_LENGTH or len(text.split()) > MAX_WORDS:
         errors.append("is too long")
     # Without a link, the last line names a command.
     if COMMAND_RE.search(text.rpartition("\n")[0]):
