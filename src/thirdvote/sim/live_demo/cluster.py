@@ -156,10 +156,12 @@ class LiveCluster:
         tried = {type(fault) for fault in self._world.applied}
         if len(off) == len(NAMES):
             return "Both nodes are off. Start one. If it has missed changes, it has to wait."
-        if off:
-            return f"{off[0]} is off. Watch this page for half a minute, then start {off[0]}."
-        if self._is_split:
-            return "The link is cut. Watch this page for half a minute, then repair the link."
+        if off or self._is_split:
+            repair = f"start {off[0]}" if off else "repair the link"
+            for node, report in self._world.reports.latest.items():
+                if report.quorate and len(report.members) == 1 and NAMES[node] not in off:
+                    return f"{NAMES[node]} got the vote, and keeps running. Next, {repair}."
+            return f"Watch what the arbitrator decides, then {repair}."
         if schedule.PowerCut not in tried:
             return f"Try this first: cut the power of {NAMES[1]}, and watch {NAMES[2]} take over."
         if schedule.Split not in tried:
