@@ -142,10 +142,10 @@ def healthy_with_switch(site):
 def test_switch_ends_the_alert_about_a_shutdown(site):
     site.request("may-be-off", node=2, allowed=False)
     site.shut_down_node_2()
-    assert "May be off" in site.wait_for_mail("node 2 was shut down")
+    assert "allow it to be off" in site.wait_for_mail("node 2 was shut down")
     site.wait_for_sensors(problem="ON")
 
-    assert "fences itself" in site.cluster.arbitrator.thirdvote("may-be-off", "lab", "2")
+    assert "send no alert" in site.cluster.arbitrator.thirdvote("may-be-off", "lab", "2")
     site.wait_for_mail("now allowed to be off")
     site.wait_for_sensors(problem="OFF", connected=1)
 
@@ -180,7 +180,7 @@ def test_clean_shutdowns_and_boots_are_quiet(site):
 
 def test_power_cut_alerts(site):
     site.cluster.cut_power(site.cluster.node(2))
-    assert "May be off" not in site.wait_for_mail("node 2 is offline")
+    assert "allow it to be off" not in site.wait_for_mail("node 2 is offline")
     site.wait_for_sensors(problem="ON")
     site.restore()
     site.wait_for_mail("healthy again")

@@ -11,7 +11,7 @@ from typing import Any
 from thirdvote.api.codec import from_json
 from thirdvote.control_client import ControlClient
 from thirdvote.core.model.cluster import Cluster, NodeName
-from thirdvote.core.model.node_names import find_nodes
+from thirdvote.core.model.node_names import find_nodes, join_words
 from thirdvote.errors import UsageError, UserError
 
 
@@ -53,6 +53,15 @@ def resolve_cluster_and_node(
                 case [cluster] if first != cluster["name"] and _may_be_node(first, cluster):
                     return cluster["name"], first
     return first, second
+
+
+def reject_unknown_name(client: ControlClient, word: str) -> None:
+    """Raise an error that names the nodes of the only cluster, if `word` may have meant one."""
+    match list(_fetch_known_clusters(client).values()):
+        case [cluster] if word != cluster["name"]:
+            nodes = join_words(entry["name"] for entry in cluster.get("names", ()))
+            hint = f"the nodes are {nodes}" if nodes else "use the node's number"
+            raise UserError(f"no cluster or node is called {word!r}", hint)
 
 
 def _may_be_node(word: str, cluster: Mapping[str, Any]) -> bool:

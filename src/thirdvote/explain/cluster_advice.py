@@ -20,8 +20,10 @@ from thirdvote.explain.cluster_state import (
     JOIN_GRACE_S,
     OutageCause,
     find_cause_in_cluster,
+    find_shut_down_nodes,
     find_stopping_nodes,
 )
+from thirdvote.explain.may_be_off import describe_switch
 from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.plan.quorum import QuorumSetup
 from thirdvote.explain.steps import StepAction, Steps
@@ -97,8 +99,24 @@ def advise(
         return steps
 
     if problems:
-        return _advise_on_problem(problems[0], cluster)
+        return *_offer_switch(cluster, problems), *_advise_on_problem(problems[0], cluster)
     return _advise_on_warnings(cluster)
+
+
+def _offer_switch(cluster: Cluster, problems: Sequence[ClusterProblem]) -> Steps:
+    """Return the step that allows the first lost node to be off, if nothing has failed."""
+    lost = _find_lost_nodes(problems)
+    are_shutdowns = len(lost) == len(problems) and find_shut_down_nodes(cluster).issuperset(lost)
+    if not are_shutdowns or problems[0].planned:
+        return ()
+    node = format_nodes_of(cluster, lost[:1])
+    step = Step(
+        title=f"if you shut down {node} on purpose, allow it to be off",
+        text=describe_switch(node),
+        command=format_command("thirdvote", "may-be-off", cluster.name, str(lost[0])),
+        action=StepAction.MAY_BE_OFF,
+    )
+    return (step,)
 
 
 def _advise_on_warnings(cluster: Cluster) -> Steps:

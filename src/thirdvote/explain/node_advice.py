@@ -52,14 +52,10 @@ def advise_on_stopped_proxmox_node(node: str, survivor: str) -> Steps:
     We cannot tell a shutdown from a reboot. By default, HA does not move the guests of a node that
     reboots, even if it never returns. After a shutdown, it moves them without replicating first.
     """
-    check_guests = replace(
-        _check_guests_step(node, survivor),
-        caution=f"if {node} was rebooted and does not come back, its HA guests stay down",
-        text="",
-        manual=manual.FROZEN_GUESTS,
-    )
+    title = "if the shutdown was unplanned, check the guests"
+    check_guests = Step(title=title, host=survivor, command="ha-manager status")
     start, check_corosync = advise_on_unreachable_node(OutageCause.SHUT_DOWN, node)
-    return check_guests, _with_replication_caution(start), check_corosync
+    return _with_replication_caution(start), check_guests, check_corosync
 
 
 def advise_on_failover(cause: OutageCause, failed: str, survivor: str) -> Steps:
@@ -118,10 +114,7 @@ def _with_replication_caution(step: Step) -> Step:
 def _first_check_step(cause: OutageCause, node: str) -> Step:
     match cause:
         case OutageCause.SHUT_DOWN:
-            return Step(
-                title=f"start {node} again when you need it",
-                text=f"if {node} is already running, check its network cable",
-            )
+            return Step(title=f"start {node} when you need it")
         case OutageCause.NO_COROSYNC:
             return Step(
                 title=f"check Corosync on {node}",

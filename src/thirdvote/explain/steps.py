@@ -29,6 +29,7 @@ class StepAction(StrEnum):
 
     RELEASE = "release"
     TAKE_OVER = "take-over"
+    MAY_BE_OFF = "may-be-off"
     # The dashboard can do these itself, so it shows a link instead of the command.
     OPEN_ENROLMENT = "open-enrolment"
     SHOW_PROBLEMS = "show-problems"

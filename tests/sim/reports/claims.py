@@ -138,7 +138,6 @@ PRESENT = {
     "the cluster has quorum now": lambda truth, _: truth.has_quorum,
     "^N (is|are) back$": is_running,
     "the nodes may be down, or it may be only the network": is_disconnected,
-    "no guest can start without quorum": has_no_quorum,
     "HA tries to restart its guests within three minutes": (
         lambda truth, _: truth.has_quorum and not truth.have_contact
     ),
@@ -153,7 +152,7 @@ PRESENT = {
     "N: Daemon stopped": has_no_daemon,
     "N: No vote": lambda truth, node: not is_healthy(truth, node),
     # Steps that depend on no condition.
-    "^start N again when you need it": is_offline,
+    "^start N when you need it": is_offline,
     "^shut down N now": is_waiting,
     "^do not restart N$": is_quorate,
     "with HA guests, N will restart itself": lambda _, node: not node.is_quorate,
@@ -204,11 +203,10 @@ PRESENT_REMARKS = (
     "shut down N before you start pve[12]",
     "you can (now )?(start|reconnect) N( now)?",
     "check its replication",
-    'if you shut down N regularly, turn on "May be off" for it',
+    "if you shut down N on purpose, allow it to be off",
     # The cautions of first steps.
     "a guest may have started twice earlier, and would damage its disk",
     "act at once, because such a guest damages its disk",
-    "if N was rebooted and does not come back, its HA guests stay down",
     "(if you use replication, )?protect the disks on N before its return",
     "they may have the newest data, which HA can then overwrite within seconds",
     "the takeover is complete, but replicated disks need protection",

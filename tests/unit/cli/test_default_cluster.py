@@ -63,10 +63,17 @@ def test_name_is_optional_only_with_one_cluster(run, monkeypatch, short, full):
         run(short, story=())
 
 
-@pytest.mark.parametrize("command", ["release", "may-be-off"])
-def test_mistyped_cluster_is_not_taken_for_a_node(run, command):
+def test_mistyped_cluster_is_not_taken_for_a_node(run):
     with pytest.raises(UserError, match="stroy is not known"):
-        run(f"{command} stroy")
+        run("release stroy")
+    with pytest.raises(UserError, match="stroy is not known"):
+        run("may-be-off stroy", offline=["attic"])
+
+
+def test_unknown_node_error_names_the_nodes(run):
+    with pytest.raises(UserError, match="no cluster or node is called 'pve3'") as caught:
+        run("may-be-off pve3")
+    assert caught.value.hint == "the nodes are pve1 and pve2"
 
 
 def test_cluster_wins_over_a_node_with_its_name(run):

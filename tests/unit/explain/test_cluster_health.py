@@ -554,7 +554,8 @@ def test_replication_warning_for_failed_proxmox_node(ha_guests, stopped, is_warn
 def test_cleanly_stopped_node_gets_shutdown_hint():
     result = assess_cluster(build_degraded_cluster(stopped=(2,), names=NAMES))
     assert result.sentence == "pve2 was shut down; pve1 keeps running"
-    assert result.steps[0].title == "start pve2 again when you need it"
+    assert result.steps[0].command == "thirdvote may-be-off office 2"
+    assert result.steps[1].title == "start pve2 when you need it"
 
 
 def test_refused_nodes_are_a_warning():

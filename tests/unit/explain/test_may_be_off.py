@@ -16,6 +16,7 @@ from thirdvote.explain.cluster_health import (
     assess_offline_cluster,
 )
 from thirdvote.explain.cluster_state import LastKnownCluster
+from thirdvote.explain.may_be_off import describe_excess
 from thirdvote.types import LogLevel, NodeId
 
 BOTH = (1, 2)
@@ -208,6 +209,29 @@ def test_four_nodes_are_healthy_while_quorate(algorithm, running, health):
     off = shut_down(*range(len(running) + 1, 5))
     cluster = build_cluster(*nodes, algorithm=algorithm, unconnected=off, may_be_off=(2, 3, 4))
     assert assess_cluster(cluster).health is health
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "size", "may_be_off", "is_warned"),
+    [
+        ("ffsplit", 2, BOTH, False),
+        ("ffsplit", 4, (3, 4, 5), False),
+        ("ffsplit", 4, (2, 3, 4), True),
+        ("ffsplit", 4, (1, 2, 3, 4), True),
+        ("lms", 4, (2, 3, 4), False),
+    ],
+)
+def test_too_many_switches_cause_a_warning(algorithm, size, may_be_off, is_warned):
+    nodes = tuple(range(1, size + 1))
+    cluster = build_cluster(build_node(1, nodes, configured=nodes), algorithm=algorithm)
+    warning = describe_excess(cluster, may_be_off)
+    assert warning.startswith("the cluster needs 2 of its 4 nodes") if is_warned else not warning
+
+
+def test_switch_is_not_offered_next_to_a_failure():
+    nodes = [build_node(node, BOTH, configured=(1, 2, 3, 4)) for node in BOTH]
+    unconnected = (*shut_down(3), KnownNode(node=4, ending="silent"))
+    assert "may-be-off" not in assess_cluster(build_cluster(*nodes, unconnected=unconnected)).to_do
 
 
 def test_switch_of_a_deleted_node_has_no_effect():

@@ -49,6 +49,7 @@ from thirdvote.dashboard.state.arbitrator_client import ControlRequestError
 from thirdvote.dashboard.state.enrolment_progress import EnrolmentProgress
 from thirdvote.errors import NotFound, UsageError, UserError
 from thirdvote.explain.cluster_health import list_nodes_by_id
+from thirdvote.explain.may_be_off import CONFIRMATION_TEXT
 from thirdvote.explain.pmxcfs_divergence import advise_after_release
 
 
@@ -314,7 +315,7 @@ def _released_notice(result: shapes.Released) -> FormResult:
 def _may_be_off_notice(result: shapes.MayBeOff) -> FormResult:
     if not result.may_be_off:
         return FormResult("all nodes must be on")
-    return FormResult("may be off", result.may_be_off)
+    return FormResult(CONFIRMATION_TEXT, result.may_be_off, hint="; ".join(result.warnings))
 
 
 def _revoked_notice(result: shapes.Revoked) -> FormResult:

@@ -1,10 +1,12 @@
 """Tests for how the dashboard sets and shows that a node may be off."""
 
+import re
+
 import pytest
 
 from tests.support.admin_browser import AdminBrowser
-from tests.support.samples.clusters import build_cluster, build_node
-from tests.support.servers.dashboard import NOW
+from tests.support.samples.clusters import build_cluster, build_node, build_node_names
+from tests.support.servers.dashboard import DASHBOARD_PASSWORD, NOW
 from thirdvote.api.shapes import Absent, KnownNode
 from thirdvote.dashboard.access.credentials import create_write_token
 from thirdvote.dashboard.state.arbitrator_client import AsyncControlClient
@@ -43,23 +45,62 @@ def submit(admin, **fields):
 
 def test_form_turns_the_switch_on_and_off(admin):
     before = admin.browser.get(PAGE).text
-    assert before.count('name="allowed"') == 2
-    assert "fences itself" in before
-    assert "only after a confirmation" in before
-    warning = "node 2 does not come back from a reboot, you are not notified, and its HA guests"
-    assert before.count(warning) == 1
+    assert before.count('name="allowed"') == 3
+    assert before.count("failed reboots of node 2 then send no alert") == 2
 
     page = submit(admin, allowed="on")
     assert 'class="banner off"' in page
     assert 'class="moon"' in page
-    # It is now also outside the fold.
-    assert page.count(warning) == 2
+    assert "Node 2 can now be shut down without an alert" in page
+    assert "failed reboots of node 2 send no alert" in page
     assert page.count('name="allowed"') == 1
     assert "are online" not in page + admin.browser.get("/").text
 
     page = submit(admin)
     assert 'class="banner odd"' in page
     assert 'class="moon"' not in page
+
+
+def read_steps(page):
+    return re.search('<ol class="steps".*?</ol>', page, re.DOTALL)[0]
+
+
+def test_first_night_has_at_most_60_words_of_steps(admin):
+    """Commands are copied rather than read, so they do not count."""
+    live_state = admin.dashboard.context.live_state
+    live_state.set_node_names("office", build_node_names("pve1", "pve2"))
+    steps = read_steps(admin.browser.get(PAGE).text)
+    text = re.sub(r'(?s)<div class="command">.*?</div>|<.*?>', " ", steps)
+
+    assert "ZFS replication" in text
+    assert len(text.split()) <= 60
+
+
+def test_first_night_needs_a_login_and_one_button(admin):
+    admin.browser.cookies.clear()
+    steps = read_steps(admin.browser.get(PAGE).text)
+    assert "<form" not in steps
+    assert f'href="/login?next={PAGE}"' in steps
+
+    page = admin.browser.post("/login", data={"password": DASHBOARD_PASSWORD, "next": PAGE}).text
+    fields = dict(re.findall(r'name="(\w+)" value="(.*?)"', read_steps(page)))
+    page = admin.browser.post("/act/may-be-off", data=fields).text
+
+    assert 'class="banner off"' in page
+    assert "What to do now" not in page
+
+
+def test_form_and_api_pass_on_the_warning(admin, tmp_path, monkeypatch):
+    response = {"may_be_off": [2], "warnings": ["the others lose quorum"]}
+
+    async def respond(self, request):
+        return response
+
+    monkeypatch.setattr(AsyncControlClient, "request", respond)
+    assert "The others lose quorum" in submit(admin, allowed="on")
+    headers = {"Authorization": f"Bearer {create_write_token(tmp_path)}"}
+    answer = admin.browser.post(f"/api/v1{PAGE}/may-be-off", json={"node": 2}, headers=headers)
+    assert answer.json() == response
 
 
 def test_switches_lead_to_the_login_without_a_session(admin):
@@ -79,7 +120,7 @@ def test_form_needs_the_csrf_token(admin):
 def test_api_call_reaches_badge_and_metrics(admin, tmp_path):
     headers = {"Authorization": f"Bearer {create_write_token(tmp_path)}"}
     response = admin.browser.post(f"/api/v1{PAGE}/may-be-off", json={"node": 2}, headers=headers)
-    assert response.json() == {"may_be_off": [2]}
+    assert response.json() == {"may_be_off": [2], "warnings": []}
 
     metrics = admin.browser.get("/metrics", headers=headers).text
     assert 'thirdvote_node_planned_off{cluster="office",node="1"} 0' in metrics

@@ -6,14 +6,11 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from thirdvote.api.shapes import ClusterView, Node
-from thirdvote.core.model.node_names import format_node, names_by_id
 from thirdvote.explain.banner import State, rate_cluster
 from thirdvote.explain.causes import CAUSE_SUMMARIES
 from thirdvote.explain.cluster_health import is_off_as_planned, list_nodes_by_id
 from thirdvote.explain.cluster_state import find_cause_in_cluster, find_confirmed_shutdowns
 from thirdvote.explain.history.states import LastSeen
-from thirdvote.explain.may_be_off import describe_consequences, describe_failed_reboot
-from thirdvote.explain.pmxcfs_divergence import is_proxmox
 from thirdvote.explain.readiness import has_quorum
 from thirdvote.explain.situation import is_taking_over
 from thirdvote.types import strip_port
@@ -33,19 +30,12 @@ class NodeRow(NamedTuple):
     vote: str
     # The nodes that it can reach, or None if it is not connected.
     reaches: frozenset[int] | None
-    # What to know before allowing it to be off.
-    consequences: list[str]
-    # What to know while it is off as planned, or "".
-    caution: str
 
 
 def build_node_rows(view: ClusterView, last_seen: Mapping[int, LastSeen]) -> list[NodeRow]:
     """Return a row for each known node, ordered by ID."""
-    nodes = list_nodes_by_id(view)
-    names = names_by_id(view.names)
-    may_have_guests = view.cluster is None or is_proxmox(view.cluster)
     rows = []
-    for node_id, node in nodes.items():
+    for node_id, node in list_nodes_by_id(view).items():
         state, activity = _rate_node(view, node_id, node)
         address = ""
         left_at = None
@@ -57,16 +47,7 @@ def build_node_rows(view: ClusterView, last_seen: Mapping[int, LastSeen]) -> lis
             address = last_seen[node_id].address
             left_at = last_seen[node_id].at
         vote = _explain_vote(view, node_id, node)
-        consequences = describe_consequences(node_id, nodes, names, may_have_guests=may_have_guests)
-        caution = ""
-        if state is State.OFF:
-            label = format_node(node_id, names)
-            caution = describe_failed_reboot(label, may_have_guests=may_have_guests)
-        rows.append(
-            NodeRow(
-                node_id, state, activity, address, left_at, vote, reaches, consequences, caution
-            )
-        )
+        rows.append(NodeRow(node_id, state, activity, address, left_at, vote, reaches))
     return rows
 
 

@@ -35,6 +35,7 @@ from thirdvote.dashboard.names import (
 from thirdvote.dashboard.state.live_state import LiveState
 from thirdvote.dashboard.web.pages import charts, cluster, svg, text
 from thirdvote.explain import banner, node_commands, readiness, split_trailing_command
+from thirdvote.explain.may_be_off import describe_switch
 from thirdvote.explain.pmxcfs_divergence import (
     is_proxmox,
 )
@@ -244,6 +245,7 @@ def _environment() -> Environment:
         "check_node_setup": readiness.check_node_setup,
         "split_trailing_command": split_trailing_command,
         "describe_rejection": describe_rejection,
+        "describe_switch": describe_switch,
         "describe_unauthenticated_peers": describe_unauthenticated_peers,
         # Commands to run on nodes
         "advise_on_dashboard_address": node_commands.advise_on_dashboard_address,
