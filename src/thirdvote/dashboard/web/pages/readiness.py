@@ -41,7 +41,7 @@ def check_heartbeat(results: Sequence[HeartbeatResult | None]) -> Check:
     if len(known) < len(results):
         return check(Mark.UNKNOWN, "Not sent yet", note=HEARTBEAT_TEXT)
     sent_at = min(result.requested_at for result in known)
-    return check(Mark.MET, "Sent to your monitor", at=format_iso(sent_at), at_format="ago")
+    return check(Mark.MET, "Sent", at=format_iso(sent_at), at_format="ago")
 
 
 def check_last_failover(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import partial
 
 from starlette.requests import Request
@@ -36,6 +36,9 @@ PLOT_POINTS = 120
 
 # A longer plot would read many more samples at every refresh.
 PLOT_HOURS = 6
+
+# Until an offline cluster has been gone this long, it more likely has an outage than has left.
+REMOVAL_OFFER_DELAY = timedelta(days=1)
 
 
 class Pages:
@@ -102,6 +105,7 @@ class Pages:
         ]
         now = history.window.until
         plot_window = TimeWindow(now - timedelta(hours=PLOT_HOURS), now, PLOT_HOURS)
+        last_seen_at = datetime.fromisoformat(view.offline_since or view.seen_at)
         failures: tuple[cluster.FailureOutlook, ...] = ()
         # The forecast assumes an arbitrator that survives the failure, and can move its vote.
         can_move_vote = self._context.live_state.not_ready_reason is None
@@ -114,6 +118,7 @@ class Pages:
             view=view,
             is_only_cluster=is_only_cluster,
             second_line=banner.second_line(view),
+            is_long_gone=now - last_seen_at >= REMOVAL_OFFER_DELAY,
             has_targets=bool(targets),
             advice=await load_advice(self._context, request, view),
             takeover_reminder=build_takeover_reminder(history),

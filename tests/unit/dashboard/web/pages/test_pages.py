@@ -8,6 +8,7 @@ import csv
 import gzip
 import io
 import re
+import time
 from dataclasses import replace
 from datetime import UTC, datetime
 
@@ -42,6 +43,7 @@ from thirdvote.api.shapes import (
     Level,
     WrongSetting,
 )
+from thirdvote.common.system.formatting import format_iso
 from thirdvote.dashboard.names import cluster_path
 from thirdvote.dashboard.web.app import make_app
 from thirdvote.errors import UserError
@@ -265,11 +267,22 @@ def test_last_connection_is_dated_only_if_known(tmp_path, since, is_shown):
     assert ("Last connected" in page) is is_shown
 
 
-def test_offline_cluster_page_offers_removal(tmp_path):
+def test_removal_is_offered_after_a_day_offline(tmp_path):
     dashboard = create_dashboard(tmp_path)
-    dashboard.context.live_state.set_cluster("office", None, NOW)
     browser = TestClient(make_app(dashboard.context))
-    assert "log in</a> to remove it" in browser.get("/clusters/office").text
+
+    def go_offline(hours_ago):
+        since = format_iso(time.time() - hours_ago * 3600)
+        dashboard.context.live_state.clusters.clear()
+        dashboard.context.live_state.set_clusters([], NOW, [Absent(name="office", since=since)])
+
+    go_offline(hours_ago=23)
+    assert "remove it" not in browser.get("/clusters/office").text
+    go_offline(hours_ago=25)
+    assert (
+        '<a href="/login?next=/settings%3Fcluster%3Doffice%23cluster">remove it'
+        in browser.get("/clusters/office").text
+    )
 
     log_in(browser, dashboard)
     assert (
