@@ -9,6 +9,9 @@ Each blind period is judged by its two ends. The first row that applies gives it
     The vote was needed at one end                          partly
     Anything else                                           unknown
 
+Nodes that stop their daemons during a split do not count as shut down here. No node witnesses such
+a stop, and restarting the daemons is an obvious attempt at a repair.
+
 Then the states that a node merely passes through are removed. For example, a node that loses power
 first seems cut off from the arbitrator, until the others notice that it is gone.
 """
@@ -69,8 +72,8 @@ _STATES_OF_SURVIVORS: dict[NodeState, NodeState] = {
 def correct(states: Sequence[State], now: float) -> None:
     """Correct the states in place. The first one must have a witness."""
     periods = find_runs(states, lambda state: bool(state.reports))
-    for blind, seen in zip_longest(periods[1::2], periods[2::2]):
-        _judge_blind_period(blind, seen, now)
+    for earlier, blind, seen in zip_longest(periods[:-1:2], periods[1::2], periods[2::2]):
+        _judge_blind_period(earlier, blind, seen, now)
 
     for node, runs in find_node_runs(states).items():
         settled: NodeState = Presence.UNKNOWN
@@ -128,8 +131,10 @@ def _correct_split(run: Run[frozenset[int]], now: float) -> None:
             state.split = frozenset()
 
 
-def _judge_blind_period(blind: Run[bool], seen: Run[bool] | None, now: float) -> None:
-    """Fill in a blind period. `seen` lasts from its end to the next such period."""
+def _judge_blind_period(
+    earlier: Run[bool], blind: Run[bool], seen: Run[bool] | None, now: float
+) -> None:
+    """Fill in a blind period. `earlier` and `seen` are the periods with a witness around it."""
     seen_again = [] if seen is None else seen.states
     before = blind.before
     after = blind.after
@@ -146,7 +151,7 @@ def _judge_blind_period(blind: Run[bool], seen: Run[bool] | None, now: float) ->
     daemonless = {node for node in stopped if _has_kept_running(node, blind, seen, now)}
     _correct_nodes(blind, survivors, daemonless, now)
 
-    quorum = _judge_quorum(blind, seen_again, has_same_ring=bool(survivors))
+    quorum = _judge_quorum(earlier, blind, seen_again, has_same_ring=bool(survivors))
     has_new_ring = bool(new_reports) and not survivors and all(ring_id for _, ring_id in old_rings)
     were_all_absent = any(NOT_ABSENT.isdisjoint(state.nodes.values()) for state in blind.states)
     for state in blind.states:
@@ -162,6 +167,12 @@ def _judge_blind_period(blind: Run[bool], seen: Run[bool] | None, now: float) ->
         started = frozenset(before.nodes if has_unseen_ring else stopped.union(*rings))
         for state in _find_unobserved_states(blind, before):
             state.maybe_back = started - survivors
+
+
+def _has_ended_in_split(seen: Run[bool]) -> bool:
+    """Return whether the nodes were split when more than one was last known to be running."""
+    splits = (state.split for state in reversed(seen.states) if len(state.reachable) > 1)
+    return bool(next(splits, None))
 
 
 def _has_kept_running(node: int, blind: Run[bool], seen: Run[bool] | None, now: float) -> bool:
@@ -201,13 +212,18 @@ def _correct_nodes(
                     state.nodes[node] = OutageCause.NO_DAEMON
 
 
-def _judge_quorum(blind: Run[bool], seen_again: Sequence[State], *, has_same_ring: bool) -> Quorum:
+def _judge_quorum(
+    earlier: Run[bool], blind: Run[bool], seen_again: Sequence[State], *, has_same_ring: bool
+) -> Quorum:
     assert blind.before is not None
     was_needed = blind.before.needs_vote
     is_needed = blind.after is not None and blind.after.needs_vote
     if has_same_ring and (not was_needed or _has_kept_vote(blind.before, seen_again)):
         return Quorum.YES
-    if not has_same_ring and PLANNED.issuperset(blind.states[0].nodes.values()):
+    is_planned = PLANNED.issuperset(blind.states[0].nodes.values())
+    # While the period lasts, the dashboard shows the cluster as off, and the history must agree.
+    follows_split = blind.after is not None and _has_ended_in_split(earlier)
+    if is_planned and not has_same_ring and not follows_split:
         return Quorum.NOT_NEEDED
     if was_needed and is_needed and _is_certain(blind):
         return Quorum.NO

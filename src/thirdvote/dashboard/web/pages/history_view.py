@@ -136,10 +136,14 @@ class ClusterHistory:
 
     @property
     def longest_without_quorum(self) -> str:
-        """The longest time without quorum in any incident, such as "up to 3 min"."""
+        """The longest time without quorum in any incident or wait, such as "up to 3 min"."""
         kinds = QUORUM_LOSSES | {IncidentKind.QUORATE}
         entries = (entry for incident in self.incidents for entry in incident.timeline)
-        longest = self._find_longest(entry for entry in entries if entry.kind in kinds)
+        losses = [entry for entry in entries if entry.kind in kinds]
+        for wait in self.timeline.waits:
+            if self._period.overlaps(wait.at, wait.at + wait.seconds):
+                losses.append(wait)
+        longest = self._find_longest(losses)
         return format_seconds(0) if longest is None else format_length(longest)
 
     def _find_longest(self, entries: Iterable[TimelineEntry]) -> TimelineEntry | None:
