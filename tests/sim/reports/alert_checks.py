@@ -244,11 +244,21 @@ def check_recoveries(recording):
             yield "urgent during a recovery", f"{message.at}: {message.title}"
 
 
+def _is_counted_by_open_alert(recording, row):
+    """Return whether a node failed again during its alert, and the next message says so."""
+    later = [message for message in recording.list_alerts() if message.at > row.began_at]
+    is_counted = bool(later) and "happened again" in later[0].text
+    node = row.title.split()[0]
+    return is_counted and _is_reported(recording, row.began_at, row.began_at, f"{node} is offline")
+
+
 def check_incidents(recording):
     """Whatever the history shows as an outage or a failover has had a message."""
     final = recording.looks[-1]
     for index, row in enumerate(final.rows):
         if index >= FLAP_COUNT and _is_reported(recording, row.began_at, row.began_at, "."):
+            continue
+        if row.health is not Health.BAD and _is_counted_by_open_alert(recording, row):
             continue
         is_serious = row.health is Health.BAD or row.outcome.startswith("Failover")
         until = find_row_end(final, row) + LASTING_S

@@ -123,7 +123,7 @@ PRESENT = {
     "N has just connected, and has not joined the others yet": is_running,
     "until N is back": lambda truth, node: not is_healthy(truth, node),
     "the nodes cannot reach each other": is_split,
-    "(^|has |have )no quorum": has_no_quorum,
+    f"(^|has |have |(?<=^{CLUSTER_NAME}: ))no quorum": has_no_quorum,
     "((is )?probably down: )?N (stopped responding|disconnected)": (
         lambda truth, node: not node.is_quorate or truth.have_contact
     ),
@@ -192,7 +192,8 @@ PRESENT_REMARKS = (
     "^If a node fails: Not predicted",
     "^Remaining steps: $",
     r"^Votes: \d of 3",
-    "^(Node setup|Timeouts|Boot guard|Notifications|Heartbeat|Last failover|Network): (Installed)?$",
+    "^(Node setup|Timeouts|Boot guard|Notifications|Heartbeat|Last failover): (Installed)?$",
+    "^Network: $",
     "no guest can start without N, which may have a newer configuration",
     "If another arbitrator answers at the same address, both sides can get quorum after a split",
     # Instructions. The title of a step that starts like this states no fact.

@@ -127,11 +127,20 @@ class Recording:
 class HomeWorld(World):
     """A world without the checks of the vote, which expect faults to come from a schedule."""
 
+    # When the last node lost quorum, if none has it now.
+    _no_quorum_since = None
+    # Whether a period without quorum has ended since the player last cleared this.
+    has_regained_quorum = False
+
     def _check_progress(self):
         pass
 
     def _on_quorum_report(self, node):
-        pass
+        if any(host.corosync.report.quorate for host in self.nodes.values()):
+            self.has_regained_quorum |= self._no_quorum_since not in (None, self.engine.now)
+            self._no_quorum_since = None
+        elif self._no_quorum_since is None:
+            self._no_quorum_since = self.engine.now
 
     def _create_clock(self, random):
         return Clock(self.engine, rate=1.0, offset=0.0)
@@ -216,7 +225,7 @@ class Player:
             self._now += 1
             self._world.engine.run(self._now)
             assert self._world.failure is None, self._world.failure
-            self._recording.truths.append(self._read_truth())
+            self._recording.truths.append(self._sample_truth())
             self._recording.rings.append(self._read_rings())
 
     def _look(self):
@@ -379,6 +388,16 @@ class Player:
         nodes = self._recording.truths[-1].nodes
         hosts = (self._world.nodes[node] for node in NODES if nodes[node].is_connected)
         return {(host.corosync.ring.ring_id, len(host.corosync.ring.members)) for host in hosts}
+
+    def _sample_truth(self):
+        """Return the truth. A loss of quorum between two samples counts as one second."""
+        truth = self._read_truth()
+        had_quorum = any(last.has_quorum for last in self._recording.truths[-1:])
+        if had_quorum and self._world.has_regained_quorum:
+            nodes = {node: state._replace(is_quorate=False) for node, state in truth.nodes.items()}
+            truth = truth._replace(nodes=nodes)
+        self._world.has_regained_quorum = False
+        return truth
 
     def _read_truth(self):
         network = self._world.network

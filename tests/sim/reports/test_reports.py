@@ -40,6 +40,11 @@ HARD_SEEDS = (
     61397,
     70433,
     70790,
+    3105008,
+    3105214,
+    3105239,
+    3105308,
+    3105323,
 )
 
 # By seed or by name. The single events alternate between the two ways to connect a cluster.
