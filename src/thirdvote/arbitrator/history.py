@@ -173,9 +173,9 @@ class History:
     async def _submit_read(self, operation: _ReadOperation) -> Any:
         if self._stop_requested:
             raise UserError("the arbitrator is stopping", "try again when it is running")
+        self._database.disk.check()
         if len(self._reads) >= MAX_PENDING_READS:
             raise UserError("too many programs read the history", "try again in a moment")
-        self._database.disk.check()
         future: Future[Any] = Future()
         self._reads.append((operation, future))
         self._wake_immediately()

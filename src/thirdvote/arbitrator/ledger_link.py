@@ -68,15 +68,17 @@ class LedgerLink:
         )
         self._server: Server | None = None
         self._is_closed = False
+        self._hang_reports: asyncio.Task[None] | None = None
+        self._last_status_text = ""
+
+    def connect(self, server: Server) -> None:
+        """Report to `server`, which can only be created after the ledger was read."""
+        self._server = server
         self._hang_reports = asyncio.create_task(
             self.writer.watch.report_changes(
                 lambda _is_hung: self._on_error_changed(self.writer.get_problem())
             )
         )
-
-    def connect(self, server: Server) -> None:
-        """Report to `server`, which can only be created after the ledger was read."""
-        self._server = server
 
     def persist(self, effect: Persist) -> None:
         self.writer.submit(effect.ticket, effect.cluster, effect.record)
@@ -84,7 +86,8 @@ class LedgerLink:
     async def close(self) -> None:
         """Wait for the pending writes. The server does not receive their results."""
         self._is_closed = True
-        self._hang_reports.cancel()
+        if self._hang_reports is not None:
+            self._hang_reports.cancel()
         await asyncio.to_thread(self.writer.close)
 
     def _on_written(self, tickets: tuple[int, ...], error_message: str) -> None:
@@ -93,8 +96,13 @@ class LedgerLink:
 
     def _on_error_changed(self, error: LedgerError | None) -> None:
         # No error is lost without a server: the process reports `writer.error` at startup.
-        if self._server is not None:
-            self._server.emit(ledger_status_event(error))
+        if self._server is None:
+            return
+        event = ledger_status_event(error)
+        # Both the writer and its watch report the outcome of an operation that hung.
+        if event.text != self._last_status_text:
+            self._last_status_text = event.text
+            self._server.emit(event)
 
 
 @dataclass(frozen=True, slots=True)

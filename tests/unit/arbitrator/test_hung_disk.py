@@ -11,7 +11,7 @@ import pytest
 from tests.support.loop_clock import wait_until
 from tests.support.samples.ledgers import WEB, make_record
 from thirdvote.arbitrator.history import History
-from thirdvote.arbitrator.ledger_file import LedgerFile, LedgerLoadResult
+from thirdvote.arbitrator.ledger_file import LedgerError, LedgerFile, LedgerLoadResult
 from thirdvote.arbitrator.ledger_link import open_ledger
 from thirdvote.common.history.history_file import HistoryFile
 from thirdvote.common.storage import hangs
@@ -81,3 +81,35 @@ async def test_hung_etcd_is_not_called_a_disk(tmp_path, hang):
     assert link.writer.status()["problem"] == "etcd does not respond"
     hang.thawed.set()
     await link.close()
+
+
+async def test_error_after_a_hang_is_logged_once(tmp_path, hang):
+    def fail_late(*_):
+        hang.block()
+        raise LedgerError("no reply")
+
+    store = Mock(open=LedgerLoadResult, write=fail_late)
+    link = (await open_ledger(store, Settings(str(tmp_path)))).link
+    logged = []
+    link.connect(Mock(emit=lambda event: logged.append(event.text)))
+    link.writer.get_problem = Mock(wraps=link.writer.get_problem)
+    link.writer.submit(1, WEB, make_record(1))
+    await wait_until(hang.started.is_set)
+    hang.skipped_s = 31.0
+    await wait_until(lambda: logged)
+
+    hang.thawed.set()
+    await wait_until(lambda: link.writer.get_problem.call_count == 2)
+    await link.close()
+    assert ["no reply" in text for text in logged] == [False, True]
+
+
+async def test_paused_process_is_not_reported_as_a_hang(hang, monkeypatch):
+    watch = hangs.HangWatch("the disk hangs", "")
+    changes = []
+    # The first check after the pause runs before the thread can finish its operation.
+    polls = iter([True, False])
+    monkeypatch.setattr(hangs.HangWatch, "is_hung", property(lambda _: next(polls)))
+    with pytest.raises(RuntimeError, match="StopIteration"):
+        await watch.report_changes(changes.append)
+    assert not changes

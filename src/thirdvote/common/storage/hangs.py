@@ -25,7 +25,7 @@ T = TypeVar("T")
 # An operation that takes longer counts as hung. A hard disk spins up within 20 s.
 HANG_TIMEOUT_S = 30.0
 
-# How soon the start and the end of a hang are noticed. Each check wakes up an idle process.
+# How often a hang is checked for. Each check wakes up an idle process.
 POLL_INTERVAL_S = 5.0
 
 DISK_HINT = (
@@ -96,6 +96,9 @@ class HangWatch:
         was_hung = False
         while True:
             await asyncio.sleep(POLL_INTERVAL_S)
+            if self.is_hung and not was_hung:
+                # If the whole process was paused, the thread has had no chance to finish yet.
+                await asyncio.sleep(POLL_INTERVAL_S)
             if self.is_hung != was_hung:
                 was_hung = not was_hung
                 on_change(was_hung)
