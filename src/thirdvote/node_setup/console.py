@@ -11,6 +11,7 @@ import sys
 from collections.abc import Sequence
 from typing import IO, TextIO
 
+from thirdvote.core.portable.wrapping import Verbatim, fill
 from thirdvote.errors import UserError
 from thirdvote.node_setup.steps import Interrupted, InterruptFlag
 
@@ -49,7 +50,7 @@ class Console:
         """Print a unified diff in colour."""
         for line in lines:
             style = _DIFF_STYLES.get(line[:1], DIM)
-            write(sys.stdout, apply_style(sys.stdout, line, style))
+            write(sys.stdout, Verbatim(apply_style(sys.stdout, line, style)))
 
     def print_done(self, text: str) -> None:
         """Print the final line of a successful run."""
@@ -110,7 +111,8 @@ def _read_line(terminal: IO[bytes], interruption: InterruptFlag) -> bytes:
 
 
 def write(stream: TextIO, text: str, end: str = "\n") -> None:
-    """Write and flush a line, replacing characters that the stream cannot encode with "?"."""
+    """Wrap, write and flush a line, replacing characters that cannot be encoded with "?"."""
+    text = fill(text, get_terminal_width(stream))
     encoding = stream.encoding or "ascii"
     try:
         stream.write(text.encode(encoding, "replace").decode(encoding) + end)
@@ -119,6 +121,14 @@ def write(stream: TextIO, text: str, end: str = "\n") -> None:
         # The reader is gone, as after `| head`, but the run must continue. Discard further
         # output, or Python would report the failed flush when it exits.
         os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
+
+
+def get_terminal_width(stream: TextIO) -> int:
+    """Return the number of columns, or 0 if the stream is not a terminal of a known size."""
+    try:
+        return os.get_terminal_size(stream.fileno()).columns
+    except OSError:
+        return 0
 
 
 def apply_style(stream: TextIO, text: str, style: str) -> str:

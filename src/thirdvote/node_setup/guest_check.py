@@ -10,13 +10,14 @@ would try to start a guest, and `guest_needs` whether the other node has what th
 from __future__ import annotations
 
 import re
-import textwrap
+import sys
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
 from thirdvote.core.portable.quoting import escape_unprintable
 from thirdvote.core.portable.wrapping import wrap
+from thirdvote.node_setup.console import get_terminal_width
 from thirdvote.node_setup.guest_config import (
     Guest,
     Section,
@@ -156,7 +157,7 @@ def format_report(report: Report) -> str:
 
 
 def format_line(line: str) -> str:
-    """Escape and wrap a line. A word or a command is broken only if it does not fit."""
+    """Escape and wrap a line. On a narrow terminal, the console need not wrap it again."""
     line = _WIDE_CHARACTER_RE.sub(lambda match: ascii(match[0])[1:-1], escape_unprintable(line))
-    wrapper = textwrap.TextWrapper(WIDTH, subsequent_indent=" " * 6, break_on_hyphens=False)
-    return "\n".join(map(wrapper.fill, wrap(line, WIDTH, wrapper.subsequent_indent)))
+    width = min(get_terminal_width(sys.stdout) or WIDTH, WIDTH)
+    return "\n".join(wrap(line, width, indent=" " * 6))

@@ -17,6 +17,7 @@ from tests.support.samples.guests import (
     run_check,
     section,
 )
+from thirdvote.core.portable.wrapping import wrap
 from thirdvote.errors import UserError
 from thirdvote.node_setup.guest_check import format_report, keep_findings
 from thirdvote.node_setup.guest_config import Section
@@ -370,7 +371,9 @@ ODD_VALUES = [None, True, -1, 10**400, 1e308, float("nan"), "", "0", "\x1b[2J", 
 def assert_fits_terminal(text):
     for line in text.split("\n"):
         assert line.isprintable(), ascii(line)
-        assert sum(1 + (unicodedata.east_asian_width(char) in "WF") for char in line) <= 80, line
+        width = sum(1 + (unicodedata.east_asian_width(char) in "WF") for char in line)
+        # Only a single word or command may overflow.
+        assert width <= 80 or len(wrap(line, 1)) == 1, line
 
 
 def damage_text(rng, text):

@@ -109,6 +109,7 @@ def _print_finding(finding: Finding) -> None:
         (f"{severity.word:<8}", STYLES[severity]),
         f"{finding.where}: {finding.what} ",
         (f"[{finding.kind.id}]", output.STYLE_DIM),
+        hang=8,
     )
     if severity is Severity.OK:
         return

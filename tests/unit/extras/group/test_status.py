@@ -59,7 +59,7 @@ def test_standby_without_etcd_names_no_leader(tmp_path, capsys):
 
 def test_standby_rates_its_problems(show):
     screen = show([], group=to_json(replace(as_standby(), etcd_grows=True)))
-    assert "full in a few months [warning]\n" in screen
+    assert "full in a few months [warning] " in " ".join(screen.split())
 
 
 def test_standby_lists_its_group_without_details(show):
