@@ -10,14 +10,14 @@ from thirdvote.arbitrator.ledger_file import LedgerError, LedgerLoadResult
 from thirdvote.arbitrator.ledger_link import ledger_status_event
 from thirdvote.arbitrator.resources import Resources
 from thirdvote.arbitrator.server import Server
-from thirdvote.common.children.enrolment_settings import ADDRESS_PLACEHOLDER
+from thirdvote.common.children.enrolment_settings import ADDRESS_PLACEHOLDER, guess_host_address
+from thirdvote.common.net.tcp import format_listen_address
 from thirdvote.common.system.deployment import format_host_command
 from thirdvote.core.model.event_details import EventDetails
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.reasons import INCOMPLETE_LEDGER_TEXT
-from thirdvote.core.portable.parsing import is_loopback
 from thirdvote.core.settings import OFF
-from thirdvote.core.settings.options import parse_listen
+from thirdvote.core.settings.options import parse_listen, specific_address
 from thirdvote.types import TLS_NAMES, LogLevel
 
 
@@ -58,14 +58,10 @@ def report_ledger_state(
         server.emit(ledger_status_event(error))
     if result.log_message:
         server.emit(LogEvent(LogLevel.INFO, "ledger", result.log_message))
-    if not result.incomplete_reason or result.already_reported:
+    if not result.incomplete_reason or result.already_reported or result.is_first_start:
         return
-
     text = f"{result.incomplete_reason}; {INCOMPLETE_LEDGER_TEXT}"
-    if result.is_first_start:
-        server.emit(LogEvent(LogLevel.INFO, "ledger", f"first start: {text}"))
-    else:
-        server.emit(LogEvent(LogLevel.WARNING, "ledger", text))
+    server.emit(LogEvent(LogLevel.WARNING, "ledger", text))
 
 
 def report_lost_certificates(server: Server) -> None:
@@ -78,26 +74,17 @@ def report_lost_certificates(server: Server) -> None:
     server.emit(LogEvent(LogLevel.WARNING, CERTIFICATE_EVENT, f"{text} (hint: {hint})"))
 
 
-def log_next_steps(resources: Resources, enroll_address: str | None) -> None:
-    """Log how to connect a cluster and open the dashboard, after the first start.
-
-    `enroll_address` is None if enrolment is disabled.
-    """
-    program = format_host_command("thirdvote")
+def log_next_steps(resources: Resources) -> None:
+    """Log where the dashboard is and how to connect a cluster, at the first start."""
     steps = []
-    if enroll_address is not None:
-        if enroll_address != ADDRESS_PLACEHOLDER and not is_loopback(enroll_address):
-            port = resources.settings.vote_port
-            steps.append(f"Nodes reach the arbitrator at {enroll_address}, port {port}")
-        steps.append(f"To connect a cluster, run `{program} enroll open`")
     if resources.settings.dashboard != OFF:
-        host, dashboard_port = parse_listen(resources.settings.dashboard)
-        if host is not None and is_loopback(host):
-            steps.append(f"For the link to the dashboard, run `{program} dashboard`")
-        else:
-            steps.append(
-                "You can also set up everything in a browser: open the dashboard on port "
-                f"{dashboard_port}. If it asks for a setup code, reload this log to see the code"
-            )
+        listen_host, port = parse_listen(resources.settings.dashboard)
+        host = specific_address(listen_host) or resources.enroll_settings.enroll_address
+        host = (host or guess_host_address(None)).replace(ADDRESS_PLACEHOLDER, "YOUR-IP")
+        scheme = "https" if resources.dashboard_settings.uses_tls else "http"
+        url = resources.settings.dashboard_url or f"{scheme}://{format_listen_address(host, port)}"
+        steps.append(f"Open the dashboard at {url} (if it asks for a setup code, reload this log)")
+    if resources.enroll_settings.is_enabled:
+        steps.append(f"To connect a cluster, run `{format_host_command('thirdvote')} enroll open`")
     if steps:
-        resources.log.info("first-start", f"this is the first start. {'. '.join(steps)}")
+        resources.log.info("first-start", ". ".join(steps))
