@@ -118,8 +118,8 @@ def test_arbitrator_on_a_node_is_reported(lab):
     before_warning, _, after_warning = pasted.output.partition(
         f"warning: {RUNS_ON_N1_TEXT}. Better: run the arbitrator on a host that"
     )
-    assert "trust the arbitrator" not in before_warning
-    assert "trust the arbitrator" in after_warning
+    assert "set up the quorum device" not in before_warning
+    assert "set up the quorum device" in after_warning
     assert after_warning.endswith(
         f"done: the cluster 'office' has its third vote, but {RUNS_ON_N1_TEXT}\n"
     )

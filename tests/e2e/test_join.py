@@ -14,6 +14,7 @@ from tests.e2e.lab.corosync_conf import config_version, with_version, write_and_
 from tests.e2e.lab.joining import joining_lab
 from tests.e2e.lab.joining_checks import assert_removal_recorded, assert_votes
 from tests.support.doc_commands import read_doc_commands
+from thirdvote.core.portable.quorum_device import format_failover_time
 from thirdvote.node_setup.conf_edit import TWO_NODE_MARKER_COMMENT
 
 pytestmark = pytest.mark.slow
@@ -66,7 +67,10 @@ def test_two_nodes_join(lab):
 
     output = assert_succeeded(lab, lab.join(lab.token(), "--timeout", "5000"))
 
-    assert "n2: install certificate and key" in output
+    assert re.findall(r"(?m)^n\d: .*", output) == [
+        "n1: set up the quorum device",
+        "n2: set up the quorum device",
+    ]
     assert_votes(lab, device=1)
     for node in lab.nodes:
         assert node.conf == with_version(conf_with_device, 5)
@@ -75,6 +79,8 @@ def test_two_nodes_join(lab):
         assert "TLS active:\t\tYes (client certificate sent)" in node.qdevice_tool("-v")
     (cluster,) = json.loads(lab.arbitrator.thirdvote("clusters", "--json"))
     assert cluster["name"] == "office"
+    bound = format_failover_time(cluster["bounds"]["after_failure_s"])
+    assert f"Failover will take up to {bound}\n" in output
 
 
 def test_cluster_key_is_private_and_same_on_all_nodes(lab):
@@ -215,9 +221,8 @@ def test_setup_and_remove_from_arbitrator_host(lab):
     command = ("setup", *addresses, "--arbitrator", arbitrator.address, "--ssh", lab.ssh)
     output = assert_succeeded(lab, lab.on(arbitrator, *command))
     assert_votes(lab, device=1)
-    (timeout_ms,) = re.findall(
-        r"quorum\.device\.timeout becomes (\d+) ms, for a short wait after a power cut", output
-    )
+    (timeout_ms,) = re.findall(r"(?m)^\+ +timeout: (\d+)$", output)
+    assert "Failover will take up to " in output
     # The value depends on the machine's speed, but is below Corosync's default of 10 s.
     assert 1_250 <= int(timeout_ms) < 10_000
     for node in lab.nodes:

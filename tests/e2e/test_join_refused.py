@@ -237,7 +237,7 @@ def test_join_is_undone_when_terminal_closes(lab, url):
 
     with Terminal(node, **variables, PATH=environment["PATH"]) as terminal:
         terminal.type(f"{command}\n")
-        terminal.wait_for("start corosync-qdevice")
+        lab.wait(lambda: "device {" in node.conf, "corosync.conf is written")
 
     # The `lab` fixture then checks that the nodes are unchanged.
     lab.wait(lambda: node.run("ls", "/run/lock") == "", "the join releases its lock")

@@ -110,7 +110,8 @@ def test_tune_shortens_timeout_without_losing_vote(lab):
         status, output = lab.on(lab.nodes[0], "tune", "--ssh", lab.ssh)
 
     assert status == 0, f"{output}\n{lab.evidence()}"
-    (timeout_ms,) = re.findall(r"quorum\.device\.timeout becomes (\d+) ms", output)
+    (timeout_ms,) = re.findall(r"(?m)^\+ +timeout: (\d+)$", output)
+    assert re.search(r"Failover will take up to [\d.]+ s", output), output
     assert_timeout(lab, int(timeout_ms))
     assert len(samples) > 5
     assert all(quorate and has_vote for quorate, has_vote in samples), samples

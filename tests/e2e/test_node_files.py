@@ -60,7 +60,7 @@ def test_files_are_installed_updated_and_removed(real_nodes, tmp_path):
         listing = lab.paste("--dry-run")
         assert all(f"{file.path} on pve1, pve2" in listing for file in ALL_FILES)
         output = lab.paste()
-        assert output.index("helper files will be installed") < output.index("pve1: write 7 helper")
+        assert output.index("helper files will be installed") < output.index("pve1: set up the")
         assert_installed(lab)
         assert is_guard_reported(lab)
         assert doctor_evidence(second) == ""

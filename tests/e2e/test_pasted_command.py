@@ -26,7 +26,6 @@ SUITES = (
 )
 
 QUESTION = "Type y or n: "
-RELOAD_TEXT = "all nodes: reload corosync.conf"
 WAIT_TEXT = "wait until the device's vote counts"
 
 # Skips the lab's directory, this checkout, the shell history and the stock daemon's PID file.
@@ -115,12 +114,13 @@ def test_closed_terminal_leaves_nodes_unchanged(lab):
     confs_before = read_confs(lab)
 
     # Close the terminal at the question, and then in the middle of the changes.
-    for answer, last_output in (("", ""), ("y\n", RELOAD_TEXT)):
+    for answer in ("", "y\n"):
         with Terminal(node) as terminal:
             terminal.type(f"{command}\n")
             terminal.wait_for(QUESTION)
             terminal.type(answer)
-            terminal.wait_for(last_output)
+            if answer:
+                lab.wait(lambda: read_confs(lab) != confs_before, "corosync.conf is written")
         lab.wait(lambda: "python3 -I -c" not in node.run("ps", "-eo", "args"), "the script exits")
 
         assert read_confs(lab) == confs_before
@@ -137,5 +137,5 @@ def test_join_works_without_curl_and_qdevice_package(lab):
         status, output = terminal.run(command, (QUESTION, "y\n"))
 
     assert status == 0, output
-    assert "n1: install the package corosync-qdevice (apt-get install corosync-qdevice)" in output
+    assert "n1: set up the quorum device" in output
     assert total_votes(lab) == [3, 3]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 from thirdvote.api.codec import from_json
 from thirdvote.control_client import ControlClient
@@ -28,10 +29,13 @@ def get_join_advice(control: Path, cluster: str) -> str:
     return ". Also, ".join(hint for hint in hints if hint)
 
 
-def get_contradicting_settings(control: Path, cluster: str) -> Sequence[str]:
-    """Return the arbitrator's settings that contradict the cluster's reported timeouts."""
+def get_report_feedback(control: Path, cluster: str) -> dict[str, Any]:
+    """Return the settings that contradict a cluster's timeouts, and its longest failover."""
     snapshot = _fetch_cluster(control, cluster)
-    return () if snapshot is None else _get_contradictions(snapshot)
+    return {
+        "contradicting_settings": () if snapshot is None else _get_contradictions(snapshot),
+        "after_failure_s": None if snapshot is None else snapshot.bounds.after_failure_s,
+    }
 
 
 def _get_contradictions(cluster: Cluster) -> Sequence[str]:

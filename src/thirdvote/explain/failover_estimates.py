@@ -7,12 +7,11 @@ arbitrator uses the timeouts that the cluster has reported (`Cluster.times`), or
 from __future__ import annotations
 
 from collections.abc import Iterable
-from math import ceil
 
 from thirdvote.api.shapes import Cluster, ClusterTimes, ClusterView
 from thirdvote.core.model.durations import duration
 from thirdvote.core.model.node_names import join_words
-from thirdvote.core.portable.quorum_device import can_lose_several_nodes
+from thirdvote.core.portable.quorum_device import can_lose_several_nodes, format_failover_time
 from thirdvote.explain.cluster_health import (
     configured_nodes,
     describe_fatal_failures,
@@ -44,9 +43,7 @@ def format_assumption(cluster: Cluster) -> str:
 def failover_time_suffix(cluster: Cluster) -> str:
     """Return a suffix such as " within 12 s", or "" if the failover time is unbounded."""
     seconds = cluster.bounds.after_failure_s
-    if seconds is None:
-        return ""
-    return f" within {round(seconds, 1) if seconds < 10 else ceil(seconds):g} s"
+    return "" if seconds is None else f" within {format_failover_time(seconds)}"
 
 
 def are_timeouts_confirmed(cluster: Cluster) -> bool:

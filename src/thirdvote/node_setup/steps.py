@@ -10,7 +10,7 @@ import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from types import FrameType
 
@@ -97,6 +97,18 @@ class Step:
     # The change has succeeded when this step is reached. From here on, nothing is interrupted or
     # undone.
     is_final: bool = False
+    # Printed instead of `description`, except in a dry run.
+    progress: str | None = None
+
+
+def summarize(steps: Sequence[Step], hosts: Sequence[Host]) -> list[Step]:
+    """Print one line for each node, and one for the last step, which waits for the result."""
+    lines = {f"{host.name}:": f"{host.name}: set up the quorum device" for host in hosts}
+    summarized = [
+        replace(step, progress=lines.pop(step.description.partition(" ")[0], "")) for step in steps
+    ]
+    last = max(index for index, step in enumerate(steps) if step.description)
+    return [*summarized[:last], *steps[last:]]
 
 
 def undo_only_step(undo: Callable[[], None], description: str = "") -> Step:
@@ -134,8 +146,9 @@ def perform(steps: Sequence[Step], print_line: LinePrinter, interruption: Interr
             if not is_committed:
                 interruption.check()
                 started.append(step)
-            if step.description:
-                print_line(step.description)
+            progress = step.description if step.progress is None else step.progress
+            if progress:
+                print_line(progress)
             step.do()
     except BaseException as error:
         _undo(started, print_line, error)

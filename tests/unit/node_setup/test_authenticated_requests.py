@@ -109,9 +109,9 @@ def test_cluster_reports_its_timeouts(enrolment_server, monkeypatch, tmp_path):
 
     monkeypatch.setattr(ControlClient, "request", fake_request)
     times = {"token": 5000, "timeout": 2000, "sync_timeout": 30000, "wait_for_all": False}
-    contradicting = send_timeout_report(enrolment_server, issue_identity(enrolment_server), times)
+    feedback = send_timeout_report(enrolment_server, issue_identity(enrolment_server), times)
     # The server is not authenticated, so anything but a setting is dropped from its response.
-    assert contradicting == ["token = 10000"]
+    assert feedback == (["token = 10000"], cluster.bounds.after_failure_s)
     assert requests == [{"command": "tell-times", "cluster": "office", "times": times}]
     foreign_identity = make_authority(tmp_path / "other").issue("office").read_bytes()
     with pytest.raises(UserError):

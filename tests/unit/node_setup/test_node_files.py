@@ -62,7 +62,7 @@ def reports(monkeypatch):
     monkeypatch.setattr(
         authenticated_requests,
         "send_timeout_report",
-        lambda host, port, key, times: collected.append(times),
+        lambda host, port, key, times: ([], collected.append(times)),
     )
     monkeypatch.setattr(
         FakeEnrolment,
@@ -149,8 +149,9 @@ def test_guard_waits_unless_there_is_surely_no_device(tmp_path, conf, waits):
 def test_join_lists_installs_and_reports_the_files(cluster, reports):
     plan, output = run_join(cluster)
 
-    daemon_start = output.index("n1: start corosync-qdevice, now and at each boot")
-    assert output[:daemon_start].count("n2: write 7 helper files") == 1
+    steps = [step.description for step in plan.steps]
+    daemon_start = steps.index("n1: start corosync-qdevice, now and at each boot")
+    assert steps[:daemon_start].count("n2: write 7 helper files") == 1
     assert not any(file.path in line for file in ALL_FILES for line in output)
     assert node_files.describe_changes(plan.file_changes, in_detail=False) == [
         "helper files will be installed, which restarts nothing; --dry-run lists them"
