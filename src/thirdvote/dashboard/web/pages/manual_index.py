@@ -3,7 +3,7 @@
 The ranking is BM25: a word counts more the rarer it is, and repeating it adds less and less. A
 section also scores for its headings, for the labels of links to it, and for its best passage, so
 that one row of a long table can win. Words that the manual lacks, such as the names and addresses
-in a pasted message, have no effect.
+in a pasted message, have no effect unless they are one letter away from a word that it has.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from operator import itemgetter
 from textwrap import shorten
 
 from thirdvote.dashboard.web.pages.manual_sections import Section
+from thirdvote.dashboard.web.pages.manual_spelling import Vocabulary
 from thirdvote.dashboard.web.pages.manual_words import (
     WORD_RE,
     extract_compounds,
@@ -56,6 +57,9 @@ _PASSAGE_WEIGHT = 0.4
 # The weights of other kinds of matches, relative to one of a typed word.
 _SYNONYM_WEIGHT = 0.95
 _PAIR_WEIGHT = 0.6
+
+# A corrected word counts less, because it may have been a valid word that the manual lacks.
+_CORRECTION_WEIGHT = 0.7
 
 # A name such as a finding's ID must outweigh headings that contain its words.
 _NAME_WEIGHT = 10.0
@@ -143,10 +147,14 @@ class ManualIndex:
             for passage in section.passages
         ]
         self._passage_texts = _Texts(passage for _, passage in self._passages)
+        self._vocabulary = Vocabulary(
+            text for section in sections for text in (section.heading, *section.passages)
+        )
 
-    def search(self, text: str) -> list[Result]:
+    def search(self, typed: str) -> list[Result]:
         """Return the sections that match best, in order."""
-        query = self._parse_query(text)
+        text = self._vocabulary.correct(typed)
+        query = self._parse_query(text, set(extract_terms(text)) - set(extract_terms(typed)))
         scores: dict[int, float] = defaultdict(float)
         for texts, weight in self._fields:
             for position, score in texts.score(query).items():
@@ -169,11 +177,12 @@ class ManualIndex:
             results.append(Result(section, _excerpt(passage, keys)))
         return results
 
-    def _parse_query(self, text: str) -> list[_Alternatives]:
+    def _parse_query(self, text: str, corrected_terms: Set[str]) -> list[_Alternatives]:
         terms = extract_terms(text)
         query = []
         for term in dict.fromkeys(terms + extract_names(text) + extract_compounds(text)):
-            query.append(self._weigh_keys(term, get_synonyms(term), 1))
+            factor = _CORRECTION_WEIGHT if term in corrected_terms else 1
+            query.append(self._weigh_keys(term, get_synonyms(term), factor))
         for first, second in dict.fromkeys(pairwise(terms)):
             pairs = map(" ".join, product(*([t, *get_synonyms(t)] for t in (first, second))))
             query.append(self._weigh_keys(f"{first} {second}", pairs, _PAIR_WEIGHT))

@@ -14,7 +14,7 @@ MAX_CACHED_WORDS = 1_000
 # Negations and words such as "off" and "down" are not listed, because they describe failures.
 _FILLER_TEXT = """
     a about also am an and any are as at be been being but by can could did do does doing for from
-    get gets getting go goes going got had has have how i if in into is it its itself just me my
+    get gets getting go goes going got had has have how i if in into is it its just keeps me my
     need of on or our please really should so some something still than that the their them then
     there these they this through to too us very via want was we went were what when where which
     while who why will with would you your
@@ -25,7 +25,7 @@ _FILLERS = frozenset(_FILLER_TEXT.split())
 _SYNONYMS_TEXT = """
     server machine box pve host: node
     vm ct: guest
-    qdevice qnetd witness tiebreaker nas: arbitrator
+    qdevice qnetd voter witness tiebreaker nas: arbitrator
     synology qnap truenas diskstation: nas
     uninstall delete rid: remove
     reboot: restart
@@ -58,8 +58,23 @@ _SYNONYMS_TEXT = """
     login: log
     cert: certificate
     config: configuration setting
-    offline: down
+    offline unreachable: down
+    itself randomly spontaneously unexpectedly: themselves
+    ram: memory
+    cpu: processor
+    wireguard tailscale openvpn zerotier netbird: vpn
+    hetzner: vps
+    rpi raspi: pi
+    blackout: outage
+    lag ping: latency
+    spam noisy mute silence snooze: alert
+    hacked compromised: stolen theft
+    secure: security
+    zabbix checkmk nagios icinga grafana: monitoring prometheus
 """
+
+# The search understands these words even if the manual does not use them.
+KNOWN_WORDS = _FILLERS | frozenset(WORD_RE.findall(_SYNONYMS_TEXT))
 
 # The endings that do not change the subject of a word, in the order in which they are removed.
 _ENDING_RES = (

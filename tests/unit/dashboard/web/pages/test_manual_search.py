@@ -12,7 +12,7 @@ from tests.style.tree import ROOT
 from tests.support.samples.manual_questions import HELD_OUT_QUESTIONS, TUNING_QUESTIONS
 from tests.support.servers.dashboard import create_dashboard
 from thirdvote.dashboard.web.app import make_app
-from thirdvote.dashboard.web.pages import manual_search
+from thirdvote.dashboard.web.pages import manual_search, manual_spelling
 from thirdvote.dashboard.web.pages.manual import MAX_QUERY_CHARS, load_search
 from thirdvote.dashboard.web.pages.manual_index import MAX_EXCERPT_CHARS
 from thirdvote.dashboard.web.pages.manual_search import (
@@ -59,6 +59,42 @@ def test_id_finds_the_list_of_findings():
     ids = re.findall(r"^[-|] `([\w-]+)`", page, flags=re.MULTILINE)
     assert ids
     assert [name for name in ids[::5] if "findings#" not in " ".join(find_first_three(name))] == []
+
+
+@pytest.mark.parametrize(
+    ("typed", "word"),
+    [
+        ("pasword", "password"),
+        ("passwoird", "password"),
+        ("Bassword", "password"),
+        ("passwrod", "password"),
+        ("notificaton", "notification"),
+        ("telegran", "notification"),
+    ],
+)
+async def test_one_wrong_letter_is_forgiven(tmp_path, typed, word):
+    [result] = await make_search(tmp_path, a="# A\nA password notification").submit(typed)
+    assert (word, True) in result.excerpt
+
+
+@pytest.mark.parametrize(
+    ("typed", "expected"),
+    [
+        ("mode", "mode"),
+        ("modes", "modes"),
+        ("xode", "node"),
+        ("xode-down", "node-down"),
+        ("nod node2 nxxe", "nod node2 nxxe"),
+    ],
+)
+def test_only_unknown_words_become_the_commonest(typed, expected):
+    assert manual_spelling.Vocabulary(["mode node node"]).correct(typed) == expected
+
+
+def test_long_query_has_a_limited_number_of_corrections():
+    typed = " ".join(f"quor{letter}m" for letter in "abcdefghijklmnop")
+    corrected = manual_spelling.Vocabulary(["quorum"]).correct(typed)
+    assert corrected.count("quorum") == manual_spelling.MAX_CORRECTED_WORDS
 
 
 async def test_user_guide_comes_first(tmp_path):
