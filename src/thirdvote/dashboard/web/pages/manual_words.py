@@ -32,7 +32,7 @@ _SYNONYMS_TEXT = """
     upgrade latest: update
     update: upgrade
     downgrade revert: roll
-    dead died crash broken break: fail died
+    dead died dies crash broken break: fail died
     fix: repair
     alert email mail message telegram push: notification
     mail gmail smtp: email
@@ -61,6 +61,12 @@ _SYNONYMS_TEXT = """
     offline unreachable: down
     itself randomly spontaneously unexpectedly: themselves
     ram: memory
+    drive hdd ssd: disk
+    hostname: name rename
+    discord slack gotify pushover: telegram
+    portainer dockge stack: compose
+    slow: slower faster
+    old older previous: earlier
     cpu: processor
     wireguard tailscale openvpn zerotier netbird: vpn
     hetzner: vps
