@@ -52,7 +52,7 @@ def advise_on_stopped_proxmox_node(node: str, survivor: str) -> Steps:
     We cannot tell a shutdown from a reboot. By default, HA does not move the guests of a node that
     reboots, even if it never returns. After a shutdown, it moves them without replicating first.
     """
-    title = "if the shutdown was unplanned, check the guests"
+    title = "after a fault or reboot, check the guests"
     check_guests = Step(title=title, host=survivor, command="ha-manager status")
     start, check_corosync = advise_on_unreachable_node(OutageCause.SHUT_DOWN, node)
     return _with_replication_caution(start), check_guests, check_corosync
@@ -91,8 +91,8 @@ def advise_on_proxmox_split(quorate: str, cut_off: str, survivor: str, *, is_plu
 def _check_guests_step(absent: str, survivor: str) -> Step:
     return Step(
         title="check the guests",
-        text="HA tries to restart its guests within three minutes. Before you move another guest, "
-        f"disconnect {absent} from power, or the guest could run twice",
+        text="HA tries to restart the affected guests within three minutes. Before you move "
+        f"another guest, disconnect {absent} from power, or the guest could run twice",
         host=survivor,
         command="ha-manager status",
         manual=manual.NON_HA_GUESTS,

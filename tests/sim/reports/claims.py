@@ -138,7 +138,7 @@ PRESENT = {
     "the cluster has quorum now": lambda truth, _: truth.has_quorum,
     "^N (is|are) back$": is_running,
     "the nodes may be down, or it may be only the network": is_disconnected,
-    "HA tries to restart its guests within three minutes": (
+    "HA tries to restart the affected guests within three minutes": (
         lambda truth, _: truth.has_quorum and not truth.have_contact
     ),
     # The rows of the nodes.
