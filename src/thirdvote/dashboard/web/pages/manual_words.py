@@ -61,6 +61,8 @@ _SYNONYMS_TEXT = """
     offline unreachable: down
     itself randomly spontaneously unexpectedly: themselves
     ram: memory
+    wifi wlan wireless: powerline
+    wear: worn
     drive hdd ssd: disk
     hostname: name rename
     discord slack gotify pushover: telegram
