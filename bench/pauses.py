@@ -62,22 +62,19 @@ def time_without_quorum(changes: Sequence[Change], end: float) -> float:
 
 def measure(
     timeout_ms: int,
-    pauses_s: Sequence[float],
+    pause_s: float,
     runs: int,
     directory: Path,
     certificates: CertificateCache,
-) -> dict[float, list[float]]:
-    """Return, for each length of pause, the survivor's time without quorum in each run."""
+) -> list[float]:
+    """Return the survivor's time without quorum in each run, on a cluster of its own."""
     settings = Settings(timeout_ms=timeout_ms)
-    cluster_directory = directory / str(timeout_ms)
-    outages_by_pause: dict[float, list[float]] = {pause_s: [] for pause_s in pauses_s}
+    cluster_directory = directory / f"{timeout_ms}-{pause_s:g}"
     with running_cluster(
         settings, 2, ThirdvoteArbitrator, cluster_directory, certificates
     ) as cluster:
         cluster.cut_power(cluster.node(LOST_NODE_ID))
-        for run, pause_s in product(range(runs), pauses_s):
-            outages_by_pause[pause_s].append(_measure_outage(cluster, pause_s, run, runs))
-    return outages_by_pause
+        return [_measure_outage(cluster, pause_s, run, runs) for run in range(runs)]
 
 
 def _measure_outage(cluster: Cluster[Arbitrator], pause_s: float, run: int, runs: int) -> float:
@@ -147,21 +144,20 @@ def main() -> int:
 
     with (
         tempfile.TemporaryDirectory(prefix="thirdvote-pauses-") as root,
-        ThreadPoolExecutor(len(timeouts_ms)) as pool,
+        ThreadPoolExecutor(len(timeouts_ms) * len(pauses_s)) as pool,
     ):
         certificates = CertificateCache(Path(root) / "certificates")
-        futures = [
-            pool.submit(measure, timeout_ms, pauses_s, arguments.runs, Path(root), certificates)
-            for timeout_ms in timeouts_ms
-        ]
-        results = [future.result() for future in futures]
-
-    rows = {}
-    for timeout_ms, outages_by_pause in zip(timeouts_ms, results, strict=True):
-        rows[str(timeout_ms)] = {
-            f"{pause_s:g}": str(Summary.from_values(outages))
-            for pause_s, outages in outages_by_pause.items()
+        futures = {
+            (timeout_ms, pause_s): pool.submit(
+                measure, timeout_ms, pause_s, arguments.runs, Path(root), certificates
+            )
+            for timeout_ms, pause_s in product(timeouts_ms, pauses_s)
         }
+
+    rows: dict[str, dict[str, str]] = {}
+    for (timeout_ms, pause_s), future in futures.items():
+        summary = Summary.from_values(future.result())
+        rows.setdefault(str(timeout_ms), {})[f"{pause_s:g}"] = str(summary)
     print(json.dumps(rows, indent=1))
     if arguments.write:
         document = {"run": describe_invocation("bench.pauses"), "timeouts": rows}
