@@ -13,7 +13,7 @@ import json
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -28,6 +28,8 @@ from bench.handover_table import (
     TOKEN_TIMEOUTS_MS,
     TUNED_NODES,
     VARIANTS_BY_NODES,
+    NoQuorumError,
+    OtherSideWonError,
     Report,
     Setup,
     Table,
@@ -35,7 +37,7 @@ from bench.handover_table import (
     format_markdown,
     power_cuts_title,
 )
-from bench.machine import describe_invocation, extract_command
+from bench.machine import describe_invocation, extract_command, extract_version
 from bench.measurements import HANDOVER_PATH
 from tests.e2e.lab.arbitrator import (
     WITHOUT_HA_GUESTS,
@@ -46,8 +48,17 @@ from tests.e2e.lab.arbitrator import (
 from tests.e2e.lab.fleet import Plan, Result, run_in_parallel
 from tests.e2e.lab.network import Switch
 from tests.e2e.lab.requirements import get_nodes_skip_reason
-from tests.e2e.lab.scene import Fault, heartbeat_s
+from tests.e2e.lab.scene import (
+    Fault,
+    Scene,
+    find_quorate_partition,
+    heartbeat_s,
+    is_only_quorate_partition,
+    settle_timeout_s,
+    wait_until_stable,
+)
 from tests.e2e.lab.settings import Settings
+from tests.e2e.lab.watch import State
 from thirdvote.core.portable.quorum_device import RECOMMENDED_TIMEOUT_MS
 
 ArbitratorFactory = Callable[[Switch, Path], Arbitrator]
@@ -92,7 +103,7 @@ def build_plans(
 
     A fault is included if its name contains one of `fault_filters`, or if there are no filters.
     """
-    faults = _select_faults(tuple(fault_filters))
+    faults = tuple(map(with_diagnosis, _select_faults(tuple(fault_filters))))
     cluster_count = min(runs, parallel_clusters)
     for setup, settings, arbitrator in _list_setups(token_ms, tuple(servers)):
         if setup.node_type not in node_types:
@@ -106,6 +117,31 @@ def build_plans(
                 schedule += [replace(fault, moment=phase) for fault in _rotate(faults, index)]
             name = f"{setup}, {index + 1}"
             yield setup, Plan(name, settings, 2, arbitrator, tuple(schedule), pause_s)
+
+
+def with_diagnosis(fault: Fault) -> Fault:
+    """Return a fault whose error says who has quorum if the expected side does not get it."""
+
+    def is_settled(states: Mapping[int, State]) -> bool:
+        if fault.winners is None:
+            return find_quorate_partition(states) is not None
+        return bool(is_only_quorate_partition(states, fault.winners))
+
+    def inject(scene: Scene) -> float:
+        fault_at = fault.inject(scene)
+        watch = scene.cluster.watch
+        # The lab repairs the cluster before it reports an error, so the states are gone by then.
+        try:
+            wait_until_stable(watch, is_settled, settle_timeout_s(scene.cluster), fault.name)
+        except AssertionError as error:
+            if not any(state.quorate for state in watch.now.values()):
+                raise NoQuorumError(f"no node has quorum: {error}") from error
+            if find_quorate_partition(watch.now) and not is_settled(watch.now):
+                raise OtherSideWonError(f"the other side won: {error}") from error
+            raise
+        return fault_at
+
+    return replace(fault, inject=inject)
 
 
 def _select_faults(filters: tuple[str, ...]) -> tuple[Fault, ...]:
@@ -157,7 +193,8 @@ def save_tables(tables: dict[str, Table]) -> None:
     """Merge the tables into the stored results, and update the documentation.
 
     A run that repeats all stored measurements of a token timeout replaces the earlier runs with
-    that timeout. Any other run replaces only an earlier run of the same command.
+    that timeout. Any other run replaces only an earlier run of the same command. Each cell keeps
+    the version of thirdvote that it was measured with.
     """
     stored = json.loads(HANDOVER_PATH.read_text(encoding="utf-8"))
     invocation = describe_invocation("bench.handover")
@@ -171,13 +208,17 @@ def save_tables(tables: dict[str, Table]) -> None:
         if measured_cells >= _list_cells(stored["tables"], titles):
             runs = []
             stored["tables"] |= {title: {} for title in titles}
+            stored["versions"] |= {title: {} for title in titles}
         other_runs = [run for run in runs if not run.startswith(command)]
         stored["runs"][str(token_ms)] = [*other_runs, invocation]
 
+    version = extract_version(invocation)
     for title, table in tables.items():
         stored_table = stored["tables"].setdefault(title, {})
+        stored_versions = stored["versions"].setdefault(title, {})
         for label, row in table.items():
             stored_table.setdefault(label, {}).update(row)
+            stored_versions.setdefault(label, {}).update(dict.fromkeys(row, version))
 
     text = json.dumps(stored, indent=1, ensure_ascii=False)
     HANDOVER_PATH.write_text(text + "\n", encoding="utf-8")

@@ -7,6 +7,7 @@ Corosync itself needs to form the survivors' ring.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from decimal import ROUND_CEILING, Decimal
@@ -68,6 +69,21 @@ MISSING = "–"
 
 # The text of each cell, keyed by row label and then by column label.
 Table = dict[str, dict[str, str]]
+
+
+class OtherSideWonError(AssertionError):
+    """Only one side got quorum, but not the expected one."""
+
+
+class NoQuorumError(AssertionError):
+    """No node got quorum."""
+
+
+# How the tables count a run that ended with such an error. Any other error counts as "failed".
+FAILURE_LABELS: dict[type[object], str] = {
+    OtherSideWonError: "won by the other side",
+    NoQuorumError: "without quorum",
+}
 
 
 def power_cuts_title(token_ms: int) -> str:
@@ -151,13 +167,14 @@ class Report:
 
     def __init__(self, results: Iterable[tuple[Setup, Result]]) -> None:
         self._outcomes: dict[tuple[Setup, str], list[Outcome]] = {}
-        self._failure_counts: dict[tuple[Setup, str], int] = {}
+        self._failure_counts: dict[tuple[Setup, str], Counter[str]] = {}
         for setup, result in results:
             key = (setup, result.fault.name)
             if result.outcome is not None:
                 self._outcomes.setdefault(key, []).append(result.outcome)
             else:
-                self._failure_counts[key] = self._failure_counts.get(key, 0) + 1
+                label = FAILURE_LABELS.get(type(result.error), "failed")
+                self._failure_counts.setdefault(key, Counter())[label] += 1
 
     def build_tables(self) -> dict[str, Table]:
         """Return two tables for each measured token timeout, and the ratios for the targets."""
@@ -180,9 +197,10 @@ class Report:
             if is_guaranteed and overlap_s > OVERLAP_RESOLUTION_S:
                 yield f"{setup}, {fault}: two sides had quorum for {overlap_s:.2f} s"
 
-        for (setup, fault), count in self._failure_counts.items():
+        for (setup, fault), counts in self._failure_counts.items():
             if setup.variant != "stock":
-                yield f"{setup}, {fault}: failed {count} times"
+                for label, count in counts.items():
+                    yield f"{setup}, {fault}: {label} {count} times"
 
         for setup, max_ratio, baseline in TARGETS:
             failover = self._failover(setup, *POWER_CUT_FAULTS)
@@ -241,8 +259,10 @@ class Report:
         return text + self._failure_suffix(setup, fault)
 
     def _failure_suffix(self, setup: Setup, *faults: str) -> str:
-        count = sum(self._failure_counts.get((setup, fault), 0) for fault in faults)
-        return f", {count} failed" if count else ""
+        counts: Counter[str] = Counter()
+        for fault in faults:
+            counts.update(self._failure_counts.get((setup, fault), ()))
+        return "".join(f", {count} {label}" for label, count in counts.items())
 
     def _select(self, setup: Setup, faults: Iterable[str]) -> Iterator[Outcome]:
         for fault in faults:

@@ -1,13 +1,16 @@
 """Measure the memory of an idle arbitrator, alone and with the dashboard and enrolment enabled.
 
 The first HTTP request loads the dashboard's web server, and the first SSH connection starts the
-enrolment process. The memory is measured again after each, as is the SSH response time.
+enrolment process. The memory is measured again after each, as is the SSH response time. The peak
+is measured last, while a command runs as well.
 """
 
 from __future__ import annotations
 
 import asyncio
+import sys
 import time
+from contextlib import suppress
 
 from bench import scale
 from bench.process import (
@@ -29,10 +32,14 @@ IDLE_PROPORTIONAL_MEMORY = "memory, idle, proportional"
 TOTAL_MEMORY = "memory, idle, all processes"
 TOTAL_MEMORY_WITH_WEB_SERVER = "memory, all processes, dashboard in use"
 TOTAL_MEMORY_WITH_ENROLMENT = "memory, all processes, dashboard and enrolment in use"
+PEAK_MEMORY = "memory, all processes, dashboard and enrolment in use, peak during a command"
 FIRST_SSH_RESPONSE = "first SSH response, which starts the enrolment process"
 
 # The time for all processes to start and to finish their one-time work.
 SETTLE_S = 15.0
+
+# A command runs for about half a second, so this gives several samples.
+PEAK_POLL_INTERVAL_S = 0.01
 
 MAX_LOGGED_COMMAND_CHARS = 80
 
@@ -64,6 +71,26 @@ async def _measure_all_processes(run: Run) -> None:
         run.results.add(server.name, FIRST_SSH_RESPONSE, response_s)
         run.log(f"{server.name}: {FIRST_SSH_RESPONSE}: {response_s:.2f} s")
         await _record_total_memory(run, server, TOTAL_MEMORY_WITH_ENROLMENT, scale.SETTLE_S)
+
+        peak_bytes = await measure_peak_during_command(server)
+        run.results.add(server.name, PEAK_MEMORY, peak_bytes)
+        run.log(f"{server.name}: {PEAK_MEMORY}: {peak_bytes / MIB:.1f} MiB")
+
+
+async def measure_peak_during_command(server: Server) -> float:
+    """Run `thirdvote clusters`, and return the peak memory of it and the server's processes."""
+    arguments = ["-m", "thirdvote", "clusters", "--control", str(server.directory / "control")]
+    command = await asyncio.create_subprocess_exec(
+        sys.executable, *arguments, stdout=asyncio.subprocess.DEVNULL
+    )
+    peak_bytes = 0.0
+    while command.returncode is None:
+        with suppress(OSError):  # the command may have just exited
+            peak_bytes = max(peak_bytes, combined_bytes([*process_tree(server.pid), command.pid]))
+        await asyncio.sleep(PEAK_POLL_INTERVAL_S)
+    if command.returncode:
+        raise BenchError(f"`thirdvote clusters` exited with status {command.returncode}")
+    return peak_bytes
 
 
 async def _record_total_memory(run: Run, server: Server, metric: str, settle_s: float) -> None:

@@ -19,6 +19,7 @@ from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 
 from bench.process import KIB
+from thirdvote import __version__
 
 GIB = 1 << 30
 
@@ -41,6 +42,7 @@ def describe_environment(command: str, directory: Path) -> dict[str, str]:
     distribution = platform.freedesktop_os_release().get("PRETTY_NAME", "?")
     openssl = " ".join(ssl.OPENSSL_VERSION.split()[:2])
     return {
+        "version": __version__,
         "date": f"{datetime.now(UTC):%Y-%m-%d}",
         "command": f"`{command}`",
         "machine": f"{os.cpu_count()} cores of {cpu_model}, {memory_gib:.0f} GiB; {disk}",
@@ -51,10 +53,19 @@ def describe_environment(command: str, directory: Path) -> dict[str, str]:
 
 
 def describe_invocation(module: str) -> str:
-    """Return one line with this process's command (without `--write`), the date and the machine."""
+    """Return a line with this process's command (without `--write`), version, date and machine."""
     arguments = [argument for argument in sys.argv[1:] if argument != "--write"]
     details = describe_environment(shlex.join(["python", "-m", module, *arguments]), Path("/"))
-    return f"{details['command']}, {details['date']}, {details['machine']}, {details['system']}"
+    return (
+        f"{details['command']}, thirdvote {details['version']}, {details['date']}, "
+        f"{details['machine']}, {details['system']}"
+    )
+
+
+def extract_version(invocation: str) -> str:
+    """Return thirdvote's version in a line from `describe_invocation`."""
+    _, _, details = invocation.partition("`, thirdvote ")
+    return details.partition(",")[0]
 
 
 def extract_command(invocation: str) -> str:

@@ -25,6 +25,7 @@ from bench.handover_table import (
     format_markdown,
     power_cuts_title,
 )
+from bench.machine import extract_version
 from bench.performance_tables import (
     COMPARED_SERVERS,
     FORMATTERS,
@@ -32,7 +33,8 @@ from bench.performance_tables import (
     format_target_summary,
 )
 from bench.process import MIB
-from bench.results import Results
+from bench.results import THIRDVOTE_SAFE, Results
+from bench.versions import format_note, label_cell, label_table
 from tests.e2e.lab.settings import QUICK_TOKEN_MS
 from thirdvote.core.portable.quorum_device import DEFAULT_TOKEN_MS
 
@@ -81,18 +83,51 @@ def _load_performance() -> Results:
     return Results.from_json(PERFORMANCE_PATH.read_text(encoding="utf-8"))
 
 
-def _load_handover_table(title: str) -> Table:
-    table: Table = _load_json(HANDOVER_PATH)["tables"][title]
-    return table
+def _load_handover_table(title: str, version: str | None = None) -> Table:
+    """Return a stored table, optionally with only the cells that were measured with one version."""
+    stored = _load_json(HANDOVER_PATH)
+    versions = stored["versions"][title]
+    return {
+        label: {
+            column: text
+            for column, text in row.items()
+            if version in (None, versions[label][column])
+        }
+        for label, row in stored["tables"][title].items()
+    }
+
+
+def _list_handover_versions(*titles: str) -> list[str]:
+    """Return the versions in these tables, or by default in all of them."""
+    tables = _load_json(HANDOVER_PATH)["versions"]
+    rows = [row for title in titles or tables for row in tables[title].values()]
+    return sorted({version for row in rows for version in row.values()})
+
+
+def _format_handover(formatter: Callable[[str | None], str]) -> str:
+    """Format a table of failover times with its versions."""
+    parts = {version: formatter(version) for version in _list_handover_versions()}
+    return label_table(formatter(None), parts)
 
 
 def _format_performance(name: str) -> str:
-    return FORMATTERS[name](_load_performance())
+    """Format a part of the results of `python -m bench` with its versions."""
+    formatter = FORMATTERS[name]
+    results = _load_performance()
+    text = formatter(results)
+    empty_text = formatter(Results())
+    parts = {version: formatter(part) for version, part in results.split_by_version().items()}
+    parts = {version: part for version, part in parts.items() if part != empty_text}
+    if not parts:
+        return text
+    if text.startswith("|"):
+        return label_table(text, parts)
+    return f"{text}\n\n{format_note(parts)}"
 
 
-def _format_power_cuts() -> str:
-    default_table = _load_handover_table(power_cuts_title(DEFAULT_TOKEN_MS))
-    quick_table = _load_handover_table(power_cuts_title(QUICK_TOKEN_MS))
+def _format_power_cuts(version: str | None) -> str:
+    default_table = _load_handover_table(power_cuts_title(DEFAULT_TOKEN_MS), version)
+    quick_table = _load_handover_table(power_cuts_title(QUICK_TOKEN_MS), version)
     rows = []
     for label in dict.fromkeys([*MAIN_SETUPS, *default_table]):
         cells = [
@@ -107,8 +142,8 @@ def _format_power_cuts() -> str:
     )
 
 
-def _format_all_faults() -> str:
-    table = _load_handover_table(all_faults_title(QUICK_TOKEN_MS))
+def _format_all_faults(version: str | None) -> str:
+    table = _load_handover_table(all_faults_title(QUICK_TOKEN_MS), version)
     return format_markdown(table, ALL_FAULTS_COLUMNS)
 
 
@@ -118,38 +153,54 @@ def _format_handover_runs() -> str:
     return "\n".join(f"- {run}" for run in runs)
 
 
-def _format_mean_failover(setup_label: str) -> str:
+def _format_mean_failover(setup_label: str, version: str | None = None) -> str:
     """Format the mean failover after a power cut, at Corosync's default token timeout."""
-    power_cuts = _load_handover_table(power_cuts_title(DEFAULT_TOKEN_MS))
+    power_cuts = _load_handover_table(power_cuts_title(DEFAULT_TOKEN_MS), version)
     # Keep only the mean of a cell such as "8.0 (7.0 to 9.0)".
-    return power_cuts[setup_label][POWER_CUT_COLUMN].split()[0]
+    return power_cuts[setup_label].get(POWER_CUT_COLUMN, MISSING).split()[0]
 
 
-def _format_handover_summary() -> str:
+def _format_handover_summary(version: str | None) -> str:
     """Format the most important faults, at Corosync's default token timeout."""
-    all_faults = _load_handover_table(all_faults_title(DEFAULT_TOKEN_MS))
-    rows = [["a node loses power", *map(_format_mean_failover, MAIN_SETUPS)]]
+    all_faults = _load_handover_table(all_faults_title(DEFAULT_TOKEN_MS), version)
+    rows = [
+        ["a node loses power", *(_format_mean_failover(setup, version) for setup in MAIN_SETUPS)]
+    ]
     for fault, label in SUMMARY_LABELS_BY_FAULT.items():
-        rows.append([label, *(all_faults[fault][setup] for setup in MAIN_SETUPS)])
+        rows.append([label, *(all_faults[fault].get(setup, MISSING) for setup in MAIN_SETUPS)])
     return format_table(["fault", *MAIN_SETUPS[:-1], "`thirdvote node`"], rows)
+
+
+def _format_apart_cells() -> list[str]:
+    stored = _load_json(APART_PATH)
+    qnetd, thirdvote = (
+        f"{values['the vote moved to the other node']} of {values['restarts']}"
+        for values in stored["servers"].values()
+    )
+    return [f"{qnetd} times", label_cell(thirdvote, extract_version(stored["run"]))]
 
 
 def _format_failover_cells() -> list[str]:
     qnetd = _format_mean_failover(SETUP_LABELS[DEFAULT_NODES, "stock"])
     tuned_qnetd = _format_mean_failover(SETUP_LABELS[TUNED_NODES, "stock"])
     thirdvote = _format_mean_failover(SETUP_LABELS[TUNED_NODES, "safe"])
-    return [f"{qnetd} s ({tuned_qnetd} s if tuned)", f"{thirdvote} s"]
+    versions = _load_json(HANDOVER_PATH)["versions"][power_cuts_title(DEFAULT_TOKEN_MS)]
+    version = versions[SETUP_LABELS[TUNED_NODES, "safe"]][POWER_CUT_COLUMN]
+    return [f"{qnetd} s ({tuned_qnetd} s if tuned)", label_cell(f"{thirdvote} s", version)]
 
 
 def _format_memory_cells() -> list[str]:
     sizes = [_load_performance().get(server, idle.TOTAL_MEMORY) for server in COMPARED_SERVERS]
-    return [MISSING if size is None else f"{size / MIB:.0f} MiB" for size in sizes]
+    qnetd, thirdvote = (MISSING if size is None else f"{size / MIB:.0f} MiB" for size in sizes)
+    version = _load_performance().get_version(THIRDVOTE_SAFE, idle.TOTAL_MEMORY)
+    return [qnetd, label_cell(thirdvote, version)]
 
 
 def _format_steps() -> str:
     """Format how long after a ring change Corosync decides on quorum."""
     header = [
         "",
+        "version",
         "failovers",
         "lost node loses quorum, s after the ring change",
         "surviving node gains quorum, s after the ring change",
@@ -158,7 +209,8 @@ def _format_steps() -> str:
     for name, run in _load_json(STEPS_PATH).items():
         lost_range = _format_trimmed_range(run["lost"])
         survivor_range = _format_trimmed_range(run["survivor"])
-        rows.append([name, str(len(run["survivor"])), lost_range, survivor_range])
+        version = extract_version(run["run"])
+        rows.append([name, version, str(len(run["survivor"])), lost_range, survivor_range])
     return format_table(header, rows)
 
 
@@ -178,7 +230,8 @@ def _format_handover_targets() -> str:
             misses.append(f"{label}: not measured.")
         elif float(ratio) > max_ratio:
             misses.append(f"{label}: {ratio} times {baseline}, with a limit of {max_ratio:g}.")
-    return format_target_summary("python -m bench.handover", len(TARGETS), misses)
+    summary = format_target_summary("python -m bench.handover", len(TARGETS), misses)
+    return f"{summary}\n\n{format_note(_list_handover_versions(RATIOS_TITLE))}"
 
 
 def _format_pauses() -> str:
@@ -222,13 +275,13 @@ def _format_abuse_summary() -> str:
     failed = {name: run["failures"] for name, run in runs.items() if run["failures"]}
     slowest = max(runs, key=lambda name: runs[name]["longest_echo_s"])
     loads = [run["load"] for run in runs.values()]
-    environments = sorted({run["environment"] for run in runs.values()})
+    environments = sorted({f"{run['version']} on {run['environment']}" for run in runs.values()})
     lines = [
         f"{len(runs) - len(failed)} of {len(runs)} runs passed",
         *(f"Failed: {name} ({'; '.join(failures)})" for name, failures in failed.items()),
         f"The longest echo took {runs[slowest]['longest_echo_s']:.1f} s: {slowest}",
         f"The machine's load average was between {min(loads):.0f} and {max(loads):.0f}",
-        *(f"Measured on {environment}" for environment in environments),
+        *(f"Measured with thirdvote {environment}" for environment in environments),
     ]
     return "\n".join(f"- {line}." for line in lines)
 
@@ -236,10 +289,10 @@ def _format_abuse_summary() -> str:
 # Keyed by the name in the `<!-- make docs: NAME -->` marker.
 PARTS: dict[str, Callable[[], str]] = {
     **{name: partial(_format_performance, name) for name in FORMATTERS},
-    "power-cuts": _format_power_cuts,
-    "all-faults": _format_all_faults,
+    "power-cuts": partial(_format_handover, _format_power_cuts),
+    "all-faults": partial(_format_handover, _format_all_faults),
     "handover-runs": _format_handover_runs,
-    "handover-summary": _format_handover_summary,
+    "handover-summary": partial(_format_handover, _format_handover_summary),
     "steps": _format_steps,
     "handover-targets": _format_handover_targets,
     "pauses": _format_pauses,
@@ -251,6 +304,7 @@ PARTS: dict[str, Callable[[], str]] = {
 
 # The measured cells of README.md's comparison, keyed by the link text that starts their row.
 ROWS: dict[str, Callable[[], list[str]]] = {
+    "The vote changes sides": _format_apart_cells,
     "Average time to quorum": _format_failover_cells,
     "Idle memory": _format_memory_cells,
 }

@@ -34,6 +34,7 @@ MEMORY_LABELS = {
     idle.TOTAL_MEMORY: "idle",
     idle.TOTAL_MEMORY_WITH_WEB_SERVER: "after the dashboard's first request",
     idle.TOTAL_MEMORY_WITH_ENROLMENT: "with the enrolment process running as well",
+    idle.PEAK_MEMORY: "peak, with a command running as well",
     idle.IDLE_MEMORY: "the voting process alone, idle",
 }
 

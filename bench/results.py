@@ -36,6 +36,9 @@ class Results:
     values: dict[tuple[str, str, int], float] = field(default_factory=dict)
     # Evenly spaced quantiles of a duration, keyed by metric and then by server. None is a timeout.
     curves: dict[str, dict[str, list[float | None]]] = field(default_factory=dict)
+    # The version of thirdvote for the values of partial runs, keyed by metric and then by server.
+    # All other values have the version in `environment`.
+    rerun_versions: dict[str, dict[str, str]] = field(default_factory=dict)
 
     def add(self, server: str, metric: str, value: float, clusters: int = 0) -> None:
         self.values[server, metric, clusters] = value
@@ -67,6 +70,18 @@ class Results:
         """Return the numbers of clusters at which a metric was measured, on any server."""
         return sorted({clusters for _, name, clusters in self.values if name == metric})
 
+    def get_version(self, server: str, metric: str) -> str:
+        """Return the version of thirdvote in the run that measured a value."""
+        return self.rerun_versions.get(metric, {}).get(server, self.environment["version"])
+
+    def split_by_version(self) -> dict[str, Results]:
+        """Return the values that were measured with each version of thirdvote."""
+        parts: dict[str, Results] = {}
+        for (server, metric, clusters), value in self.values.items():
+            part = parts.setdefault(self.get_version(server, metric), Results())
+            part.add(server, metric, value, clusters)
+        return parts
+
     def merged_with(self, newer: Results) -> Results:
         """Return a copy in which the values of a newer, partial run replace the old ones."""
         # The newer run gets one entry, under its command, that lists what was different.
@@ -81,7 +96,10 @@ class Results:
             metric: self.curves.get(metric, {}) | newer.curves.get(metric, {})
             for metric in self.curves | newer.curves
         }
-        return Results(environment, failures, self.values | newer.values, curves)
+        versions = {metric: dict(servers) for metric, servers in self.rerun_versions.items()}
+        for server, metric, _ in newer.values:
+            versions.setdefault(metric, {})[server] = newer.get_version(server, metric)
+        return Results(environment, failures, self.values | newer.values, curves, versions)
 
     def to_json(self) -> str:
         by_metric: dict[str, dict[str, dict[str, float]]] = {}
@@ -89,6 +107,7 @@ class Results:
             by_metric.setdefault(metric, {}).setdefault(server, {})[str(clusters)] = _round(value)
         document = {
             "about": self.environment,
+            "rerun versions": self.rerun_versions,
             "not reached": self.failures,
             "figures": by_metric,
             "curves": self.curves,
@@ -99,6 +118,7 @@ class Results:
     def from_json(cls, text: str) -> Results:
         document = json.loads(text)
         results = cls(document["about"], document["not reached"], curves=document["curves"])
+        results.rerun_versions = document["rerun versions"]
         for metric, by_server in document["figures"].items():
             for server, by_clusters in by_server.items():
                 for clusters, value in by_clusters.items():

@@ -24,6 +24,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from bench import documents
+from bench.machine import describe_environment
 from bench.measurements import SOAK_PATH
 from bench.process import KIB, cpu_time_s, cpu_wait_s, proportional_bytes, resident_bytes
 from bench.soak_nodes import ECHO_NODE_COUNT, NAME_SUFFIXES, cluster_name
@@ -75,9 +76,9 @@ RETENTION_LIMITS = {"history_events": 4_000, "history_per_cluster": 100, "dashbo
 # These timeouts are scaled with the clocks, because the I/O that they limit does not get faster.
 IO_TIMEOUT_LIMITS = ("before_init_s", "control_idle_s", "ipc_idle_s")
 
-# This error is counted, but does not fail the run. Reloading the certificates times out after a
-# simulated minute, which is less than a real second, and the old ones then stay in use.
-CERTIFICATE_TIMEOUT_TEXT = "certificates were not ready after"
+# This error is counted, but does not fail the run. Reloading the certificates times out after three
+# simulated minutes, which are less than two real seconds, and the old ones then stay in use.
+CERTIFICATE_TIMEOUT = re.compile(r"thirdvote\.certificates\S* has not answered within")
 
 
 @dataclass(slots=True)
@@ -86,6 +87,8 @@ class SoakResult:
 
     # The command-line parameters.
     about: dict[str, float]
+    # The version of thirdvote, the date and the machine.
+    environment: dict[str, str]
     # Series of equal length, in simulated hours, KiB, CPU seconds or counts.
     series: dict[str, list[float]] = field(default_factory=dict)
     # How often each event occurred.
@@ -166,7 +169,7 @@ class Operator:
 
 
 def _run_soak(directory: Path, parameters: dict[str, float]) -> SoakResult:
-    result = SoakResult(parameters)
+    result = SoakResult(parameters, describe_environment("python -m bench.soak", directory))
     speed = float(parameters["speed"])
     clock_file = directory / "clock"
     clock_file.write_text("+0 x1")
@@ -205,8 +208,8 @@ def _run_soak(directory: Path, parameters: dict[str, float]) -> SoakResult:
 
 def _record_logged_errors(result: SoakResult, log: str) -> None:
     errors = [line for line in log.splitlines() if "Traceback" in line or " error " in line.lower()]
-    result.troubles += [line for line in errors if CERTIFICATE_TIMEOUT_TEXT not in line]
-    timeout_count = sum(CERTIFICATE_TIMEOUT_TEXT in line for line in errors)
+    result.troubles += [line for line in errors if not CERTIFICATE_TIMEOUT.search(line)]
+    timeout_count = sum(bool(CERTIFICATE_TIMEOUT.search(line)) for line in errors)
     result.counts["certificates were not read in time"] = timeout_count
 
 

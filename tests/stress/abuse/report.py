@@ -17,6 +17,7 @@ def save(table, result):
         "failures": result.find_failures(),
         "longest_echo_s": round(result.echoes.longest, 3),
         "load": round(result.load, 1),
+        "version": details["version"],
         "environment": "; ".join(
             details[name] for name in ("date", "machine", "system", "thirdvote")
         ),

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -32,6 +34,7 @@ from tests.e2e.lab.arbitrator import ThirdvoteArbitrator
 from tests.e2e.lab.fleet import Plan, Result
 from tests.e2e.lab.scene import Outcome
 from tests.e2e.lab.settings import QUICK_TOKEN_MS, Settings
+from tests.e2e.lab.watch import State
 from thirdvote.core.portable.quorum_device import DEFAULT_TOKEN_MS
 
 pytestmark = pytest.mark.slow
@@ -120,6 +123,31 @@ def test_failed_run_is_reported_and_misses_the_target():
 
     assert table["thirdvote"][POWER_CUT_COLUMN] == "–, 1 failed"
     assert find_missed_targets(result) == [f"{SAFE}, {NODE_2_POWER_CUT}: failed 1 times"]
+
+
+@pytest.mark.parametrize(
+    ("quorate_ids", "label"),
+    [({2}, "won by the other side"), (set(), "without quorum"), ({1, 2}, "failed")],
+)
+def test_failed_run_says_who_had_quorum(quorate_ids, label, monkeypatch):
+    def fake_wait(*arguments):
+        raise AssertionError("not within 90 s")
+
+    _, result = fake_result(FAST, "split", handover_s=0.0, failed=True)
+    fault = handover.with_diagnosis(replace(result.fault, inject=lambda scene: 0.0))
+    states = {
+        node: State(quorate=node in quorate_ids, members=frozenset({node})) for node in (1, 2)
+    }
+    watch = SimpleNamespace(now=states, wait=fake_wait)
+    cluster = SimpleNamespace(watch=watch, nodes=[1, 2], settings=Settings())
+
+    with pytest.raises(AssertionError) as raised:
+        fault.inject(SimpleNamespace(cluster=cluster))
+    report = Report([(FAST, replace(result, error=raised.value))])
+
+    row = report.build_tables()[all_faults_title(DEFAULT_TOKEN_MS)]["split"]
+    assert list(row.values()) == [f"–, 1 {label}"]
+    assert list(report.find_missed_targets()) == [f"{FAST}, split: {label} 1 times"]
 
 
 @pytest.mark.parametrize("setup", [SAFE, THIRDVOTE_ON_BOTH], ids=str)
@@ -228,15 +256,19 @@ def save_over_earlier_runs(tmp_path, monkeypatch, row):
     earlier = {
         "runs": {"3000": ["earlier"], "1000": ["other token"]},
         "tables": {title: {"split": {"one": "1", "two": "2", DETECTION: "6"}}},
+        "versions": {title: {"split": dict.fromkeys(["one", "two", DETECTION], "1")}},
     }
     path.write_text(json.dumps(earlier))
     monkeypatch.setattr(handover, "HANDOVER_PATH", path)
-    monkeypatch.setattr(handover, "describe_invocation", lambda module: "`new`, today")
+    monkeypatch.setattr(handover, "describe_invocation", lambda module: "`new`, thirdvote 2, today")
     monkeypatch.setattr(handover.documents, "main", lambda: None)
 
     handover.save_tables({title: {"split": row}})
 
     stored = json.loads(path.read_text())
+    assert stored["versions"][title]["split"] == {
+        column: "2" if column in row else "1" for column in stored["tables"][title]["split"]
+    }
     return stored["tables"][title]["split"], stored["runs"]
 
 
@@ -244,11 +276,11 @@ def test_saving_keeps_results_that_were_not_remeasured(tmp_path, monkeypatch):
     row, runs = save_over_earlier_runs(tmp_path, monkeypatch, {"two": "3", "three": "4"})
 
     assert row == {"one": "1", "two": "3", "three": "4", DETECTION: "6"}
-    assert runs == {"3000": ["earlier", "`new`, today"], "1000": ["other token"]}
+    assert runs == {"3000": ["earlier", "`new`, thirdvote 2, today"], "1000": ["other token"]}
 
 
 def test_complete_run_replaces_earlier_runs_of_its_token(tmp_path, monkeypatch):
     row, runs = save_over_earlier_runs(tmp_path, monkeypatch, {"one": "3", "two": "4"})
 
     assert row == {"one": "3", "two": "4"}
-    assert runs == {"3000": ["`new`, today"], "1000": ["other token"]}
+    assert runs == {"3000": ["`new`, thirdvote 2, today"], "1000": ["other token"]}

@@ -5,10 +5,12 @@ from dataclasses import replace
 
 import pytest
 
-from bench import group, restart, scale
+from bench import group, idle, restart, scale
 from bench.probe import ECHO, VOTE_AFTER_PEER_STOP, VOTE_AFTER_RING_CHANGE, VOTE_ON_JOIN
+from bench.process import combined_bytes, process_tree
 from bench.results import MEDIAN, THIRDVOTE_STOCK, Results
 from bench.run import QUICK_PLAN, Run
+from bench.servers import create_thirdvote, running
 from tests.support.servers.etcd import needs_etcd
 
 pytestmark = pytest.mark.slow
@@ -40,6 +42,13 @@ def test_scale_and_restart_record_their_metrics(tmp_path):
         assert run.results.cluster_counts(f"{metric}, {MEDIAN}") == [1, 2]
     assert len(run.results.curves[restart.DEGRADED_RECOVERY][THIRDVOTE_STOCK]) == 1
     assert len(run.results.curves[restart.HEALTHY_RECOVERY][THIRDVOTE_STOCK]) == 2
+
+
+async def test_peak_memory_includes_the_command(tmp_path):
+    async with running(create_thirdvote(tmp_path / "server")) as server:
+        peak_bytes = await idle.measure_peak_during_command(server)
+
+        assert peak_bytes > combined_bytes(process_tree(server.pid))
 
 
 @needs_etcd

@@ -44,17 +44,20 @@ def test_json_round_trip():
 
 def test_merge_replaces_only_remeasured_values():
     older = Results(
-        environment={"date": "2026-12-17", "system": "Debian 12", "command": "bench"},
+        environment={"version": "1", "system": "Debian 12", "command": "bench"},
         failures=["it took too long"],
     )
     older.add(THIRDVOTE_SAFE, "echo", 0.5, clusters=10)
     older.add(THIRDVOTE_SAFE, "memory", 3.0)
-    newer = Results({"date": "2026-12-18", "system": "Debian 12", "command": "bench --only memory"})
+    newer = Results({"version": "2", "system": "Debian 12", "command": "bench --only memory"})
     newer.add(THIRDVOTE_SAFE, "memory", 2.0)
 
     merged = older.merged_with(newer)
 
     assert merged.get(THIRDVOTE_SAFE, "echo", clusters=10) == 0.5
     assert merged.get(THIRDVOTE_SAFE, "memory") == 2.0
-    assert merged.environment == {**older.environment, "bench --only memory": "date: 2026-12-18"}
+    assert merged.environment == {**older.environment, "bench --only memory": "version: 2"}
+    stored = Results.from_json(merged.to_json())
+    assert stored.get_version(THIRDVOTE_SAFE, "echo") == "1"
+    assert stored.get_version(THIRDVOTE_SAFE, "memory") == "2"
     assert merged.failures == ["it took too long"]

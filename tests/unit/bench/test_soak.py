@@ -1,10 +1,14 @@
 """Tests for the leak detection of `bench.soak`, using synthetic series."""
 
 import random
+import subprocess
 
 import pytest
 
+from bench import soak
 from bench.soak_report import BLOCK_COUNT, HOURS, RESOURCES, TOTAL_CONNECTIONS, analyze, fit_growth
+from thirdvote.certificates import worker_client
+from thirdvote.errors import UserError
 
 pytestmark = pytest.mark.slow
 
@@ -44,6 +48,16 @@ def test_noise_is_not_significant_growth():
 def test_too_few_values_raise_value_error():
     with pytest.raises(ValueError, match="too few"):
         fit_growth(TIMES[:BLOCK_COUNT], TIMES[:BLOCK_COUNT])
+
+
+def test_timeout_of_certificate_worker_is_recognised(tmp_path, monkeypatch):
+    def fake_run(command, **options):
+        raise subprocess.TimeoutExpired(command, options["timeout"])
+
+    monkeypatch.setattr(subprocess, "run", fake_run)
+
+    with pytest.raises(UserError, match=soak.CERTIFICATE_TIMEOUT):
+        worker_client.record_uses(tmp_path, tmp_path / "control")
 
 
 def test_leak_fails_the_run():
