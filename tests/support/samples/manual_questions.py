@@ -1,6 +1,6 @@
 """Questions for the manual's search, each with the sections that answer it.
 
-A model wrote and labelled them before the search existed, in the words of a home user.
+A model wrote and labelled the first two sets before the search existed, in a home user's words.
 """
 
 # The ranking was tuned on these.
@@ -83,4 +83,15 @@ HELD_OUT_QUESTIONS = {
     "reinstalled proxmox on one node": "high-availability#replace-a-node",
     "data-read-only": "findings#level-failure",
     "going on holiday, shut down the whole cluster": "maintenance#switch-everything-off",
+}
+
+# The manual's wording and the synonyms were adapted to these, so each must find its section.
+OWNER_QUESTIONS = {
+    "pasword": "dashboard#reset-or-change-the-password",
+    "split brain": "how-it-works#how-it-works",
+    "how much RAM": "installation#where-the-arbitrator-can-run",
+    "WireGuard": "connecting-clusters#vpn-on-the-nodes",
+    "VPS": "installation#where-the-arbitrator-can-run",
+    "node keeps rebooting by itself": "troubleshooting#nodes-have-restarted-by-themselves",
+    "/etc/pve is read only permission denied": "troubleshooting#no-quorum",
 }

@@ -9,7 +9,11 @@ import pytest
 from starlette.testclient import TestClient
 
 from tests.style.tree import ROOT
-from tests.support.samples.manual_questions import HELD_OUT_QUESTIONS, TUNING_QUESTIONS
+from tests.support.samples.manual_questions import (
+    HELD_OUT_QUESTIONS,
+    OWNER_QUESTIONS,
+    TUNING_QUESTIONS,
+)
 from tests.support.servers.dashboard import create_dashboard
 from thirdvote.dashboard.web.app import make_app
 from thirdvote.dashboard.web.pages import manual_search, manual_spelling
@@ -52,6 +56,11 @@ def test_model_written_questions_find_their_sections(questions):
         if set(answers.split()).isdisjoint(find_first_three(question))
     ]
     assert len(missed) <= 2, missed
+
+
+@pytest.mark.parametrize(("question", "answer"), OWNER_QUESTIONS.items())
+def test_owners_words_find_their_section(question, answer):
+    assert answer in find_first_three(question)
 
 
 def test_id_finds_the_list_of_findings():
