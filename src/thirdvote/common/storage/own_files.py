@@ -13,7 +13,6 @@ from thirdvote.core.settings import (
     GROUP_KEY_FILE,
     Settings,
 )
-from thirdvote.core.settings.etcd_url import is_etcd, parse_etcd_url
 
 # Lists the files that other users could access, until the owner has dealt with them.
 EXPOSED_FILE = "exposed"
@@ -67,7 +66,10 @@ def find_owner_files(settings: Settings) -> dict[str, bool]:
     public.append(os.environ.get("THIRDVOTE_CONFIG", ""))
     private = [settings.notify_file, settings.mqtt_password_file, settings.dashboard_key]
     private += [settings.enroll_password_file, settings.dashboard_password_file]
-    if is_etcd(settings.ledger):
+    if settings.ledger != "sqlite":
+        # A single arbitrator starts faster without this module.
+        from thirdvote.core.settings.etcd_url import parse_etcd_url
+
         url = parse_etcd_url(settings.ledger)
         public += [url.ca, url.cert]
         private += [url.password_file, url.key]
