@@ -1,5 +1,7 @@
 """Tests for a lost node whose daemon tries to connect. `scene` lists the timeouts."""
 
+from math import inf
+
 import pytest
 
 from tests.support.fakes.world import make_settled_pair, ring
@@ -77,16 +79,21 @@ class TestLastContact:
         (after,) = (holder for holder in world.snapshot().holders if holder.node == 2)
         assert after.why == ReasonCode.RETRYING
         assert world.snapshot().unsure == ()
-        assert world.state_machine.get_last_contacts(b"c")[2] == Contact(
-            world.now, True, previous_at=world.now - 5.0
-        )
+        assert world.state_machine.get_last_contacts(b"c")[2] == Contact(world.now, True)
+
+    @pytest.mark.parametrize(("messages_before", "gap_s"), [(0, inf), (50, 5.0)])
+    def test_only_the_same_daemon_comes_and_goes(self, world, messages_before, gap_s):
+        client = world.join(2, 1, 2, messages_before=messages_before)
+        client.membership(ring(1, 10), 1, 2)
+        client.leave()
+
+        contact = world.state_machine.get_last_contacts(b"c")[2]
+        assert contact.at - contact.previous_at == gap_s
 
     def test_rejected_daemon_is_contact(self, world):
         world.join(2, algorithm=Algorithm.LMS)
 
-        assert world.state_machine.get_last_contacts(b"c")[2] == Contact(
-            world.now, True, previous_at=world.now - 5.0
-        )
+        assert world.state_machine.get_last_contacts(b"c")[2] == Contact(world.now, True)
 
     def test_silent_connection_does_not_hide_a_later_attempt(self):
         world, _, _ = make_settled_pair()
