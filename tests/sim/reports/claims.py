@@ -215,6 +215,7 @@ PRESENT_REMARKS = (
     "then turn replication and HA on again|replication or a migration overwrites them",
     "rejoining replaces its configuration, so save it beforehand if you still need it",
     "do this even if N is only restarting",
+    "after a fault or reboot, check the guests",
     "before you start N, (check whether pve[12] must be rebooted|open the dashboard)",
     "with ZFS replication, open the dashboard before you (start|reconnect) N",
     "only if N cannot start, pve[12] can take over",
