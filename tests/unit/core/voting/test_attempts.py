@@ -1,7 +1,5 @@
 """Tests for a lost node whose daemon tries to connect. `scene` lists the timeouts."""
 
-from math import inf
-
 import pytest
 
 from tests.support.fakes.world import make_settled_pair, ring
@@ -81,14 +79,17 @@ class TestLastContact:
         assert world.snapshot().unsure == ()
         assert world.state_machine.get_last_contacts(b"c")[2] == Contact(world.now, True)
 
-    @pytest.mark.parametrize(("messages_before", "gap_s"), [(0, inf), (50, 5.0)])
-    def test_only_the_same_daemon_comes_and_goes(self, world, messages_before, gap_s):
-        client = world.join(2, 1, 2, messages_before=messages_before)
-        client.membership(ring(1, 10), 1, 2)
-        client.leave()
+    @pytest.mark.parametrize(
+        ("messages_before", "gap_s", "returns"), [(50, 10, 2), (50, 31, 0), (0, 10, 0)]
+    )
+    def test_only_the_same_daemon_comes_and_goes(self, world, messages_before, gap_s, returns):
+        for _ in range(2):
+            world.now += gap_s
+            client = world.join(2, 1, 2, messages_before=messages_before)
+            client.membership(ring(1, 10), 1, 2)
+            client.leave()
 
-        contact = world.state_machine.get_last_contacts(b"c")[2]
-        assert contact.at - contact.previous_at == gap_s
+        assert world.state_machine.get_last_contacts(b"c")[2].quick_returns == returns
 
     def test_rejected_daemon_is_contact(self, world):
         world.join(2, algorithm=Algorithm.LMS)
