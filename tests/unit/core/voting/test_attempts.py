@@ -4,6 +4,8 @@ import pytest
 
 from tests.support.fakes.world import make_settled_pair, ring
 from tests.unit.core.voting.scene import make_survivor_scene
+from thirdvote.core.model.event_details import DisconnectKind
+from thirdvote.core.model.events import EventKind
 from thirdvote.core.model.reasons import ReasonCode
 from thirdvote.core.protocol.messages import Preinit
 from thirdvote.core.voting.evidence import Contact, RingChange
@@ -107,3 +109,18 @@ class TestLastContact:
         world.join(9, algorithm=Algorithm.LMS)
 
         assert 9 not in world.state_machine.get_last_contacts(b"c")
+
+
+@pytest.mark.parametrize(
+    ("unreachable_s", "reported"), [(0.0, DisconnectKind.KILLED), (12.0, DisconnectKind.SILENT)]
+)
+def test_reset_after_a_dropout_is_not_reported_as_a_kill(unreachable_s, reported):
+    world, node1, node2 = make_settled_pair()
+    node2.auto_reply = False
+    world.pass_time(unreachable_s, node1)
+
+    node2.leave(ConnectionEnd.CLOSED)
+
+    (left,) = (event for event in world.events if event.kind is EventKind.LEFT)
+    assert left.fact.disconnect_kind is reported
+    assert world.ledger[b"c"].holders[1].unattended
