@@ -94,4 +94,9 @@ OWNER_QUESTIONS = {
     "VPS": "installation#where-the-arbitrator-can-run",
     "node keeps rebooting by itself": "troubleshooting#nodes-have-restarted-by-themselves",
     "/etc/pve is read only permission denied": "troubleshooting#no-quorum",
+    "how do I know it's working": "getting-started#check-that-it-is-working",
+    "host key verification failed": "setup-errors#it-stops-with-an-error-or-warning",
+    "container restart loop": "setup-errors#the-arbitrator-does-not-start",
+    "two clusters one pi": "connecting-clusters#one-arbitrator-for-several-clusters",
+    "2fa": "dashboard#log-in",
 }

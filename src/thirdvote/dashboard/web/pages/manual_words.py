@@ -43,6 +43,7 @@ _SYNONYMS_TEXT = """
     migrate: move switch
     reinstall swap: replace
     lost forgot: forgotten missing
+    lost: loses
     setup: install
     ssl tls https: certificate
     nginx traefik caddy: proxy
@@ -64,6 +65,8 @@ _SYNONYMS_TEXT = """
     wifi wlan wireless: powerline
     wear: worn
     drive hdd ssd: disk
+    folder: directory
+    mfa totp otp: 2fa
     hostname: name rename
     discord slack gotify pushover: telegram
     portainer dockge stack: compose
