@@ -30,15 +30,21 @@ _RESOURCES_SCRIPT = "pvesh get /cluster/resources --output-format json"
 # background, so that a storage does not hide the answers about the others.
 _PROBE_SCRIPT = """while IFS= read -r path; do
     if cd -P "$path" && [ "$PWD" != "${path%/}" ]; then printf 'linked %s\\n' "$path"
+    elif [ -d "$path" ] && [ "$(find . -maxdepth 0 -empty)" ]; then printf 'empty %s\\n' "$path"
     elif [ -x "$path" ]; then printf 'executable %s\\n' "$path"
     elif [ -e "$path" ]; then printf 'present %s\\n' "$path"
     else printf 'missing %s\\n' "$path"; fi &
 done
 { zfs list -H -t all -o name && echo .; } | sed -u 's/^/zfs /' &
+{ lvs --readonly --noheadings -o lv_full_name && echo .; } | sed -u 's/^ */lvm /; s/ *$//' &
 for usb in /sys/bus/usb/devices/*/idVendor; do
     cd "${usb%/*}" && id=$(cat idVendor):$(cat idProduct) &&
         printf 'usb %s\\n' "$id" "$id ${PWD##*/}"
 done
+for pci in /sys/bus/pci/devices/*; do
+    echo pci "${pci##*/}" $(cd "$pci" && cat vendor device subsystem_vendor subsystem_device)
+done
+printf 'flag %s\\n' $(grep -m 1 ^flags /proc/cpuinfo)
 echo "cpu $(grep -m 1 '^model name' /proc/cpuinfo)"
 for unit in pve-ha-crm pve-ha-lrm; do echo "$(systemctl is-active $unit) $unit"; done
 wait"""
@@ -90,7 +96,7 @@ def probe_node(host: Host, paths: Iterable[str], deadline: float) -> NodeProbe:
     """Find out which of the paths a node has, and list its replicas and devices."""
     deadline = min(deadline, time.monotonic() + PROBE_TIMEOUT_S)
     probe = parse_probe(_run(host, _PROBE_SCRIPT, deadline, "".join(f"{path}\n" for path in paths)))
-    if "cpu" not in probe.facts:  # The USB devices come before it, and would seem to be missing.
+    if "cpu" not in probe.facts:  # The devices come before it, and would seem to be missing.
         raise UserError(f"{host.name} does not list its devices in time", "run the check again")
     return probe
 

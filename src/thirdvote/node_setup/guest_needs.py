@@ -34,10 +34,17 @@ _HARMLESS_RE = re.compile(
     r"|lxc\.apparmor\.profile\W+(unconfined|generated)"
 )
 _DISK_KEY_RE = re.compile(r"rootfs|(mp|ide|sata|scsi|virtio|efidisk|tpmstate)\d+")
-_PORTABLE_CPUS = ("host", "max", "kvm64", "qemu64", "x86-64-v2", "x86-64-v2-AES")
+
+# The flags in /proc/cpuinfo that each common CPU type needs.
+_V2_FLAGS = ("pni", "popcnt", "sse4_1", "sse4_2", "ssse3")
+_CPU_FLAGS: dict[str, tuple[str, ...]] = {
+    **dict.fromkeys(("host", "max", "kvm64", "qemu64"), ()),
+    "x86-64-v2": _V2_FLAGS,
+    "x86-64-v2-AES": (*_V2_FLAGS, "aes"),
+}
 
 _FILE_STORAGES = ("dir", "nfs", "cifs", "cephfs", "glusterfs")
-_BLOCK_STORAGES = ("rbd", "lvm", "iscsi", "iscsidirect", "zfs")
+_REMOTE_STORAGES = ("rbd", "iscsi", "iscsidirect", "zfs")
 _LOCAL_STORAGES = ("lvm", "lvmthin", "btrfs")
 
 
@@ -157,11 +164,15 @@ class GuestNeeds:
         memory_mib = int(parse_options(settings.get("memory", "512"), "current")["current"])
         if memory_mib * 2**20 > int(node["maxmem"]) - int(node["mem"]):
             yield Finding(NOT_CHECKED, f"it has more memory than is free on {self._node}")
-        if settings.get("kvm") != "0":
-            yield from self._need("/dev/kvm", "KVM", "Enable virtualisation in its firmware")
+        if settings.get("kvm") == "0":
+            return  # QEMU emulates the CPU.
+        yield from self._need("/dev/kvm", "KVM", "Enable virtualisation in its firmware")
         cpu = parse_options(settings.get("cpu", ""), "cputype")
-        is_portable = (cpu.get("cputype") or "kvm64") in _PORTABLE_CPUS and "flags" not in cpu
-        if not is_portable and not self._target.has_same_cpu:
+        flags = _CPU_FLAGS.get(cpu.get("cputype") or "kvm64")
+        missing = ", ".join(flag for flag in flags or () if not self._probe.has("flag", flag))
+        if missing:
+            yield Finding(STAYS_DOWN, f"{self._node}'s CPU lacks {missing}. Use an older CPU type")
+        elif (flags is None or "flags" in cpu) and not self._target.has_same_cpu:
             yield Finding(NOT_CHECKED, f"{self._node} has another CPU, which must support its type")
 
     def _check_mapping(self, kind: str, name: str) -> Iterator[Finding]:
@@ -178,11 +189,11 @@ class GuestNeeds:
         for entry in entries:
             if kind == "virtiofs":
                 yield from self._need(entry["path"], entry["path"], "Mount or copy it there")
-            elif kind == "hostpci":
+            elif not self._probe.has(directory, _identify_device(kind, entry)):
+                yield Finding(STAYS_DOWN, f"{self._node} lacks {label}. {remedy}")
+            if kind == "hostpci":
                 group = f"/sys/kernel/iommu_groups/{entry.get('iommugroup')}"
                 yield from self._need(f"{group}/devices/{_complete(entry['path'])}", label, remedy)
-            elif not self._probe.has("usb", f"{entry['id']} {entry.get('path', '')}".strip()):
-                yield Finding(STAYS_DOWN, f"{self._node} lacks {label}. {remedy}")
 
     def _check_disk(self, key: str, options: dict[str, str]) -> Iterator[Finding]:
         volume = options.get("file") or options.get("volume") or options[""]
@@ -219,7 +230,9 @@ class GuestNeeds:
             yield from self._check_file(key, storage, path, is_shared=is_shared)
         elif storage.kind in _LOCAL_STORAGES and not is_shared:
             yield Finding(STAYS_DOWN, f"{key} is on {name}. Move it to ZFS and replicate it")
-        elif storage.kind not in _BLOCK_STORAGES or not is_shared:
+        elif storage.kind == "lvm":
+            yield from self._check_logical_volume(key, storage, path)
+        elif storage.kind not in _REMOTE_STORAGES or not is_shared:
             yield Finding(NOT_CHECKED, f"this check does not know storages of type {storage.kind}")
 
     def _check_file(
@@ -247,6 +260,14 @@ class GuestNeeds:
         if not is_shared:
             hint = f"If both nodes share {storage.name}, mark it as shared"
             yield Finding("gets", f"{self._node}'s own {key}. {hint}")
+
+    def _check_logical_volume(self, key: str, storage: Section, name: str) -> Iterator[Finding]:
+        # Proxmox VE lets the owner mark any volume group as shared, even one on a local disk.
+        if not self._probe.has("lvm", "."):
+            yield Finding(NOT_CHECKED, f"`lvs` fails or hangs on {self._node}")
+        elif not self._probe.has("lvm", f"{storage.get('vgname')}/{name}"):
+            remedy = "Move it to storage that both nodes share, or to ZFS with replication"
+            yield Finding(STAYS_DOWN, f"{self._node} lacks {key} on {storage.name}. {remedy}")
 
     def _check_replica(
         self, key: str, storage: Section, path: str, options: dict[str, str]
@@ -283,12 +304,22 @@ class GuestNeeds:
         self.paths.append(path)
         if self._probe.has("missing", path):
             yield Finding(STAYS_DOWN, f"{self._node} lacks {name}. {remedy}")
+        elif self._probe.has("empty", path):
+            yield Finding("gets", f"an empty {name} on {self._node}. Mount its contents there")
         elif not any(self._probe.has(kind, path) for kind in ("present", "executable", "linked")):
             yield Finding(NOT_CHECKED, f"{self._node} hangs when it looks for {name}")
 
 
 def _is_cloud_init(value: str) -> bool:
     return re.search(r"[:/](vm-\d+-)?cloudinit(\.(raw|qcow2|vmdk))?(,|$)", value) is not None
+
+
+def _identify_device(kind: str, entry: dict[str, str]) -> str:
+    """Return the text with which the probe lists the device of a mapping's entry."""
+    if kind == "usb":
+        return f"{entry['id']} {entry.get('path', '')}".strip()
+    ids = re.findall(r"(?:0x)?(\w+)", f"{entry['id']} {entry.get('subsystem-id', '')}")
+    return " 0x".join([_complete(entry["path"]), *ids])
 
 
 def _complete(addresses: str) -> str:

@@ -69,9 +69,11 @@ class FakeGuestCluster:
         program.chmod(0o755)
 
     def relocate(self, code):
-        """Point the scripts in `code` at this cluster's /etc/pve and USB devices."""
+        """Point the scripts in `code` at this cluster's /etc/pve and devices."""
         code = code.replace("cd /etc/pve ", f"cd {self.root}/pve ")
-        return code.replace("/sys/bus/usb/devices", f"{self.root}/usb")
+        for bus in ("usb", "pci"):
+            code = code.replace(f"in /sys/bus/{bus}/devices/*", f"in {self.root}/{bus}/*")
+        return code
 
     @contextmanager
     def activate(self):

@@ -60,10 +60,14 @@ SHARED_STORAGES = ("san", "ceph", "lun", "zfs-san", "nas", "smb", "cephfs", "asl
 
 HEALTHY_PROBE = (
     "cpu model name\t: Intel(R) N100",
+    *(f"flag {flag}" for flag in ("aes", "pni", "popcnt", "sse4_1", "sse4_2", "ssse3")),
     "active pve-ha-crm",
     "active pve-ha-lrm",
     "zfs rpool/data",
     "zfs .",
+    "lvm san/vm-100-disk-1",
+    "lvm .",
+    "pci 0000:00:02.0 0x8086 0x46d1 0x8086 0x7270",
 )
 
 

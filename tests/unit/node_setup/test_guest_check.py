@@ -29,6 +29,7 @@ UNKNOWN_RULE = "not checked: this check does not know the HA rule r"
 FORBIDDEN = "stays down: the HA rule r keeps it off pve2. Change or disable the rule"
 UNKNOWN_HA = "! all HA guests may stay down: HA's state on pve2 is unknown. Run `ha-manager status`"
 TO_ZFS = "Move it to ZFS and replicate it"
+EMPTY = "gets an empty {} on pve2. Mount its contents there"
 RUN_JOB = "Run its replication job, and see whether that fails"
 ENABLE_JOB = "Enable its replication, once you have saved any disks that you need"
 
@@ -38,11 +39,14 @@ HOOK = "/var/lib/vz/snippets/hook.sh"
 ISO = "ide2: local:iso/a.iso,media=cdrom"
 NO_ISO = "missing /var/lib/vz/template/iso/a.iso"
 MOUNT = "lxc.mount.entry: /dev/dri dev/dri none bind"
+GPU_SLOT = "iommugroup=7,node=pve2,path=0000:00:02"
 MAPPINGS = {
     "mapping/usb.cfg": section("stick", "map id=10c4:ea60,node=pve1", "map id=10c4:ea60,node=pve2")
     + section("port", "map id=10c4:ea60,node=pve2,path=1-4")
     + section("lonely", "map id=10c4:ea60,node=pve1"),
-    "mapping/pci.cfg": section("gpu", "map id=8086:46d1,iommugroup=7,node=pve2,path=0000:00:02"),
+    "mapping/pci.cfg": section("gpu", f"map id=8086:46d1,{GPU_SLOT},subsystem-id=8086:7270")
+    + section("other", f"map id=8086:1521,{GPU_SLOT},subsystem-id=8086:7270")
+    + section("variant", f"map id=8086:46d1,{GPU_SLOT},subsystem-id=1043:8694"),
     "mapping/directory.cfg": section("media", "map node=pve2,path=/srv/media"),
 }
 
@@ -62,6 +66,8 @@ def lacks(name, remedy):
 VM_CASES = [
     ("", "", CLEAR),
     *((f"scsi1: {name}:vm-100-disk-1", "", CLEAR) for name in ("san", "lun", "zfs-san")),
+    ("scsi1: san:vm-100-disk-2", "", lacks(
+        "scsi1 on san", "Move it to storage that both nodes share, or to ZFS with replication")),
     *((f"scsi1: {name}:100/a.raw", "", CLEAR) for name in ("nas", "smb", "cephfs")),
     *((f"scsi1: {name}:vm-100-disk-1", "", f"stays down: scsi1 is on {name}. {TO_ZFS}")
       for name in ("thin", "butter", "vg")),
@@ -129,6 +135,9 @@ VM_CASES = [
     ("hostpci0: mapping=gpu", "", CLEAR),
     ("hostpci0: mapping=gpu", "missing /sys/kernel/iommu_groups/7/devices/0000:00:02.0",
      lacks("the device of the mapping gpu", "Correct the mapping")),
+    *((f"hostpci0: mapping={name}", "",
+       lacks(f"the device of the mapping {name}", "Correct the mapping"))
+      for name in ("other", "variant")),
     ("hostpci0: 01:00", "", "not checked: hostpci0 may differ on pve2. Use a resource mapping"),
     ("hostpci0: 01:00;02:00,pcie=1", "missing /sys/bus/pci/devices/0000:01:00.0",
      lacks("its device hostpci0", "Remove it, or use a resource mapping")),
@@ -138,6 +147,7 @@ VM_CASES = [
     ("virtiofs0: media", "", CLEAR),
     ("virtiofs0: dirid=media", "missing /srv/media",
      lacks("/srv/media", "Mount or copy it there")),
+    ("virtiofs0: media", "empty /srv/media", EMPTY.format("/srv/media")),
     ("args: -x", "", "not checked: this check does not know its setting args"),
     ("vga: virtio-gl", "", "not checked: this check does not know its setting vga"),
     ("cores: many", "", UNEXPECTED),
@@ -146,6 +156,8 @@ VM_CASES = [
 CT_CASES = [
     ("", "", CLEAR),
     ("mp0: /srv,mp=/srv,shared=1", "", CLEAR),
+    ("mp0: /srv,mp=/srv,shared=1", "empty /srv", EMPTY.format("/srv")),
+    ("lxc.mount.entry: /srv srv none bind", "empty /srv", EMPTY.format("/srv")),
     ("mp0: /srv,mp=/srv,shared=1", "linked /srv",
      "stays down: /srv has a symbolic link on pve2. Replace that with a mount"),
     ("mp0: /srv,mp=/srv", "", "gets pve2's own /srv. If both nodes share it, set shared=1 on mp0"),
@@ -232,6 +244,8 @@ HA_CASES = [
 # Each row has what pve2's probe leaves out, what it adds, and the verdict.
 PROBE_CASES = [
     ("zfs .", "", "not checked: `zfs list` fails or hangs on pve2"),
+    ("lvm .", "", "not checked: `lvs` fails or hangs on pve2"),
+    ("flag aes", "", "stays down: pve2's CPU lacks aes. Use an older CPU type"),
     ("/dev/kvm", "", "not checked: pve2 hangs when it looks for KVM"),
     ("active pve-ha-lrm", "", UNKNOWN_HA),
     *((f"active {unit}", f"{state} {unit}",
@@ -295,7 +309,8 @@ def test_guest_is_judged_by_its_ha_state_and_group(settings, status, verdict):
 
 @pytest.mark.parametrize(("omitted", "added", "verdict"), PROBE_CASES)
 def test_incomplete_probe_clears_no_guest(omitted, added, verdict):
-    files = make_files(vm=DISK) | {"replication.cfg": section("local: 100-0")}
+    files = make_files(vm=f"{DISK}\nscsi2: san:vm-100-disk-1")
+    files["replication.cfg"] = section("local: 100-0")
     assert describe(files, pve2=[FRESH, added], without=[omitted]) == verdict
 
 
