@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Protocol, TypeVar
 
-from thirdvote.core.portable.quoting import format_command
+from thirdvote.core.portable.quoting import escape_unprintable, format_command
 from thirdvote.errors import UserError, describe_error
 from thirdvote.node_setup.cluster import ConfiguredNode
 
@@ -125,8 +125,7 @@ class CommandResult:
         if not lines:
             return f"status {self.status}"
         # Drop the full stop, because more text follows.
-        line = lines[-1][:300].rstrip(".")
-        return line.encode("utf-8", "replace").decode()
+        return escape_unprintable(lines[-1][:300].rstrip("."))
 
 
 class CommandFailedError(UserError):
@@ -165,7 +164,8 @@ class LocalHost:
     def run(
         self, *command: str, data: bytes = b"", timeout_s: float = COMMAND_TIMEOUT_S
     ) -> CommandResult:
-        return _run(self.name, command, data, timeout_s)
+        hint = f"try it there by hand: {format_command(*command)}"
+        return _run(self.name, command, data, timeout_s, hint)
 
     def command_line(self, *command: str) -> list[str]:
         """Return the local command line that runs `command` on this host."""
@@ -261,7 +261,8 @@ class SshHost:
         self, *command: str, data: bytes = b"", timeout_s: float = COMMAND_TIMEOUT_S
     ) -> CommandResult:
         command_line = self.command_line("sh", "-c", _SSH_WRAPPER_SCRIPT, "sh", *command)
-        result = _run(self.name, command_line, data, timeout_s)
+        hint = f"try it by hand: {self._format_for_user(*command)}"
+        result = _run(self.name, command_line, data, timeout_s, hint)
         program = self._ssh[0]
         if result.status in (EXIT_NOT_EXECUTABLE, EXIT_NOT_FOUND) and shutil.which(program) is None:
             raise UserError(
@@ -290,9 +291,13 @@ class SshHost:
         remote_command = _escape_for_login_shell(format_command(*command))
         return [*self._ssh, *self._sharing_options, *self._arguments, "--", remote_command]
 
-    def _connection_error(self, result: CommandResult) -> UserError:
+    def _format_for_user(self, *command: str) -> str:
+        """Return a short local command line that runs `command`, without our options."""
         destination = self.address if "@" in self.address else f"root@{self.address}"
-        test_command = format_command(*self._ssh, destination, "true")
+        return format_command(*self._ssh, destination, format_command(*command))
+
+    def _connection_error(self, result: CommandResult) -> UserError:
+        test_command = self._format_for_user("true")
         matching = [hint for text, hint in SSH_ERROR_HINTS.items() if text in result.last_line]
         advice = matching[0] if matching else "copy a key, accept the host's key"
 
@@ -376,7 +381,9 @@ def check_is_root(host: Host) -> None:
         )
 
 
-def _run(host_name: str, command: Sequence[str], data: bytes, timeout_s: float) -> CommandResult:
+def _run(
+    host_name: str, command: Sequence[str], data: bytes, timeout_s: float, hint: str
+) -> CommandResult:
     """Run a local process in its own session, so that Ctrl-C cannot stop it halfway."""
     # Encode the arguments ourselves, so that a non-ASCII cluster name works in any locale.
     arguments = [argument.encode("utf-8", "surrogateescape") for argument in command]
@@ -401,10 +408,7 @@ def _run(host_name: str, command: Sequence[str], data: bytes, timeout_s: float) 
                 reason = f"cannot be run ({describe_error(error)})"
             else:
                 reason = f"did not end within {timeout_s:.0f} s"
-            raise UserError(
-                f"{host_name}: {command[0]} {reason}",
-                f"try it there by hand: {format_command(*command)}",
-            ) from None
+            raise UserError(f"{host_name}: {command[0]} {reason}", hint) from None
         if process.returncode not in _EARLY_SIGNAL_CODES:
             return CommandResult(
                 process.returncode,

@@ -1,6 +1,7 @@
 """Tests for the task `check` and its real shell scripts, with fake programs."""
 
 import os
+import platform
 import re
 import shutil
 import signal
@@ -112,9 +113,10 @@ def test_only_two_nodes_are_supported(cluster, check, old, new, count):
         ("zfs", "exit 1", "! 100 pihole not checked: `zfs list` fails or hangs on pve2"),
         ("systemctl", "exit 1", "HA's state on pve2 is unknown"),
         ("ssh", "echo No route >&2; exit 255", "pve2 cannot be reached over ssh: No route"),
+        ("ssh", r"printf 'a\033[2J' >&2; exit 255", r"cannot be reached over ssh: a\x1b[2J"),
         ("corosync-quorumtool", re.sub(r".*pve2\n", "", QUORUM_SCRIPT), "pve2 is off"),
     ],
-    ids=["pvesh", "zfs", "systemctl", "ssh", "node is off"],
+    ids=["pvesh", "zfs", "systemctl", "ssh", "control codes", "node is off"],
 )
 def test_failing_program_gets_a_sentence(cluster, check, program, script, text):
     cluster.install(program, script)
@@ -142,6 +144,27 @@ def test_scripts_keep_odd_bytes_and_list_only_real_facts(cluster):
     assert guest_facts.probe_node(host, [], deadline).facts["usb"] == {"10c4:ea60", "10c4:ea60 1-4"}
 
 
+def test_probe_lists_empty_directories_volumes_and_hardware(cluster):
+    ids = {
+        "vendor": "8086",
+        "device": "46d1",
+        "subsystem_vendor": "1043",
+        "subsystem_device": "8694",
+    }
+    cluster.write({f"../pci/0000:00:02.0/{name}": f"0x{value}\n" for name, value in ids.items()})
+    cluster.install("lvs", "printf '  %-20s\\n' pve/root san/vm-100-disk-1")
+    unmounted = cluster.root / "un mounted"
+    unmounted.mkdir()
+    paths = [str(unmounted), f"{cluster.root}/pve"]
+
+    facts = guest_facts.probe_node(LocalHost("pve1"), paths, time.monotonic() + 60).facts
+
+    assert facts["empty"] == {str(unmounted)}
+    assert facts["lvm"] == {"pve/root", "san/vm-100-disk-1", "."}
+    assert facts["pci"] == {"0000:00:02.0 0x8086 0x46d1 0x1043 0x8694"}
+    assert ("sse2" in facts["flag"]) == (platform.machine() == "x86_64")
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "limit", "text"),
@@ -149,7 +172,7 @@ def test_scripts_keep_odd_bytes_and_list_only_real_facts(cluster):
         ("pvesh", "guest_task.CHECK", "does not report the status of its storages"),
         ("zfs", "guest_facts.PROBE", "not checked: `zfs list` fails or hangs on pve2"),
         ("systemctl", "guest_facts.PROBE", "HA's state on pve2 is unknown"),
-        ("ssh", "guest_task.CHECK", "pve2: ssh did not end within"),
+        ("ssh", "guest_task.CHECK", "by hand: ssh -o UpdateHostKeys=no root@10.0.0.2 true"),
         ("corosync-quorumtool", "guest_task.CONNECT", "corosync-quorumtool did not end within"),
     ],
 )
