@@ -162,11 +162,14 @@ def release(cluster: str | None, node: str | None, is_sure: bool, **parameters: 
         if stale_cluster is not None and (recommendation := recommend_take_over(stale_cluster)):
             output.line((recommendation, output.STYLE_BOLD))
 
-        if not is_sure:
-            output.confirm(_statement_to_confirm(preview), "nothing was released")
         # Release only the nodes that were shown, and only in the state that was shown. Since the
         # preview, other nodes may have been lost, and the shown ones may have been switched on.
-        response = client.request({**request, "node": preview.node_ids, "seen_at": seen_at})
+        request.update(node=preview.node_ids, seen_at=seen_at)
+        if not is_sure:
+            # Unlike the preview, this check fails for a node that is still trying to connect.
+            client.request({**request, "check": True})
+            output.confirm(_statement_to_confirm(preview), "nothing was released")
+        response = client.request(request)
 
     _show_result(preview, response.get("waiting_s"), stale_cluster)
 
