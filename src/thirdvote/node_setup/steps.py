@@ -103,12 +103,10 @@ class Step:
 
 def summarize(steps: Sequence[Step], hosts: Sequence[Host]) -> list[Step]:
     """Print one line for each node, and one for the last step, which waits for the result."""
-    lines = {f"{host.name}:": f"{host.name}: set up the quorum device" for host in hosts}
-    summarized = [
-        replace(step, progress=lines.pop(step.description.partition(" ")[0], "")) for step in steps
-    ]
+    lines = [f"{host.name}: set up the quorum device" for host in hosts]
+    headings = [Step("", lambda: None, progress=line) for line in lines]
     last = max(index for index, step in enumerate(steps) if step.description)
-    return [*summarized[:last], *steps[last:]]
+    return [*headings, *(replace(step, progress="") for step in steps[:last]), *steps[last:]]
 
 
 def undo_only_step(undo: Callable[[], None], description: str = "") -> Step:
