@@ -1,13 +1,16 @@
-"""Tests for waking a node of a real cluster while another node stays off.
+"""Tests for stopping and waking a node of a real cluster while another node stays off.
 
 Corosync delivers no message from the start of a new ring until all its members have their answer
 from the arbitrator. A wait for the node that is still off would therefore stall the running ones.
 """
 
 import time
+from random import Random
 
 import pytest
 
+from tests.e2e.lab.echo_timing import next_echo_time, sleep_until
+from tests.e2e.lab.scene import Scene
 from tests.e2e.lab.settings import QUICK_TOKEN_MS, Settings
 from tests.support.waiting import poll_until
 
@@ -19,20 +22,27 @@ NODES = 4
 RUNNING = frozenset({1, 2})
 MAX_STALL_S = 2.0
 
-# The vote moves about 25 s after the second shutdown.
+# The manual asks for this time between two shutdowns.
+SHUTDOWN_GAP_S = 30
 VOTE_TIMEOUT_S = 90
 
 
 @pytest.mark.parametrize("spare", [4, 3], ids=["first off", "last off"])
-def test_waking_a_spare_node_does_not_stall_the_others(cluster, spare):
+def test_spare_nodes_leave_and_return_without_a_stall(cluster, spare):
     shut_down(cluster, 4, remaining={1, 2, 3})
-    shut_down(cluster, 3, remaining=RUNNING)
+    time.sleep(SHUTDOWN_GAP_S)
+
     start = time.monotonic()
+    shut_down(cluster, 3, remaining=RUNNING)
+    assert_no_stall(cluster, RUNNING, start)
 
+    start = time.monotonic()
     wake(cluster, spare)
+    wait_for_vote(cluster, RUNNING | {spare})
+    assert_no_stall(cluster, RUNNING | {spare}, start)
 
-    members = RUNNING | {spare}
-    wait_for_vote(cluster, members)
+
+def assert_no_stall(cluster, members, start):
     for node_id in RUNNING:
         changes = [change for change in cluster.watch.changes(start) if change.node == node_id]
         began_at = min(change.at for change in changes if change.state.ring == members)
@@ -43,6 +53,8 @@ def test_waking_a_spare_node_does_not_stall_the_others(cluster, spare):
 
 def shut_down(cluster, node_id, remaining):
     node = cluster.node(node_id)
+    # A daemon that stops just before its next echo looks like one that has given up.
+    sleep_until(next_echo_time(Scene(cluster, Random(0)), node_id) + 0.2)
     node.stop_qdevice()
     node.corosync.stop()
     cluster.cut_power(node)

@@ -1,4 +1,4 @@
-"""Tests for waking a node while other nodes stay off.
+"""Tests for stopping and waking a node while other nodes stay off.
 
 Corosync delivers no message in a new ring until all its members have their answer from the
 arbitrator. A wait for the nodes that are still off would therefore freeze the running ones.
@@ -12,15 +12,17 @@ from thirdvote.sim.faults import run
 from thirdvote.sim.schedule import PowerOn, Schedule, Setup, Shutdown, Split
 from thirdvote.types import Algorithm
 
-# The time between two shutdowns or starts. If one node is already off, the vote moves only about
-# 35 s after the next has shut down.
-STEP_S = 50.0
+# The time between two shutdowns or starts, as the manual asks for.
+STEP_S = 30.0
 
 # How long a woken node stays in its own ring. As on real nodes, its daemon connects meanwhile.
 ALONE_S = 3.0
 
 # Rings merge within 1.5 s. The rest is for the vote.
 MAX_JOIN_S = 2.5
+
+# A node needs half a second to shut down, and the others then wait for their token.
+MAX_SHUTDOWN_S = 4.0
 
 # The number of nodes, the algorithm, and the spare nodes in the order of their shutdown.
 CLUSTERS = [
@@ -58,6 +60,21 @@ def test_woken_node_joins_without_a_wait(nodes, algorithm, spares, wake_order):
         assert outcome.lost_quorum(node, after=woken_at) == []
         for spare, at in reachable_at.items():
             assert find_join_time(outcome, node, spare, after=at) < at + MAX_JOIN_S
+
+
+@pytest.mark.parametrize("timeout_ms", [2_500, 10_000])
+@pytest.mark.parametrize(("nodes", "algorithm", "spares"), CLUSTERS)
+def test_shutdowns_30_s_apart_stall_no_node(nodes, algorithm, spares, timeout_ms):
+    # A stop just before a heartbeat looks like a failure. The added second keeps clear of them.
+    faults = [Shutdown(at=step * STEP_S + 1, node=node) for step, node in enumerate(spares, 1)]
+    setup = Setup(nodes=nodes, algorithm=algorithm, token_ms=3_000, timeout_ms=timeout_ms)
+
+    outcome = run(Schedule(seed=0, setup=setup, faults=tuple(faults), until=faults[-1].at + STEP_S))
+
+    assert outcome.failure is None
+    for fault in faults:
+        continued_at = outcome.went_on_without(1, lost=fault.node, after=fault.at)
+        assert continued_at < fault.at + MAX_SHUTDOWN_S
 
 
 def find_join_time(outcome, node, spare, after):
