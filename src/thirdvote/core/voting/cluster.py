@@ -387,7 +387,7 @@ class Cluster:
             node for node in self.nodes.values() if node_id in (node.view.membership_list or ())
         ]
         # An attempt to connect shows that the node has outlived the loss.
-        if not reporters or self.holders.evidence.get(node_id).has_failed_to_reconnect:
+        if not reporters or self.holders.evidence.get(node_id).is_last_contact_an_attempt:
             return False
         # The other kinds of loss show that the host's kernel was running, unless a proxy closed
         # the connection or acknowledged data in its place.
