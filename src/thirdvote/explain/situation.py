@@ -22,6 +22,11 @@ def is_taking_over(view: ClusterView) -> bool:
     return is_failing_over(view.cluster, view.condition.partitions, view.condition.lost)
 
 
+def is_probably_down(view: ClusterView) -> bool:
+    """Return whether the cluster is offline, and its last nodes needed the vote for quorum."""
+    return view.cluster is None and bool(view.condition.partitions)
+
+
 def describe_situation(view: ClusterView) -> str:
     """Say which nodes have failed, and which have quorum."""
     cluster = view.cluster

@@ -206,6 +206,7 @@ PRESENT_REMARKS = (
     "check its replication",
     "if you shut down N on purpose, allow it to be off",
     # The cautions of first steps.
+    "if it was rebooted instead, check its HA guests, which can stay down",
     "a guest may have started twice earlier, and would damage its disk",
     "act at once, because such a guest damages its disk",
     "(if you use replication, )?protect the disks on N before its return",
