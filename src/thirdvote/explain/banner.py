@@ -9,7 +9,7 @@ from thirdvote.explain.failover_estimates import describe_next_failure
 from thirdvote.explain.offline_texts import OUTAGE_PREFIX
 from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.pmxcfs_divergence import find_awaited_holders
-from thirdvote.explain.situation import describe_situation, is_taking_over
+from thirdvote.explain.situation import describe_situation, is_probably_down, is_taking_over
 
 
 class State(StrEnum):
@@ -39,7 +39,7 @@ def rate_cluster(view: ClusterView) -> State:
 
 def headline(view: ClusterView) -> str:
     """Return the worst news as a clause. A danger to guests is worse than a loss of quorum."""
-    if view.condition.sentence.startswith(OUTAGE_PREFIX):
+    if is_probably_down(view):
         return view.condition.sentence.removeprefix(OUTAGE_PREFIX)
     return view.condition.warning or describe_situation(view)
 
@@ -47,7 +47,7 @@ def headline(view: ClusterView) -> str:
 def second_line(view: ClusterView) -> str:
     """Return what the headline leaves out, or "" if all is well or as planned."""
     condition = view.condition
-    if condition.warning or condition.sentence.startswith(OUTAGE_PREFIX):
+    if condition.warning or is_probably_down(view):
         return describe_situation(view)
     if view.cluster is None:
         return condition.sentence
