@@ -155,7 +155,7 @@ def backend_for_settings(settings: Settings) -> GroupBackend:
     # A former member needs the group's code, too: its ledger may still be in etcd, and the shared
     # settings still apply.
     paths = [f"{settings.data}/{name}" for name in (GROUP_FILE, SHARED_SETTINGS_FILE)]
-    in_group = settings.ledger != "sqlite" or any(map(os.path.lexists, paths))
+    in_group = settings.uses_etcd or any(map(os.path.lexists, paths))
     return get_group_backend(in_group=in_group)
 
 

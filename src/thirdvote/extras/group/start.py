@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 def serve(settings: Settings, reload: Callable[[], Settings] | None) -> bool:
     """Run the arbitrator, and return whether the process must restart as a standby."""
-    if settings.ledger != "sqlite":
+    if settings.uses_etcd:
         # A standby keeps its port closed. Open it once to detect a failure now, not at a failover.
         _listen(settings).close()
         # systemd may still hold the port open for an earlier run that voted alone.
