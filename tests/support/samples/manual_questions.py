@@ -99,4 +99,6 @@ OWNER_QUESTIONS = {
     "container restart loop": "setup-errors#the-arbitrator-does-not-start",
     "two clusters one pi": "connecting-clusters#one-arbitrator-for-several-clusters",
     "2fa": "dashboard#log-in",
+    "replace the network switch": "maintenance#restart-or-replace-the-network-switch",
+    "Can't connect to qnetd host": "troubleshooting#the-vote-is-missing",
 }
