@@ -14,6 +14,7 @@ from tests.e2e.lab.machine import Machine
 from tests.e2e.lab.namespaces import POLL_INTERVAL_S, LabCommandError, Program, run
 from tests.e2e.lab.settings import ServerTlsMode
 from thirdvote.control_client import ControlClient
+from thirdvote.core.settings import QNETD_CONTROL
 
 STOCK_PROGRAMS = ("corosync-qnetd", "corosync-qnetd-tool", "corosync-qnetd-certutil")
 STOCK_DATABASE = "qnetd/nssdb"
@@ -111,6 +112,10 @@ class QnetdArbitrator(Arbitrator):
     def start_server(self):
         command = ("corosync-qnetd", "-f", "-d", "-s", self.tls)
         self._start_and_wait("qnetd", command, STOCK_SOCKET, b"status\n")
+
+    def control_client(self):
+        """Return a client for the control socket, which only thirdvote has."""
+        return ControlClient(Path(f"/proc/{self.pid}/root{QNETD_CONTROL}"))
 
     def qnetd_tool(self, *options):
         return self.run("corosync-qnetd-tool", *options)

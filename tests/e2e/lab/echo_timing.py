@@ -1,10 +1,6 @@
 """Predicts a node's echo requests (heartbeats), so that a fault can be timed relative to one."""
 
 import time
-from pathlib import Path
-
-from tests.e2e.lab.arbitrator import ThirdvoteArbitrator
-from thirdvote.control_client import ControlClient
 
 
 def next_echo_time(scene, node, heartbeats=1):
@@ -12,11 +8,8 @@ def next_echo_time(scene, node, heartbeats=1):
 
     Requests that come earlier than `heartbeats` heartbeats after the node connected are skipped.
     """
-    arbitrator = scene.cluster.arbitrator
-    assert isinstance(arbitrator, ThirdvoteArbitrator), "corosync-qnetd-tool does not tell"
-    socket_path = Path(f"/proc/{arbitrator.pid}/root", "var/lib/thirdvote/control.sock")
     # Use the socket directly, because the command line tool takes too long to start.
-    with ControlClient(socket_path) as client:
+    with scene.cluster.arbitrator.control_client() as client:
         (cluster,) = client.request({"command": "snapshot"})["snapshot"]["clusters"]
         now = time.monotonic()
     (node_status,) = (status for status in cluster["nodes"] if status["node"] == node)
