@@ -62,7 +62,8 @@ def find_owner_files(settings: Settings) -> dict[str, bool]:
 
     The names are relative to the data directory. `ca renew --all` replaces none of these files.
     """
-    public = [settings.dashboard_certificate, settings.mqtt_ca_file, settings.config_file]
+    public = [settings.dashboard_certificate, settings.mqtt_ca_file]
+    public.append(os.environ.get("THIRDVOTE_CONFIG", ""))
     private = [settings.notify_file, settings.mqtt_password_file, settings.dashboard_key]
     private += [settings.enroll_password_file, settings.dashboard_password_file]
     if settings.uses_etcd:

@@ -159,7 +159,6 @@ def resolve(
 
     base = replace(defaults or Settings(), data=default_data, clusters=clusters)
     settings = _build_settings(raw_values, base, feature_errors)
-    settings = replace(settings, config_file="" if file is None else file.name)
 
     origins = {
         name: raw_values[name].origin if name in raw_values else "default"

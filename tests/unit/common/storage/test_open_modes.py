@@ -11,7 +11,6 @@ import pytest
 from thirdvote.common.storage.open_modes import ModeGuard
 from thirdvote.common.storage.private_file import change_mode
 from thirdvote.core.settings import Settings
-from thirdvote.core.settings.sources import ConfigFile, resolve
 
 SECRETS = (
     "pki/ca.key",
@@ -124,9 +123,9 @@ def test_export_for_corosync_qnetd_keeps_its_modes(data):
     assert get_mode(data / "nssdb/key4.db") == 0o660
 
 
-def test_settings_file_is_closed(data):
-    settings = resolve({}, {}, ConfigFile(str(data / "mine"), ""), str(data)).settings
-    assert_is_closed_after_chmod(data, "mine", config_file=settings.config_file)
+def test_settings_file_is_closed(data, monkeypatch):
+    monkeypatch.setenv("THIRDVOTE_CONFIG", str(data / "mine"))
+    assert_is_closed_after_chmod(data, "mine")
 
 
 @pytest.mark.parametrize("setting", SECRET_SETTINGS)
