@@ -19,9 +19,10 @@ _LIST_MARKER_RE = re.compile(r" *(?:[-!]|\d+\.) +")
 # program's name also occurs in prose, a subcommand or an option has to follow it.
 _PROGRAM_PATTERN = (
     r"(?:apt|apt-get|chmod|chown|cp|df|dnf|docker|echo|getent|ha-manager|journalctl|ls|mkdir|mv"
-    r"|pcs|pip|podman|pvecm|pvesr|rm|sed|sudo|systemctl|zypper"
-    r"|(?:certutil|corosync-[a-z-]+|curl|export|ssh|su)(?= [-A-Z])|install(?= -)|openssl(?= rand)"
-    r"|etcdctl|thirdvote(?= (?:-|(?:backup|ca|check|clusters|compat|completion|config|dashboard"
+    r"|pcs|pip|podman|pvecm|pvesh|pvesr|rm|sed|sudo|systemctl|zypper"
+    r"|(?:certutil|corosync-[a-z-]+|curl|export|sh|ssh|su)(?= [-A-Z]| \w+@)|install(?= -)"
+    r"|openssl(?= rand)|etcdctl"
+    r"|thirdvote(?= (?:-|(?:backup|ca|check|clusters|compat|completion|config|dashboard"
     r"|demo|doctor|enroll|group|history|join|may-be-off|name|node|notify|plan|release|remove"
     r"|restore|serve|setup|simulate|status|tune|watch)\b)))"
 )

@@ -26,6 +26,9 @@ def test_lines_break_only_between_words_and_commands(text, lines):
     ("before", "command", "after"),
     [
         ("see why: ", "corosync-quorumtool -s", ""),
+        ("see why: ", "pvesh get /cluster/resources", ""),
+        ("try it: ", "sh -c 'test -d a && cat b'", ""),
+        ("try it: ", "ssh root@pve2 'sh -c '\"'\"'cat a; cat b'\"'\"''", ""),
         ("on pve1: ", "systemctl restart a; journalctl -u a", ""),
         ("on pve1: ", "journalctl -u corosync", " says why"),
         ("run ", "thirdvote enroll open --cluster 'a, on b' --replace", " on the arbitrator"),
