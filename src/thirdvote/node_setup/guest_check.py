@@ -65,7 +65,9 @@ class GuestCheck:
         self, nodes: tuple[str, str], resources: dict[str, Any], probe: Prober, now: float
     ) -> Report:
         no_answer = parse_probe("")
-        blank = Target("", no_answer, False, set(), resources, self._storages, self._mappings, now)
+        blank = Target(
+            "", no_answer, no_answer, set(), set(), resources, self._storages, self._mappings, now
+        )
         pairs = (nodes, (nodes[1], nodes[0]))
 
         # A first pass without answers shows which paths the guests need.
@@ -75,11 +77,16 @@ class GuestCheck:
                 paths[other].update(self._compare(guest, replace(blank, name=other)).paths)
         probes = probe(paths)
 
-        has_same_cpu = probes[nodes[0]].facts.get("cpu") == probes[nodes[1]].facts.get("cpu")
         report = {}
         for node, other in pairs:
-            target = replace(blank, name=other, probe=probes[other], has_same_cpu=has_same_cpu)
-            target = replace(target, used_pci_mappings=self._find_pci_mappings(other))
+            target = replace(
+                blank,
+                name=other,
+                probe=probes[other],
+                source=probes[node],
+                lost_addresses=self._find_addresses(node, probes[node], probes[other]),
+                used_pci_mappings=self._find_pci_mappings(other),
+            )
             report[f"If {node} fails:"] = list(self._describe(node, target))
         located = {guest.service for guest in self._guests if guest.node in nodes}
         report["In HA, but on neither node:"] = [
@@ -94,6 +101,24 @@ class GuestCheck:
             for guest in self._guests
             if guest.node == node and (guest.service in self.ha.resources) == in_ha
         ]
+
+    def _find_addresses(self, node: str, own: NodeProbe, peer: NodeProbe) -> set[str]:
+        """Return a node's name and addresses, and those of its guests that the peer talks to."""
+        # The key of a MAC address varies, so take all values of the guests' network devices.
+        values = {
+            option.lower()
+            for guest in self._guests
+            for key, value in guest.settings.items()
+            if guest.node == node and key.startswith("net")
+            for option in parse_options(value).values()
+        }
+        addresses = {node, *own.facts.get("address", ())}
+        for entry in peer.facts.get("neighbour", ()):
+            # The columns of /proc/net/arp start with the IP address, two numbers and the MAC.
+            columns = entry.split()
+            if values.intersection(columns[3:4]):
+                addresses.add(columns[0])
+        return addresses
 
     def _find_pci_mappings(self, node: str) -> set[str]:
         return {

@@ -9,6 +9,7 @@ import json
 import re
 import time
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -27,17 +28,9 @@ ls -d "$@" 2> /dev/null | xargs sh -c 'grep -aH "" /dev/null "$@"; [ $? -lt 2 ]'
 _RESOURCES_SCRIPT = "pvesh get /cluster/resources --output-format json"
 
 # Prints one "KIND TEXT" for each fact. The paths come from stdin. Whatever may hang runs in the
-# background, so that a storage does not hide the answers about the others.
-_PROBE_SCRIPT = """while IFS= read -r path; do
-    if cd -P "$path" && [ "$PWD" != "${path%/}" ]; then printf 'linked %s\\n' "$path"
-    elif [ -d "$path" ] && [ "$(find . -maxdepth 0 -empty)" ]; then printf 'empty %s\\n' "$path"
-    elif [ -x "$path" ]; then printf 'executable %s\\n' "$path"
-    elif [ -e "$path" ]; then printf 'present %s\\n' "$path"
-    else printf 'missing %s\\n' "$path"; fi &
-done
-{ zfs list -H -t all -o name && echo .; } | sed -u 's/^/zfs /' &
-{ lvs --readonly --noheadings -o lv_full_name && echo .; } | sed -u 's/^ */lvm /; s/ *$//' &
-for usb in /sys/bus/usb/devices/*/idVendor; do
+# background, so that a storage does not hide the answers about the others. Long output comes before
+# that, because the lines from the background could interrupt it.
+_PROBE_SCRIPT = """for usb in /sys/bus/usb/devices/*/idVendor; do
     cd "${usb%/*}" && id=$(cat idVendor):$(cat idProduct) &&
         printf 'usb %s\\n' "$id" "$id ${PWD##*/}"
 done
@@ -45,7 +38,19 @@ for pci in /sys/bus/pci/devices/*; do
     echo pci "${pci##*/}" $(cd "$pci" && cat vendor device subsystem_vendor subsystem_device)
 done
 printf 'flag %s\\n' $(grep -m 1 ^flags /proc/cpuinfo)
+printf 'address %s\\n' $(hostname -I)
+sed 's/^/neighbour /' /proc/net/arp
+printf 'jobs %s\\n' "$(cat /var/lib/pve-manager/pve-replication-state.json)"
 echo "cpu $(grep -m 1 '^model name' /proc/cpuinfo)"
+while IFS= read -r path; do
+    if cd -P "$path" && [ "$PWD" != "$(realpath -s "$path")" ]; then printf 'linked %s\\n' "$path"
+    elif [ "$(find "$path" -maxdepth 0 -type d -empty)" ]; then printf 'empty %s\\n' "$path"
+    elif [ -x "$path" ]; then printf 'executable %s\\n' "$path"
+    elif [ -e "$path" ]; then printf 'present %s\\n' "$path"
+    else printf 'missing %s\\n' "$path"; fi &
+done
+{ zfs list -H -t all -o name && echo .; } | sed -u 's/^/zfs /' &
+{ lvs --readonly --noheadings -o lv_full_name && echo .; } | sed -u 's/^ */lvm /; s/ *$//' &
 for unit in pve-ha-crm pve-ha-lrm; do echo "$(systemctl is-active $unit) $unit"; done
 wait"""
 
@@ -62,6 +67,8 @@ class NodeProbe:
     facts: dict[str, set[str]]
     # The Unix time of each ZFS dataset's last replication. 0 if it has had none.
     replicated_at: dict[str, int]
+    # The IDs of the node's guests whose last replication has failed.
+    failed_replications: set[str]
 
     def has(self, kind: str, text: str) -> bool:
         return text in self.facts.get(kind, ())
@@ -96,7 +103,7 @@ def probe_node(host: Host, paths: Iterable[str], deadline: float) -> NodeProbe:
     """Find out which of the paths a node has, and list its replicas and devices."""
     deadline = min(deadline, time.monotonic() + PROBE_TIMEOUT_S)
     probe = parse_probe(_run(host, _PROBE_SCRIPT, deadline, "".join(f"{path}\n" for path in paths)))
-    if "cpu" not in probe.facts:  # The devices come before it, and would seem to be missing.
+    if "cpu" not in probe.facts:  # The facts before it would seem to be missing.
         raise UserError(f"{host.name} does not list its devices in time", "run the check again")
     return probe
 
@@ -114,7 +121,14 @@ def parse_probe(output: str) -> NodeProbe:
         replica = re.fullmatch(r"__replicate_\d+-\d+_(\d{1,12})__", snapshot)
         snapshot_at = int(replica[1]) if replica else 0
         replicated_at[dataset] = max(replicated_at.get(dataset, 0), snapshot_at)
-    return NodeProbe(facts, replicated_at)
+
+    failed_replications: set[str] = set()
+    # A node that has never replicated a guest has no such state.
+    with suppress(KeyError, ValueError, AttributeError, RecursionError):
+        for vmid, jobs in json.loads(min(facts["jobs"])).items():
+            if any(job.get("fail_count") for job in jobs.values()):
+                failed_replications.add(vmid)
+    return NodeProbe(facts, replicated_at, failed_replications)
 
 
 def _run(host: Host, script: str, deadline: float, stdin: str = "") -> str:

@@ -63,7 +63,9 @@ class Target:
 
     name: str
     probe: NodeProbe
-    has_same_cpu: bool
+    # The probe of the node that fails, and the addresses that fail with it.
+    source: NodeProbe
+    lost_addresses: set[str]
     # The mappings of the PCI devices that its own guests have. "" stands for an unmapped device.
     used_pci_mappings: set[str]
     # The result of `read_resources`, which covers both nodes.
@@ -81,6 +83,7 @@ class GuestNeeds:
         self._guest = guest
         self._jobs = [job for job in jobs if not job.get("remove_job")]
         self._is_replicating = not all(job.is_on("disable") for job in self._jobs)
+        self._has_failed_job = str(guest.vmid) in target.source.failed_replications
         self._target = target
         self._node = target.name
         self._probe = target.probe
@@ -105,7 +108,8 @@ class GuestNeeds:
         if self._guest.is_vm:
             yield from self._check_hardware()
         age_s = self.data_age_s
-        if age_s is not None and (age_s > OLD_REPLICA_S or not self._is_replicating):
+        is_falling_behind = self._has_failed_job or not self._is_replicating
+        if age_s is not None and (age_s > OLD_REPLICA_S or is_falling_behind):
             yield Finding("loses", f"{format_age(age_s)} of data. {self._advise_on_jobs()}")
 
     def _check_setting(self, key: str, value: str) -> Iterator[Finding]:
@@ -154,6 +158,10 @@ class GuestNeeds:
                 yield Finding("runs without", f"{mount[1]}, which {self._node} lacks")
             else:
                 yield finding
+        is_data = not re.match(r"/(dev|proc|sys)\b", mount[1])
+        if is_data and not self._probe.has("missing", mount[1]):
+            hint = "If both nodes share it, use a mount point with shared=1"
+            yield Finding("gets", f"{self._node}'s own {mount[1]}. {hint}")
 
     def _check_hardware(self) -> Iterator[Finding]:
         settings = self._guest.settings
@@ -169,10 +177,11 @@ class GuestNeeds:
         yield from self._need("/dev/kvm", "KVM", "Enable virtualisation in its firmware")
         cpu = parse_options(settings.get("cpu", ""), "cputype")
         flags = _CPU_FLAGS.get(cpu.get("cputype") or "kvm64")
+        has_same_cpu = self._probe.facts.get("cpu") == self._target.source.facts.get("cpu")
         missing = ", ".join(flag for flag in flags or () if not self._probe.has("flag", flag))
         if missing:
             yield Finding(STAYS_DOWN, f"{self._node}'s CPU lacks {missing}. Use an older CPU type")
-        elif (flags is None or "flags" in cpu) and not self._target.has_same_cpu:
+        elif (flags is None or "flags" in cpu) and not has_same_cpu:
             yield Finding(NOT_CHECKED, f"{self._node} has another CPU, which must support its type")
 
     def _check_mapping(self, kind: str, name: str) -> Iterator[Finding]:
@@ -198,7 +207,9 @@ class GuestNeeds:
     def _check_disk(self, key: str, options: dict[str, str]) -> Iterator[Finding]:
         volume = options.get("file") or options.get("volume") or options[""]
         if volume.startswith("/"):
-            yield from self._need(volume, volume, f"Mount it there too, or remove {key}")
+            is_device = volume.startswith("/dev/")
+            remedy = "Move its data to shared storage" if is_device else "Mount it there too"
+            yield from self._need(volume, volume, f"{remedy}, or remove {key}")
             if self._probe.has("linked", volume):
                 text = f"{volume} has a symbolic link on {self._node}. Replace that with a mount"
                 yield Finding(STAYS_DOWN, text)
@@ -222,6 +233,10 @@ class GuestNeeds:
             yield Finding(STAYS_DOWN, f"{self._node} lacks the storage {name}. {remedy}")
         elif status.get("status") != "available":
             yield Finding(NOT_CHECKED, f"the storage {name} is not active on {self._node}")
+        elif self._is_served_by_failing_node(storage):
+            # The server might fail over too, or Ceph might have a monitor on a third machine.
+            remedy = f"Move {key} to storage outside the cluster, or to ZFS with replication"
+            yield Finding("may stay down:", f"its own node helps to serve {name}. {remedy}")
         elif _is_cloud_init(volume):
             return  # Proxmox VE creates it again.
         elif storage.kind == "zfspool":
@@ -234,6 +249,14 @@ class GuestNeeds:
             yield from self._check_logical_volume(key, storage, path)
         elif storage.kind not in _REMOTE_STORAGES or not is_shared:
             yield Finding(NOT_CHECKED, f"this check does not know storages of type {storage.kind}")
+
+    def _is_served_by_failing_node(self, storage: Section) -> bool:
+        if storage.kind in ("rbd", "cephfs"):
+            return not storage.get("monhost")  # Only an external Ceph cluster has this setting.
+        server = storage.get("server") or storage.get("portal")
+        # The server can be a full host name, or an address with a port.
+        spellings = {server, server.partition(".")[0], server.partition(":")[0]}
+        return bool(server) and not spellings.isdisjoint(self._target.lost_addresses)
 
     def _check_file(
         self, key: str, storage: Section, path: str, *, is_shared: bool
@@ -298,6 +321,8 @@ class GuestNeeds:
         if not self._is_replicating:
             # After a failover, the job protects disks that may be newer than the guest's.
             return "Enable its replication, once you have saved any disks that you need"
+        if self._has_failed_job:
+            return "Its replication fails, and the job's log says why"
         return "Run its replication job, and see whether that fails"
 
     def _need(self, path: str, name: str, remedy: str) -> Iterator[Finding]:

@@ -45,12 +45,16 @@ STORAGES = {
     "btrfs: butter": ["path /butter"],
     "lvm: vg": ["vgname vg"],
     "lvm: san": ["vgname san", "shared 1"],
-    "rbd: ceph": ["pool ceph"],
+    "rbd: ceph": ["pool ceph", "monhost 10.0.0.7"],
+    "rbd: own-ceph": ["pool ceph"],
+    "nfs: by-address": ["server 10.0.0.1"],
+    "cifs: by-name": ["server pve1.lan"],
+    "iscsi: by-portal": ["portal 10.0.0.1:3260"],
     "iscsi: lun": ["portal 10.0.0.5"],
     "zfs: zfs-san": ["portal 10.0.0.5"],
     "nfs: nas": ["path /mnt/pve/nas", "content-dirs iso=cds"],
     "cifs: smb": ["server 10.0.0.5"],
-    "cephfs: cephfs": ["path /mnt/pve/cephfs"],
+    "cephfs: cephfs": ["path /mnt/pve/cephfs", "monhost 10.0.0.7"],
     "dir: ssd": ["path /mnt/ssd", "nodes pve1"],
     "dir: old": ["path /mnt/old", "disable"],
     "nfs: asleep": ["path /mnt/pve/asleep"],
@@ -138,10 +142,11 @@ def make_crowd(count):
     return files
 
 
-def run_check(files, *, pve2=(), without=(), resources=None):
+def run_check(files, *, pve1=(), pve2=(), without=(), resources=None):
     """Return the report for recorded facts.
 
     Args:
+        pve1: More lines of that node's probe.
         pve2: More lines of that node's probe. A path is executable unless a line ends with it.
         without: Lines that its probe leaves out. A path there is never answered.
         resources: The output of `pvesh`, before it is encoded.
@@ -154,7 +159,7 @@ def run_check(files, *, pve2=(), without=(), resources=None):
         lines = [line for line in HEALTHY_PROBE if line not in without]
         lines += [f"executable {path}" for path in paths["pve2"] - answered]
         return {
-            "pve1": guest_facts.parse_probe("\n".join(HEALTHY_PROBE)),
+            "pve1": guest_facts.parse_probe("\n".join([*HEALTHY_PROBE, "address 10.0.0.1", *pve1])),
             "pve2": guest_facts.parse_probe("\n".join([*lines, *pve2])),
         }
 

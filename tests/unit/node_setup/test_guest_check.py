@@ -30,6 +30,10 @@ FORBIDDEN = "stays down: the HA rule r keeps it off pve2. Change or disable the 
 UNKNOWN_HA = "! all HA guests may stay down: HA's state on pve2 is unknown. Run `ha-manager status`"
 TO_ZFS = "Move it to ZFS and replicate it"
 EMPTY = "gets an empty {} on pve2. Mount its contents there"
+SELF_SERVED = (
+    "may stay down: its own node helps to serve {}. "
+    "Move scsi1 to storage outside the cluster, or to ZFS with replication"
+)
 RUN_JOB = "Run its replication job, and see whether that fails"
 ENABLE_JOB = "Enable its replication, once you have saved any disks that you need"
 
@@ -87,7 +91,12 @@ VM_CASES = [
     ("scsi1: linstor:pm-1", "", "not checked: this check does not know storages of type drbd"),
     ("scsi1: gone:a", "", "not checked: this check does not know where scsi1 is stored"),
     ("scsi1: /dev/sdb", "missing /dev/sdb",
-     lacks("/dev/sdb", "Mount it there too, or remove scsi1")),
+     lacks("/dev/sdb", "Move its data to shared storage, or remove scsi1")),
+    *((f"scsi1: {name}:100/a.raw", "", SELF_SERVED.format(name))
+      for name in ("own-ceph", "by-address", "by-name", "by-portal")),
+    ("scsi1: smb:100/a.raw", "neighbour 10.0.0.5  0x1  0x2  bc:24:11:00:00:01  *  vmbr0",
+     SELF_SERVED.format("smb")),
+    ("scsi1: smb:100/a.raw", "neighbour 10.0.0.5  0x1  0x2  bc:24:11:00:00:09  *  vmbr0", CLEAR),
     ("unused0: thin:vm-100-disk-1", "", CLEAR),
     (ISO, "", CLEAR),
     (ISO, NO_ISO, lacks("its ISO image", "Eject it")),
@@ -157,7 +166,9 @@ CT_CASES = [
     ("", "", CLEAR),
     ("mp0: /srv,mp=/srv,shared=1", "", CLEAR),
     ("mp0: /srv,mp=/srv,shared=1", "empty /srv", EMPTY.format("/srv")),
-    ("lxc.mount.entry: /srv srv none bind", "empty /srv", EMPTY.format("/srv")),
+    (MOUNT, "empty /dev/dri", EMPTY.format("/dev/dri")),
+    ("lxc.mount.entry: /srv srv none bind", "",
+     "gets pve2's own /srv. If both nodes share it, use a mount point with shared=1"),
     ("mp0: /srv,mp=/srv,shared=1", "linked /srv",
      "stays down: /srv has a symbolic link on pve2. Replace that with a mount"),
     ("mp0: /srv,mp=/srv", "", "gets pve2's own /srv. If both nodes share it, set shared=1 on mp0"),
@@ -283,6 +294,21 @@ def test_zfs_disk_is_judged_by_its_replica(disk, job, datasets, verdict):
     if job is not None:
         files["replication.cfg"] += section("local: 100-0", "target pve2", *job)
     assert describe(files, pve2=datasets) == verdict
+
+
+@pytest.mark.parametrize(
+    ("state", "verdict"),
+    [
+        ('{"100":{"local/pve2":{"fail_count":2}}}', "loses 11 min of data. Its replication fails"),
+        ('{"100":{"local/pve2":{"fail_count":0}}}', CLEAR),
+        ('{"101":{"local/pve2":{"fail_count":2}}}', CLEAR),
+        ("", CLEAR),
+        ("[1]", CLEAR),
+    ],
+)
+def test_failing_job_is_reported_before_its_replica_is_old(state, verdict):
+    files = make_files(vm=DISK) | {"replication.cfg": section("local: 100-0")}
+    assert describe(files, pve1=[f"jobs {state}"], pve2=[FRESH]).startswith(verdict)
 
 
 @pytest.mark.parametrize(("rules", "verdict"), RULE_CASES)

@@ -153,13 +153,16 @@ def test_probe_lists_empty_directories_volumes_and_hardware(cluster):
     }
     cluster.write({f"../pci/0000:00:02.0/{name}": f"0x{value}\n" for name, value in ids.items()})
     cluster.install("lvs", "printf '  %-20s\\n' pve/root san/vm-100-disk-1")
+    cluster.install("hostname", "echo '10.0.0.1 fd00::1 '")
     unmounted = cluster.root / "un mounted"
     unmounted.mkdir()
-    paths = [str(unmounted), f"{cluster.root}/pve"]
+    paths = [str(unmounted), f"{cluster.root}//pve/"]
 
     facts = guest_facts.probe_node(LocalHost("pve1"), paths, time.monotonic() + 60).facts
 
     assert facts["empty"] == {str(unmounted)}
+    assert "linked" not in facts
+    assert facts["address"] == {"10.0.0.1", "fd00::1"}
     assert facts["lvm"] == {"pve/root", "san/vm-100-disk-1", "."}
     assert facts["pci"] == {"0000:00:02.0 0x8086 0x46d1 0x1043 0x8694"}
     assert ("sse2" in facts["flag"]) == (platform.machine() == "x86_64")
