@@ -118,9 +118,10 @@ async def test_connection_during_shutdown_activates_again(activation):
 
 
 async def test_status_requests_do_not_prevent_idle_exit(activation, tmp_path):
-    activator, _, _ = activation
+    activator, _, messages = activation
     waiting = asyncio.create_task(activator.wait_until_needed())
-    await wait_until((tmp_path / "enroll.sock").exists)
+    # The socket's file exists a moment before it listens. The message about SSH comes after both.
+    await wait_until(lambda: messages)
 
     async def poll_status():
         while True:
