@@ -58,6 +58,7 @@ async def test_hung_history_reveals_the_ledgers_disk(tmp_path, hang, monkeypatch
     assert link.writer.status()["state"] == "ok"
     hang.skipped_s = 31.0
     assert link.writer.status()["problem"] == f"the disk of {tmp_path} hangs"
+    assert link.writer.status()["hung"]
     with pytest.raises(hangs.HangError):
         await asyncio.wait_for(read, 10)
     await wait_until(lambda: logged)

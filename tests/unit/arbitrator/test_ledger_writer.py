@@ -133,6 +133,7 @@ def test_write_completes_ticket_and_updates_status():
         "state": "ok",
         "problem": None,
         "hint": None,
+        "hung": False,
         "records": 1,
         "past_complete": True,
         "commits": 1,
