@@ -99,6 +99,8 @@ OWNER_QUESTIONS = {
     "container restart loop": "setup-errors#the-arbitrator-does-not-start",
     "two clusters one pi": "connecting-clusters#one-arbitrator-for-several-clusters",
     "2fa": "dashboard#log-in",
+    "qdevice keeps disconnecting": "troubleshooting#a-node-keeps-disconnecting",
+    "both nodes rebooted at the same time": "troubleshooting#nodes-have-restarted-by-themselves",
     "replace the network switch": "maintenance#restart-or-replace-the-network-switch",
     "Can't connect to qnetd host": "troubleshooting#the-vote-is-missing",
 }
