@@ -13,6 +13,7 @@ from tests.support.loop_clock import wait_until
 from tests.support.samples.clusters import build_cluster, build_degraded_cluster
 from tests.support.servers.dashboard import NOW, create_dashboard
 from tests.support.servers.notification_service import received_titles, run_notification_service
+from tests.support.waiting import poll_until
 from thirdvote.certificates import files
 from thirdvote.common.storage import hangs
 from thirdvote.common.storage.hangs import HangError, get_disk_watch
@@ -109,12 +110,16 @@ async def test_clusters_are_refreshed_while_the_store_hangs(tmp_path, thawed, mo
         await store.close()
 
 
-def test_login_gives_up_on_a_hung_disk(tmp_path, hang, monkeypatch):
+def test_login_gives_up_on_a_hung_disk(tmp_path, thawed, hang, monkeypatch):
     monkeypatch.setattr(files, "write", hang)
     with pytest.raises(HangError):
         Credentials(tmp_path).issue_read_cookie("password", time.time())
     record_login_origin(tmp_path, "192.0.2.20:5480", secure=True)
     record_login_zone(tmp_path, "Asia/Tokyo")
+
+    # If the write outlived this test, it would reset the timeout in the next one.
+    thawed.set()
+    poll_until(lambda: not get_disk_watch(tmp_path).is_hung, "the write has ended")
 
 
 @pytest.mark.usefixtures("thawed")
