@@ -97,6 +97,7 @@ async def test_read_operations_and_their_errors(tmp_path):
     await run_with_client(dashboard, use_client)
 
 
+@pytest.mark.slow
 async def test_stream_resumes_after_buffer_overflow(tmp_path):
     dashboard = create_dashboard(tmp_path, build_cluster())
     loop = asyncio.get_running_loop()

@@ -263,6 +263,7 @@ def test_failed_import_changes_nothing(stock_database, data, monkeypatch, has_ex
     assert {path: path.read_bytes() for path in data.rglob("*") if path.is_file()} == before
 
 
+@pytest.mark.slow
 def test_interrupted_import_is_all_or_nothing(stock_database, data, tmp_path):
     server_certificates.ensure(data, NOW)
     imported_ca = _read_ca_certificate(stock_database)

@@ -156,6 +156,7 @@ def test_unwritable_output_is_not_an_error():
     assert result.stderr == b""
 
 
+@pytest.mark.slow
 def test_truncated_download_runs_nothing():
     script = bundler.build_script(URL)
     between_modules = script.index("\n    MODULES[", len(script) // 2)

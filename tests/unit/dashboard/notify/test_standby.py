@@ -70,6 +70,7 @@ def titles(webhook):
     return [message["title"].partition(": ")[2] for message in webhook.messages]
 
 
+@pytest.mark.slow
 async def test_leader_loss_and_return_are_sent_once(tmp_path, monkeypatch):
     monkeypatch.setitem(rules.DELAYS_S, NotificationKind.NO_LEADER, 0.2)
     monkeypatch.setattr(rules, "MAX_RESOLVE_DELAY_S", 0.2)

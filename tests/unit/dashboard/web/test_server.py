@@ -8,6 +8,8 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
+import pytest
+
 from tests.support.ports import free_port
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S, arbitrator_process
 from tests.support.servers.dashboard import create_dashboard
@@ -17,6 +19,7 @@ from thirdvote.dashboard.__main__ import run_with_restart
 from thirdvote.errors import UserError
 
 
+@pytest.mark.slow
 def test_dashboard_ends_with_the_arbitrator(tmp_path):
     port = free_port()
     with arbitrator_process(tmp_path, "--dashboard", f"127.0.0.1:{port}") as arbitrator:

@@ -66,6 +66,7 @@ def real_etcd_with_users(directory, version, *options, tls=(), ctl_options=()):
         yield etcd
 
 
+@pytest.mark.slow
 def test_expired_token_is_renewed(version, tmp_path, password):
     with real_etcd_with_users(tmp_path, version, "--auth-token-ttl", "1") as etcd:
         poller = RealPoller(f"etcd://arbiter@{etcd.hosts}?password-file={password}")

@@ -93,6 +93,7 @@ def pair(etcd, tmp_path, request):
     return MemberPair(etcd, f"requests-{request.node.name.replace('_', '-')}", tmp_path)
 
 
+@pytest.mark.slow
 def test_leader_executes_each_request_once(pair):
     with (
         fake_control_socket(pair.leader / ENROLMENT_SOCKET) as requests,

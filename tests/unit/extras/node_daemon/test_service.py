@@ -248,6 +248,7 @@ def test_second_daemon_fails_and_first_stops_on_sigterm(tmp_path):
 
 
 @needs_libcmap
+@pytest.mark.slow
 def test_process_reexecs_to_load_replaced_library(tmp_path):
     libraries = tmp_path / "libraries"
     libraries.mkdir()
