@@ -12,6 +12,8 @@ from thirdvote.sim.faults import run
 from thirdvote.sim.schedule import PowerOn, Schedule, Setup, Shutdown, Split
 from thirdvote.types import Algorithm
 
+pytestmark = pytest.mark.slow
+
 # The time between two shutdowns or starts, as the manual asks for.
 STEP_S = 30.0
 

@@ -36,6 +36,8 @@ from thirdvote.certificates import (
 )
 from thirdvote.errors import UserError
 
+pytestmark = pytest.mark.slow
+
 AFTER_CA_EXPIRY = NOW + timedelta(days=4_000)
 
 
@@ -109,7 +111,6 @@ def test_import_copies_everything_and_leaves_source_intact(stock_database, data)
     assert _read_files(stock_database) == before
 
 
-@pytest.mark.slow
 @needs_nss_tools
 def test_import_accepts_parent_directory_or_database_file(stock_database, data, tmp_path):
     shutil.copytree(stock_database, tmp_path / "qnetd" / "nssdb")
@@ -141,7 +142,6 @@ def test_imported_stock_rsa_ca_can_sign(tmp_path, data, subdirectory):
     assert x509_utils.is_issued_by(certificate, _read_ca_certificate(source))
 
 
-@pytest.mark.slow
 @needs_nss_tools
 def test_import_adds_missing_basic_constraints(tmp_path, data):
     """`certutil -S -x` omits them without the option -2. NSS trusts such a CA; OpenSSL does not."""
@@ -263,7 +263,6 @@ def test_failed_import_changes_nothing(stock_database, data, monkeypatch, has_ex
     assert {path: path.read_bytes() for path in data.rglob("*") if path.is_file()} == before
 
 
-@pytest.mark.slow
 def test_interrupted_import_is_all_or_nothing(stock_database, data, tmp_path):
     server_certificates.ensure(data, NOW)
     imported_ca = _read_ca_certificate(stock_database)

@@ -20,6 +20,8 @@ from thirdvote.node_setup import standalone
 from thirdvote.node_setup.console import Console
 from thirdvote.node_setup.guest_check import format_report
 
+pytestmark = pytest.mark.slow
+
 STORY = (
     "names pve1 pve2",
     "cluster ffsplit of nodes 1 2, tie-breaker lowest",
