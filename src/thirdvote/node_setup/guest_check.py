@@ -105,13 +105,8 @@ class GuestCheck:
     def _find_addresses(self, node: str, own: NodeProbe, peer: NodeProbe) -> set[str]:
         """Return a node's name and addresses, and those of its guests that the peer talks to."""
         # The key of a MAC address varies, so take all values of the guests' network devices.
-        values = {
-            option.lower()
-            for guest in self._guests
-            for key, value in guest.settings.items()
-            if guest.node == node and key.startswith("net")
-            for option in parse_options(value).values()
-        }
+        devices = self._list_devices(node, "net")
+        values = {value.lower() for device in devices for value in device.values()}
         addresses = {node, *own.facts.get("address", ())}
         for entry in peer.facts.get("neighbour", ()):
             # The columns of /proc/net/arp start with the IP address, two numbers and the MAC.
@@ -121,12 +116,16 @@ class GuestCheck:
         return addresses
 
     def _find_pci_mappings(self, node: str) -> set[str]:
-        return {
-            parse_options(value).get("mapping", "")
+        return {device.get("mapping", "") for device in self._list_devices(node, "hostpci")}
+
+    def _list_devices(self, node: str, kind: str) -> list[dict[str, str]]:
+        """Return the options of each device of a kind, such as "net", in the node's guests."""
+        return [
+            parse_options(value)
             for guest in self._guests
             for key, value in guest.settings.items()
-            if guest.node == node and key.startswith("hostpci")
-        }
+            if guest.node == node and key.startswith(kind)
+        ]
 
     def _compare(self, guest: Guest, target: Target) -> GuestNeeds:
         return GuestNeeds(guest, self._jobs.get(str(guest.vmid), []), target)

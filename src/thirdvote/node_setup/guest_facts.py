@@ -123,9 +123,10 @@ def parse_probe(output: str) -> NodeProbe:
         replicated_at[dataset] = max(replicated_at.get(dataset, 0), snapshot_at)
 
     failed_replications: set[str] = set()
-    # A node that has never replicated a guest has no such state.
-    with suppress(KeyError, ValueError, AttributeError, RecursionError):
-        for vmid, jobs in json.loads(min(facts["jobs"])).items():
+    # The probe prints one such line, which is empty if the node has never replicated a guest.
+    state = next(iter(facts.get("jobs", ())), "")
+    with suppress(ValueError, AttributeError, RecursionError):
+        for vmid, jobs in json.loads(state).items():
             if any(job.get("fail_count") for job in jobs.values()):
                 failed_replications.add(vmid)
     return NodeProbe(facts, replicated_at, failed_replications)

@@ -200,6 +200,7 @@ class GuestNeeds:
                 yield from self._need(entry["path"], entry["path"], "Mount or copy it there")
             elif not self._probe.has(directory, _identify_device(kind, entry)):
                 yield Finding(STAYS_DOWN, f"{self._node} lacks {label}. {remedy}")
+            # This is no `elif`: the first pass has no answers, but must still record the path.
             if kind == "hostpci":
                 group = f"/sys/kernel/iommu_groups/{entry.get('iommugroup')}"
                 yield from self._need(f"{group}/devices/{_complete(entry['path'])}", label, remedy)
