@@ -175,6 +175,7 @@ def test_probe_lists_empty_directories_volumes_and_hardware(cluster):
         ("pvesh", "guest_task.CHECK", "does not report the status of its storages"),
         ("zfs", "guest_facts.PROBE", "not checked: `zfs list` fails or hangs on pve2"),
         ("systemctl", "guest_facts.PROBE", "HA's state on pve2 is unknown"),
+        ("ssh", "guest_task.CHECK", "pve2: ssh did not end within"),
         ("ssh", "guest_task.CHECK", "by hand: ssh -o UpdateHostKeys=no root@10.0.0.2 true"),
         ("corosync-quorumtool", "guest_task.CONNECT", "corosync-quorumtool did not end within"),
     ],
