@@ -65,7 +65,8 @@ class DatabaseFile:
     def __init__(self, path: Path) -> None:
         # A WAL has a memory-mapped index, which some file systems cannot be trusted with.
         self._journal_mode = "TRUNCATE" if is_mmap_unsafe(path.parent) else "WAL"
-        # Create the file first, because SQLite would give it a more permissive mode.
+        # Create the file first, because SQLite would give it a more permissive mode. This releases
+        # the locks of other connections to the file, so a process may have only one at a time.
         os.close(open_private(path, os.O_RDWR))
         self._database = sqlite3.connect(path, timeout=BUSY_TIMEOUT_S, isolation_level=None)
         try:

@@ -11,8 +11,10 @@ from __future__ import annotations
 import errno
 import os
 import stat
+import threading
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import cache
 from itertools import count
 from pathlib import Path
 from typing import BinaryIO
@@ -36,6 +38,28 @@ def open_private(path: str | Path, flags: int) -> int:
     with suppress(OSError):  # Some file systems have no owners.
         copy_owner(Path(path), Path(path).parent)
     return descriptor
+
+
+def create_private(path: Path) -> None:
+    """Create a file as private if it is missing, while other threads may use it with SQLite.
+
+    Closing a descriptor releases all POSIX locks of this process on that file. Another process
+    could then write in the middle of a transaction, which corrupts the database. An existing file
+    is not opened for writing at all, so this does not block on a frozen file system either.
+    """
+    # No other thread may find the new file, and lock it, before its descriptor is closed.
+    with _get_creation_lock(path.absolute()):
+        if os.path.exists(path):  # noqa: PTH110 - `Path.exists` raises some errors
+            # This only checks a link. Closing a descriptor with O_PATH releases no lock.
+            os.close(_open_existing(path, os.O_PATH))
+        else:
+            os.close(open_private(path, os.O_RDWR))
+
+
+@cache
+def _get_creation_lock(_path: Path) -> threading.Lock:
+    """Return a lock for one path, so that a disk that hangs delays no file elsewhere."""
+    return threading.Lock()
 
 
 def _open_existing(path: Path, flags: int) -> int:

@@ -2,15 +2,20 @@
 
 import errno
 import os
+import threading
+from concurrent import futures
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
+from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from thirdvote.arbitrator.ledger_file import Generation, write_generation
+from thirdvote.common.storage import private_file
 from thirdvote.common.storage.private_file import (
     change_mode,
     copy_owner,
+    create_private,
     memfd_path,
     open_private,
     write_atomically,
@@ -76,6 +81,10 @@ def test_root_does_not_write_through_a_link_of_the_user(data, outside):
         open_private(data / "lock", os.O_WRONLY | os.O_TRUNC)
     with pytest.raises(FileNotFoundError):
         open_private(data / "dangling", os.O_WRONLY)
+    with pytest.raises(OSError, match="a file of another user"):
+        create_private(data / "lock")
+    with pytest.raises(FileNotFoundError):
+        create_private(data / "dangling")
     write_atomically(data / "names", ["new"])
 
     assert describe(outside) == (0, 0o640, "kept")
@@ -97,9 +106,37 @@ def test_link_to_a_file_of_its_owner_is_opened(data, outside, owner):
     os.lchown(data / "ledger.db", owner, owner)
     os.chown(outside, owner, owner)
 
+    create_private(data / "ledger.db")
     with open(data / "ledger.db", "w", opener=open_private) as file:
         file.write("new")
     assert describe(outside) == (owner, 0o640, "new")
+
+
+def test_new_file_is_closed_before_another_thread_gets_it(tmp_path, monkeypatch):
+    path = tmp_path / "notify.db"
+    is_open = threading.Event()
+    may_close = threading.Event()
+
+    def open_slowly(opened_path, flags):
+        descriptor = open_private(opened_path, flags)
+        if opened_path == path:
+            is_open.set()
+            may_close.wait()
+        return descriptor
+
+    monkeypatch.setattr(private_file, "open_private", open_slowly)
+    with futures.ThreadPoolExecutor() as executor:
+        try:
+            executor.submit(create_private, path)
+            assert is_open.wait(WAIT_TIMEOUT_S)
+            same_file = executor.submit(create_private, path)
+            executor.submit(create_private, tmp_path / "other.db").result(WAIT_TIMEOUT_S)
+            assert futures.wait([same_file], timeout=0.1).not_done
+        finally:
+            may_close.set()
+
+    same_file.result()
+    assert describe(path) == (os.geteuid(), 0o600, "")
 
 
 @needs_root

@@ -6,7 +6,11 @@ only those about the cluster "branch". A fake `send` returns a `Failure`, or Non
 
 from __future__ import annotations
 
+import sqlite3
+import subprocess
+import sys
 import threading
+from contextlib import closing
 from dataclasses import replace
 from datetime import UTC, date, datetime
 from time import monotonic
@@ -93,6 +97,20 @@ def test_alert_states_are_persisted(outbox, tmp_path):
     outbox.save({ledger_alert: None}, 10.0, (), ())  # None deletes the alert.
 
     assert Outbox(tmp_path).load() == {LOST: state}
+
+
+def test_reading_keeps_the_lock_of_a_write_in_progress(outbox):
+    enqueue(outbox, make_item(), at=10.0)
+    script = "import sqlite3, sys; sqlite3.connect(sys.argv[1], 0).execute('BEGIN IMMEDIATE')"
+
+    # In the dashboard, one thread can store an alert while another reads the state of a target.
+    with closing(sqlite3.connect(outbox.path)) as writer:
+        writer.execute("BEGIN IMMEDIATE")
+        assert outbox.get_state(UNFILTERED).waiting == 1
+        command = [sys.executable, "-c", script, outbox.path]
+        other_process = subprocess.run(command, capture_output=True, text=True, check=False)
+
+    assert "database is locked" in other_process.stderr
 
 
 def test_message_is_queued_only_for_matching_targets(outbox):
