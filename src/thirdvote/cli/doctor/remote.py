@@ -12,7 +12,11 @@ from contextlib import contextmanager, suppress
 from typing import Protocol
 
 from thirdvote.node_setup.host import OUTPUT_MARKER, CommandResult, Host
-from thirdvote.node_setup.network_path import is_connection_refused, parse_connect_error
+from thirdvote.node_setup.network_path import (
+    is_connection_refused,
+    parse_connect_error,
+    parse_error_reason,
+)
 
 # Enough for a program that only queries a daemon.
 COMMAND_TIMEOUT_S = 10
@@ -136,9 +140,8 @@ class Relay:
         stderr = self._shell.stderr.read().decode("utf-8", "replace").strip()
         if reason := parse_connect_error(stderr):
             return RefusedError(reason) if is_connection_refused(stderr) else Disconnected(reason)
-        # bash ends its message with the system's description of the error.
         last_line = stderr.rpartition("\n")[2]
-        reason = last_line.rpartition(": ")[2].strip().lower()
+        reason = parse_error_reason(last_line)
         return Disconnected(reason) if reason else None
 
 
