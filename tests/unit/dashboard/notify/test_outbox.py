@@ -101,7 +101,9 @@ def test_alert_states_are_persisted(outbox, tmp_path):
 
 def test_reading_keeps_the_lock_of_a_write_in_progress(outbox):
     enqueue(outbox, make_item(), at=10.0)
-    script = "import sqlite3, sys; sqlite3.connect(sys.argv[1], 0).execute('BEGIN IMMEDIATE')"
+    script = (
+        "import sqlite3, sys; sqlite3.connect(sys.argv[1], timeout=0).execute('BEGIN IMMEDIATE')"
+    )
 
     # In the dashboard, one thread can store an alert while another reads the state of a target.
     with closing(sqlite3.connect(outbox.path)) as writer:
