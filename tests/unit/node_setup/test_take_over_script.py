@@ -14,8 +14,6 @@ import pytest
 
 from tests.support.fakes.node_scripts import FakeScriptHost
 
-pytestmark = pytest.mark.slow
-
 ALONE = "--without-arbitrator"
 STOP = "systemctl stop pve-cluster"
 START = "systemctl start pve-cluster"
