@@ -114,3 +114,11 @@ async def test_paused_process_is_not_reported_as_a_hang(hang, monkeypatch):
     with pytest.raises(RuntimeError, match="StopIteration"):
         await watch.report_changes(changes.append)
     assert not changes
+
+
+def test_new_operation_does_not_hide_a_hang(hang):
+    watch = hangs.HangWatch("the disk hangs", "")
+    with watch.operation():
+        hang.skipped_s = 31.0
+        with watch.operation():
+            assert watch.is_hung

@@ -187,6 +187,8 @@ CT_CASES = [
 REPLICA_CASES = [
     (DISK, [], [FRESH, replica("vm-100-disk-1", 9000)], f"{CLEAR} (data 11 min old)"),
     (f"{DISK}\nscsi2: tank:b", [], [FRESH, replica("b", 7200)], f"{CLEAR} (data 2 h old)"),
+    (f"{DISK}\nscsi2: tank:b", [], [replica("vm-100-disk-1", 7200), replica("b", 600)],
+     f"{CLEAR} (data 2 h old)"),
     (DISK, [], [replica("vm-100-disk-1", 27 * 3600)], f"loses 27 h of data. {RUN_JOB}"),
     (DISK, ["disable"], [FRESH], f"loses 11 min of data. {ENABLE_JOB}"),
     (DISK, None, [replica("vm-100-disk-1", 3 * 86400)],

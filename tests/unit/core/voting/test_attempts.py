@@ -98,6 +98,14 @@ class TestLastContact:
 
         assert world.state_machine.get_last_contacts(b"c")[2] == Contact(world.now, True)
 
+    def test_other_clusters_daemon_is_no_contact(self, world):
+        holders = world.state_machine._get_holders(b"c")
+        holders.certificates.foreign[b"other"] = None
+
+        holders.record_rejected_contact(2, b"other", world.now)
+
+        assert not world.state_machine.get_last_contacts(b"c")[2].is_attempt
+
     def test_silent_connection_does_not_hide_a_later_attempt(self):
         world, _, _ = make_settled_pair()
         world.now += 1.0
