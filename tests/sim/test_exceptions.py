@@ -46,7 +46,7 @@ DELAYED_VOTE = make_schedule(
 EXCEPTIONS = {
     "unseen hang": (make_schedule(ISOLATED, HANG), 30.0),
     "one-way loss": (make_schedule(*CANNOT_SEND, token_ms=3_000, timeout_ms=2_500), 6.1),
-    "delayed vote": (DELAYED_VOTE, 1.2),
+    "delayed vote": (DELAYED_VOTE, 4.0),
     "majority": (
         make_schedule(
             KillArbitrator(at=5.0), Split(at=9.0, sides=((2,), (1, 3, 4))), HANG, nodes=4

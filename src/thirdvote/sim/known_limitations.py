@@ -19,7 +19,7 @@ from typing import NamedTuple
 from thirdvote.core.portable.quorum_device import DEFAULT_TOKEN_MS
 from thirdvote.sim.arbitrator import Arbitrator
 from thirdvote.sim.corosync import quorum_threshold
-from thirdvote.sim.daemon import NEVER, Daemon, Host
+from thirdvote.sim.daemon import NEVER, Daemon, Host, ProcessState
 from thirdvote.sim.engine import Engine
 from thirdvote.sim.network import Network
 from thirdvote.sim.schedule import ChangeSettings, Fault, OneWayLoss, Setup
@@ -38,9 +38,11 @@ class Excuse(Enum):
     # A node that can receive but not send forms its ring a token timeout late, and the arbitrator's
     # settings lack that timeout.
     ONE_WAY_LOSS = auto()
-    # A vote that was first cast while the ring was breaking counts in the new ring, after it was
-    # revoked. `thirdvote node` avoids this, except when Corosync is waiting for the vote.
+    # A vote that was first cast while the ring was breaking counts in the new ring, until the
+    # daemon polls again. `thirdvote node` does not cast such a vote.
     DELAYED_VOTE = auto()
+    # The same, but the daemon has stopped, was killed or hangs, and so does not poll.
+    DELAYED_VOTE_WITHOUT_DAEMON = auto()
     # A daemon hung, was killed or was restarted, and the arbitrator could not see this when it
     # moved the vote.
     UNSEEN_FAILURE = auto()
@@ -61,7 +63,8 @@ def overlap_limit_s(excuse: Excuse, setup: Setup) -> float:
     return {
         Excuse.MAJORITY: setup.sync_timeout_s,
         Excuse.ONE_WAY_LOSS: first_poll_s + 0.2 * setup.token_s,
-        Excuse.DELAYED_VOTE: 0.4 * setup.token_s,
+        Excuse.DELAYED_VOTE: 2 * setup.heartbeat_s if setup.gives_up_its_vote else inf,
+        Excuse.DELAYED_VOTE_WITHOUT_DAEMON: inf,
         Excuse.UNSEEN_FAILURE: stale_quorum_s,
         Excuse.GRANTED_BEFORE_SAFE: stale_quorum_s if setup.gives_up_its_vote else inf,
         Excuse.SLOW_TOKEN: 2.5 * setup.token_s,
@@ -140,10 +143,15 @@ class KnownLimitations:
 
     def _find_excuses(self, node: int, dropped: int) -> set[Excuse]:
         pair = (node, dropped)
+        delayed = [self.nodes[member] for member in pair if self._counts_delayed_vote(member)]
         conditions = {
             Excuse.MAJORITY: self._outvotes(node, dropped) or self._outvotes(dropped, node),
             Excuse.ONE_WAY_LOSS: self._lags_after_one_way_loss(dropped, behind=node),
-            Excuse.DELAYED_VOTE: any(map(self._counts_delayed_vote, pair)),
+            Excuse.DELAYED_VOTE: bool(delayed),
+            Excuse.DELAYED_VOTE_WITHOUT_DAEMON: any(
+                host.daemon.process in (ProcessState.OFF, ProcessState.SUSPENDED)
+                for host in delayed
+            ),
             Excuse.UNSEEN_FAILURE: (
                 self._failed_unseen(dropped, winner=node)
                 or self._failed_unseen(node, winner=dropped)
@@ -228,10 +236,7 @@ class KnownLimitations:
 
     def _counts_delayed_vote(self, node: int) -> bool:
         """Return whether the node's Corosync counts a delayed vote that is excused."""
-        corosync = self.nodes[node].corosync
-        return corosync.counts_delayed_vote and (
-            node not in self.setup.own_daemons or corosync.delayed_vote_was_awaited
-        )
+        return self.nodes[node].corosync.counts_delayed_vote and node not in self.setup.own_daemons
 
     def _failed_unseen(self, node: int, winner: int) -> bool:
         """Return whether a failure that was hidden when `winner` got the vote prolongs quorum."""

@@ -20,7 +20,7 @@ from thirdvote.extras.node_daemon.core import QdeviceStateMachine
 from thirdvote.sim.daemon import Daemon
 from thirdvote.sim.network import Connection, Payload
 from thirdvote.sim.schedule import Setup
-from thirdvote.types import Heuristics, Lease, RingId
+from thirdvote.types import Heuristics, Lease, NodeInfo, RingId
 
 
 class NodeDaemon(Daemon):
@@ -134,12 +134,8 @@ class NodeDaemon(Daemon):
         ring = self.corosync.ring
         self._run_soon(partial(self._step, interface.RingChanged(ring.ring_id, ring.node_infos)))
 
-    def on_quorum_changed(self) -> None:
-        def notify() -> None:
-            corosync = self.corosync
-            self._step(interface.QuorumChanged(corosync.report.quorate, corosync.quorum_list()))
-
-        self._run_soon(notify)
+    def _handle_quorum_change(self, quorate: bool, quorum_list: tuple[NodeInfo, ...]) -> None:
+        self._step(interface.QuorumChanged(quorate, quorum_list))
 
     def _dial(self, connection_id: int, arbitrator: int | None) -> None:
         self._connection_id = connection_id

@@ -76,7 +76,8 @@ class StockDaemon(Daemon):
         ring = self.corosync.ring
         self._ring_id = ring.ring_id
         self._members = ring.node_infos
-        self._read_quorum()
+        self._quorate = self.corosync.report.quorate
+        self._quorum_list = self.corosync.quorum_list()
         self._connect()
 
     def _on_exit(self) -> None:
@@ -101,9 +102,6 @@ class StockDaemon(Daemon):
         ring = self.corosync.ring
         self._run_soon(partial(self._handle_ring_change, ring.ring_id, ring.node_infos))
 
-    def on_quorum_changed(self) -> None:
-        self._run_soon(self._handle_quorum_change)
-
     def _handle_ring_change(self, ring_id: RingId, members: tuple[NodeInfo, ...]) -> None:
         self._ring_id = ring_id
         self._members = members
@@ -127,16 +125,13 @@ class StockDaemon(Daemon):
         if self.vote is Vote.ACK:
             self._set_vote(Vote.NACK)
 
-    def _handle_quorum_change(self) -> None:
-        self._read_quorum()
+    def _handle_quorum_change(self, quorate: bool, quorum_list: tuple[NodeInfo, ...]) -> None:
+        self._quorate = quorate
+        self._quorum_list = quorum_list
         if self.session is not None:
             self._handle_outputs(self.session.on_quorum_changed(self._quorum_list, self._quorate))
         if not self.connected and self.vote is Vote.ACK:
             self._set_vote(Vote.NACK)
-
-    def _read_quorum(self) -> None:
-        self._quorate = self.corosync.report.quorate
-        self._quorum_list = self.corosync.quorum_list()
 
     def _run_heuristics(self, callback: Callback) -> None:
         """Restart the heuristics. All waiting callbacks run when the newest run finishes."""
