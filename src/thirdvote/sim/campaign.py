@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ProcessPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
 from dataclasses import dataclass, field, fields, replace
+from functools import partial
 from itertools import islice
 
 from thirdvote.errors import UserError
@@ -25,6 +26,9 @@ BATCH_SIZE = 50
 PREFETCH_BATCHES = 4
 
 Batch = tuple[Schedule, ...]
+
+# Runs one schedule. Tests pass a function that makes further checks.
+Run = Callable[[Schedule], Outcome]
 
 
 @dataclass(slots=True)
@@ -66,13 +70,15 @@ def campaign(first_seed: int, runs: int, jobs: int, overrides: Overrides) -> Ite
     return run_all((draw(seed, overrides) for seed in range(first_seed, first_seed + runs)), jobs)
 
 
-def run_all(schedules: Iterable[Schedule], jobs: int) -> Iterator[Summary]:
+def run_all(schedules: Iterable[Schedule], jobs: int, run: Run = run) -> Iterator[Summary]:
     """Run the schedules in `jobs` processes, and yield the running total after each batch.
 
     The same `Summary` object is yielded each time. The caller may stop at any point.
     """
     batches = _iter_batches(schedules)
-    summaries = map(_run_batch, batches) if jobs == 1 else _run_in_pool(batches, jobs)
+    summaries = (
+        map(partial(_run_batch, run), batches) if jobs == 1 else _run_in_pool(run, batches, jobs)
+    )
     total = Summary()
     for summary in summaries:
         total.merge(summary)
@@ -85,13 +91,13 @@ def _iter_batches(schedules: Iterable[Schedule]) -> Iterator[Batch]:
         yield batch
 
 
-def _run_in_pool(batches: Iterable[Batch], jobs: int) -> Iterator[Summary]:
+def _run_in_pool(run: Run, batches: Iterable[Batch], jobs: int) -> Iterator[Summary]:
     """Yield each batch's summary in order. Few batches are queued ahead, to bound memory use."""
     pool = ProcessPoolExecutor(jobs, multiprocessing.get_context("fork"), _init_worker)
     pending: deque[Future[Summary]] = deque()
     try:
         for batch in batches:
-            pending.append(pool.submit(_run_batch, batch))
+            pending.append(pool.submit(_run_batch, run, batch))
             if len(pending) > PREFETCH_BATCHES * jobs:
                 yield pending.popleft().result()
         while pending:
@@ -105,14 +111,14 @@ def _run_in_pool(batches: Iterable[Batch], jobs: int) -> Iterator[Summary]:
         pool.shutdown(cancel_futures=True)
 
 
-def _run_batch(batch: Batch) -> Summary:
+def _run_batch(run: Run, batch: Batch) -> Summary:
     """Run a batch with garbage collection off. Worlds have cycles, so collect at the end."""
     summary = Summary()
     gc_was_enabled = gc.isenabled()
     gc.disable()
     try:
         for schedule in batch:
-            summary.add(_run_guarded(schedule))
+            summary.add(_run_guarded(run, schedule))
     finally:
         if gc_was_enabled:
             gc.enable()
@@ -120,7 +126,7 @@ def _run_batch(batch: Batch) -> Summary:
     return summary
 
 
-def _run_guarded(schedule: Schedule) -> Outcome:
+def _run_guarded(run: Run, schedule: Schedule) -> Outcome:
     """Run a schedule. An error outside the simulation counts as a failure of just this run."""
     try:
         return run(schedule)
@@ -142,13 +148,11 @@ DEFAULT_SETUP = Setup()
 # Shrinking never resets these, because they define what kind of cluster has failed.
 _FIXED_SETUP_FIELDS = ("handover", "nodes", "algorithm", "arbitrators")
 
-Run = Callable[[Schedule], Outcome]
 
-
-def run_and_shrink(schedule: Schedule) -> Outcome | None:
+def run_and_shrink(schedule: Schedule, run: Run = run) -> Outcome | None:
     """Run a schedule and shrink it. Return None if it does not fail."""
-    outcome = _run_guarded(schedule)
-    return None if outcome.failure is None else shrink(outcome, _run_guarded)
+    outcome = _run_guarded(run, schedule)
+    return None if outcome.failure is None else shrink(outcome, partial(_run_guarded, run))
 
 
 def shrink(outcome: Outcome, run: Run = run) -> Outcome:

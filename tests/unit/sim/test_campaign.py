@@ -12,7 +12,14 @@ from thirdvote.errors import UserError
 from thirdvote.sim import campaign as campaign_module
 from thirdvote.sim import generate
 from thirdvote.sim import schedule as schedule_module
-from thirdvote.sim.campaign import BATCH_SIZE, MAX_SHRINK_RUNS, campaign, run_and_shrink, shrink
+from thirdvote.sim.campaign import (
+    BATCH_SIZE,
+    MAX_SHRINK_RUNS,
+    campaign,
+    run_all,
+    run_and_shrink,
+    shrink,
+)
 from thirdvote.sim.faults import Outcome, run
 from thirdvote.sim.generate import (
     FIRST_FAULT_S,
@@ -61,14 +68,15 @@ def test_parallel_campaign_matches_serial_campaign(monkeypatch):
     assert serial.failures == []
 
 
-def test_exception_in_run_is_reported_as_failure(monkeypatch):
-    def fake_run_raising(schedule):
-        if schedule.seed == 2:
-            raise ValueError("no such world")
-        return run(schedule)
+def fake_run_raising(schedule):
+    if schedule.seed == 2:
+        raise ValueError("no such world")
+    return run(schedule)
 
-    monkeypatch.setattr(campaign_module, "run", fake_run_raising)
-    *_, summary = campaign(first_seed=1, runs=3, jobs=2, overrides=STOCK)
+
+def test_exception_in_run_is_reported_as_failure():
+    schedules = [draw(seed, STOCK) for seed in (1, 2, 3)]
+    *_, summary = run_all(schedules, jobs=2, run=fake_run_raising)
     assert summary.runs == 3
     assert summary.failures == [
         (
@@ -78,14 +86,14 @@ def test_exception_in_run_is_reported_as_failure(monkeypatch):
     ]
 
 
-def test_killed_worker_ends_campaign(monkeypatch):
-    def fake_run_killed(schedule):
-        os.kill(os.getpid(), signal.SIGKILL)
-        raise AssertionError
+def fake_run_killed(schedule):
+    os.kill(os.getpid(), signal.SIGKILL)
+    raise AssertionError
 
-    monkeypatch.setattr(campaign_module, "run", fake_run_killed)
+
+def test_killed_worker_ends_campaign():
     with pytest.raises(UserError, match="a process of the simulator was killed"):
-        list(campaign(first_seed=1, runs=3 * BATCH_SIZE, jobs=2, overrides=STOCK))
+        list(run_all([draw(1, STOCK)] * 3 * BATCH_SIZE, jobs=2, run=fake_run_killed))
 
 
 @pytest.fixture(scope="module")
