@@ -6,13 +6,20 @@ The recorded data directories cannot show this, because unpacking them makes a c
 import os
 import subprocess
 import sys
+from dataclasses import replace
 
 import pytest
 
 from tests.compat.archives import export_source
 from tests.compat.releases import RELEASES
 from tests.support import ledger_probe
-from tests.support.samples.ledgers import create_ledger_file, move_to_another_disk, run_and_crash
+from tests.support.samples.ledgers import (
+    WEB,
+    create_ledger_file,
+    make_record,
+    move_to_another_disk,
+    run_and_crash,
+)
 from thirdvote.arbitrator import ledger_file
 from thirdvote.arbitrator.ledger_file import LedgerFile
 from thirdvote.common.system.inode_version import InodeVersion, read_inode_version
@@ -22,6 +29,9 @@ pytestmark = pytest.mark.slow
 # The last two releases that do not know the inode's version. They rewrite `about` differently.
 RELEASE_0_6 = "68f69ac2"
 RELEASE_0_7 = "12f4095c"
+
+# The last release that does not know the key `unsynced`.
+RELEASE_0_9 = "cfd5c613"
 
 COMMITS = [release.partition("-")[2] for release in RELEASES]
 
@@ -71,6 +81,28 @@ def test_ledger_is_trusted_across_a_rollback(rollback_source, path, ending):
 
     assert open_with_release(rollback_source, path, ending) == "trusted"
     assert open_with_this_version(path) == "trusted"
+
+
+def test_record_with_an_unsynced_node_survives_a_rollback(path, tmp_path):
+    record = replace(make_record(1, 2), unsynced=frozenset({2}))
+    create_ledger_file(path)
+    ledger = LedgerFile(path)
+    ledger.open()
+    ledger.write({WEB: record})
+    ledger.close()
+
+    program = (
+        "import pathlib, sys; from thirdvote.arbitrator.ledger_file import LedgerFile; "
+        "ledger = LedgerFile(pathlib.Path(sys.argv[1])); result = ledger.open(); "
+        "assert not result.is_stale; ledger.write(result.records); ledger.close()"
+    )
+    environment = os.environ | {"PYTHONPATH": str(export_source(RELEASE_0_9, tmp_path / "old"))}
+    subprocess.run([sys.executable, "-P", "-c", program, path], env=environment, check=True)
+
+    result = ledger.open()
+    ledger.close()
+    assert ledger_probe.describe(result) == "trusted"
+    assert result.records == {WEB: replace(record, unsynced=frozenset())}
 
 
 def test_move_during_a_rollback_is_not_reported_again(rollback_source, path):

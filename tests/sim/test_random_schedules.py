@@ -5,8 +5,10 @@ For much larger sets, use `thirdvote simulate --runs 1000000`.
 
 import pytest
 
+from tests.support.ha_model import run_with_guest
 from tests.support.hypothesis_examples import scale_examples
-from thirdvote.sim.campaign import campaign
+from tests.support.samples.ha_schedules import draw_flapping, draw_usual
+from thirdvote.sim.campaign import campaign, run_all
 from thirdvote.sim.generate import Overrides
 from thirdvote.sim.invariants import MAX_OVERLAP_S
 from thirdvote.types import Handover
@@ -29,6 +31,13 @@ def test_safe_handover_keeps_all_invariants(block):
     assert summary.failures == []
     assert summary.runs == RUNS_PER_BLOCK
     assert summary.overlap_s <= MAX_OVERLAP_S
+
+
+@pytest.mark.parametrize("draw", [draw_usual, draw_flapping])
+def test_guest_runs_twice_only_within_listed_limits(draw):
+    *_, summary = run_all(map(draw, range(RUNS_PER_BLOCK)), jobs=1, run=run_with_guest)
+    assert summary.failures == []
+    assert summary.runs == RUNS_PER_BLOCK
 
 
 def test_fast_handover_keeps_invariants_except_overlap():

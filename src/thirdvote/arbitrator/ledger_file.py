@@ -743,6 +743,7 @@ def _has_same_holders(stored: ClusterRecord | None, current: ClusterRecord | Non
     longest_policy = merge_longest_timeouts(stored_policy, current.policy.to_policy())
     return (
         stored.partition == current.partition
+        and stored.unsynced >= current.unsynced
         and stored.algorithm is current.algorithm
         and stored_policy == longest_policy
         and len(stored.holders) == len(current.holders)

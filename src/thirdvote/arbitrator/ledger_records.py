@@ -35,6 +35,7 @@ times
     rejoined                       The IDs of the nodes with a stale copy that rejoined recently.
     may_run_twice                  True if a node rejoined recently without that mark.
     stale                          True if the record may lack its cluster's latest grants.
+    unsynced                       The IDs of the nodes that rejoined, but may still lack /etc/pve.
 """
 
 from __future__ import annotations
@@ -134,6 +135,7 @@ def _build_times_field(record: ClusterRecord) -> dict[str, Any] | None:
         "rejoined": sorted(record.rejoined),
         "may_run_twice": record.may_run_twice,
         "stale": record.is_stale,
+        "unsynced": sorted(record.unsynced),
     }
     set_fields = {key: value for key, value in optional_fields.items() if value}
     if record.has_replication is not None:
@@ -192,6 +194,7 @@ def _record_from_dict(fields: Mapping[str, Any]) -> ClusterRecord:
             rejoined=_parse_node_ids(times.get("rejoined", ())),
             may_run_twice=times.get("may_run_twice") is True,
             is_stale=times.get("stale") is True,
+            unsynced=_parse_node_ids(times.get("unsynced", ())),
         )
     except (KeyError, TypeError, AttributeError) as error:
         raise ValueError(f"{type(error).__name__}: {error}") from None

@@ -1,5 +1,5 @@
 """`python -m tests.sim.search orders` and `python -m tests.sim.search neighbours`:
-look for schedules that break an invariant of the simulator.
+look for schedules that break an invariant of the simulator, or let a guest run on two nodes.
 
 Each one is made small, and printed so that it can be copied into `REGRESSION_SCHEDULES`.
 """
@@ -12,6 +12,7 @@ from itertools import islice
 
 from tests.sim.search.neighbours import neighbours
 from tests.sim.search.orders import orders
+from tests.support.ha_model import run_with_guest
 from thirdvote.sim.campaign import Summary, run_all, run_and_shrink
 from thirdvote.sim.schedule import literal
 
@@ -51,7 +52,9 @@ def main():
     summary = Summary()
     failure_count = 0
     started_at = progress_printed_at = time.monotonic()
-    for summary in run_all(islice(schedules, arguments.first, None), arguments.jobs):
+    for summary in run_all(
+        islice(schedules, arguments.first, None), arguments.jobs, run_with_guest
+    ):
         for schedule, _ in summary.failures[failure_count:]:
             print_failure(schedule)
         failure_count = len(summary.failures)
@@ -72,7 +75,7 @@ def main():
 
 def print_failure(schedule):
     """Shrink a failing schedule, and print it as a Python literal."""
-    smallest = run_and_shrink(schedule)
+    smallest = run_and_shrink(schedule, run_with_guest)
     print(
         f"{smallest.failure.invariant}: {smallest.failure.text}\n    {literal(smallest.schedule)}",
         flush=True,

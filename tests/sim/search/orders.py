@@ -1,7 +1,7 @@
 """Enumerate all sequences of a few faults on a two-node cluster, common setups first.
 
 Each fault after the first comes just before or after a state change that follows the previous
-fault, or at a random delay.
+fault, at a random delay, or a minute later.
 """
 
 from dataclasses import replace
@@ -9,6 +9,7 @@ from functools import lru_cache
 from itertools import chain
 from random import Random
 
+from tests.support.ha_model import USUAL_SETUPS, with_aftermath
 from thirdvote.core.voting.timing import MAX_DETECTION_TOKENS
 from thirdvote.sim.faults import run
 from thirdvote.sim.invariants import wait_limit_s
@@ -32,6 +33,10 @@ from thirdvote.sim.schedule import (
 # By this time, both nodes have the vote.
 FIRST_FAULT_S = 3.0
 
+# The usual set-ups also start this late, because the rule for HA guests treats nodes differently
+# once they have been in contact for three minutes.
+LATE_FIRST_FAULT_S = 240.0
+
 # The number of variants of latencies and phases. The seed also selects the quarter of a heartbeat
 # interval in which the first fault happens.
 SEED_COUNT = 8
@@ -41,12 +46,12 @@ CHANGE_OFFSETS_S = (0.001, 0.05)
 
 MAX_CHANGES = 16
 
-# A fault is also tried at a random delay after the previous one, up to each of these limits.
-# The limit 0 makes the two faults simultaneous.
-RANDOM_DELAY_LIMITS_S = (0.0, 4.0, 8.0, 12.0)
+# A fault is also tried at a random delay after the previous one, within each of these ranges.
+# The first makes the two faults simultaneous. After the last, a node that was cut off is stale.
+DELAY_RANGES_S = ((0.0, 0.0), (0.0, 4.0), (0.0, 8.0), (0.0, 12.0), (60.0, 60.0))
 
 # The number of ways to time a fault: before or after each state change, or at a random delay.
-TIME_SLOTS = 2 * MAX_CHANGES + len(RANDOM_DELAY_LIMITS_S)
+TIME_SLOTS = 2 * MAX_CHANGES + len(DELAY_RANGES_S)
 
 # Corosync's default timeouts, which were not reported to the arbitrator.
 DEFAULT_SETUP = Setup(token_ms=3_000)
@@ -56,8 +61,7 @@ ENROLLED_SETUP = replace(DEFAULT_SETUP, timeout_ms=2_500, tells_times=True)
 
 # Typical Proxmox VE clusters.
 COMMON_SETUPS = (
-    replace(DEFAULT_SETUP, ha_guests=True),
-    replace(ENROLLED_SETUP, ha_guests=True),
+    *USUAL_SETUPS,
     # The setup command of earlier versions configured this timeout.
     replace(DEFAULT_SETUP, timeout_ms=1_250, ha_guests=True),
     replace(DEFAULT_SETUP, own_daemons=(1, 2), ha_guests=True),
@@ -122,12 +126,18 @@ def orders(depth, groups=(COMMON_SETUPS, OTHER_SETUPS)):
 
 
 def _sample_schedules(depth, setups):
-    count = len(setups) * len(FAULTS) ** depth * TIME_SLOTS ** (depth - 1)
+    count = len(_list_starts(setups)) * len(FAULTS) ** depth * TIME_SLOTS ** (depth - 1)
     schedules = (
         build_schedule(depth, setups, number)
         for number in Random(depth).sample(range(count), min(count, MAX_SCHEDULES))
     )
     return (schedule for schedule in schedules if schedule is not None)
+
+
+def _list_starts(setups):
+    """Return each setup with the times at which its faults can begin."""
+    late_starts = [(setup, LATE_FIRST_FAULT_S) for setup in setups if setup in USUAL_SETUPS]
+    return [(setup, FIRST_FAULT_S) for setup in setups] + late_starts
 
 
 def build_schedule(depth, setups, number):
@@ -143,20 +153,20 @@ def build_schedule(depth, setups, number):
 
     rng = Random(number)
     seed = rng.randrange(SEED_COUNT)
-    setup = choose(setups)
+    setup, start_at = choose(_list_starts(setups))
     faults = tuple(choose(FAULTS) for _ in range(depth))
     if not has_effect(faults):
         return None
-    first_at = FIRST_FAULT_S + seed % 4 / 4 * setup.heartbeat_s
+    first_at = start_at + seed % 4 / 4 * setup.heartbeat_s
     schedule = _schedule_until_settled(seed, setup, (replace(faults[0], at=round(first_at, 3)),))
     for fault in faults[1:]:
         at = schedule.faults[-1].at
         slot = choose(range(TIME_SLOTS))
-        if slot < len(RANDOM_DELAY_LIMITS_S):
-            at += RANDOM_DELAY_LIMITS_S[slot] * rng.random()
+        if slot < len(DELAY_RANGES_S):
+            at += rng.uniform(*DELAY_RANGES_S[slot])
         else:
             change_times = find_change_times(schedule)
-            change_index, is_after = divmod(slot - len(RANDOM_DELAY_LIMITS_S), 2)
+            change_index, is_after = divmod(slot - len(DELAY_RANGES_S), 2)
             if change_index >= len(change_times):
                 return None
             offset_s = rng.choice(CHANGE_OFFSETS_S) if is_after else -rng.choice(CHANGE_OFFSETS_S)
@@ -164,7 +174,7 @@ def build_schedule(depth, setups, number):
         schedule = _schedule_until_settled(
             seed, setup, (*schedule.faults, replace(fault, at=round(at, 3)))
         )
-    return schedule
+    return with_aftermath(schedule) if setup in USUAL_SETUPS else schedule
 
 
 def _schedule_until_settled(seed, setup, faults):
@@ -174,7 +184,7 @@ def _schedule_until_settled(seed, setup, faults):
     return replace(schedule, until=round(until, 3))
 
 
-@lru_cache(len(COMMON_SETUPS + OTHER_SETUPS) * len(FAULTS) * SEED_COUNT)
+@lru_cache(len(_list_starts(COMMON_SETUPS + OTHER_SETUPS)) * len(FAULTS) * SEED_COUNT)
 def find_change_times(schedule):
     """Return the times after the last fault at which a trace message first appears.
 

@@ -12,6 +12,7 @@ from tests.sim.search import hashes
 from tests.sim.search.__main__ import main
 from tests.sim.search.neighbours import neighbours
 from tests.sim.search.orders import OTHER_SETUPS, has_effect, orders
+from tests.support.ha_model import run_with_guest
 from thirdvote.core.voting.interface import Send
 from thirdvote.core.voting.state_machine import VotingStateMachine
 from thirdvote.sim import arbitrator, campaign
@@ -40,10 +41,11 @@ SCHEDULE_COUNT = 500
     ids=["orders of two faults on usual clusters", "on others", "neighbours of what once failed"],
 )
 def test_no_schedule_breaks_an_invariant(schedules):
-    *_, summary = campaign.run_all(islice(schedules, SCHEDULE_COUNT), 1)
+    *_, summary = campaign.run_all(islice(schedules, SCHEDULE_COUNT), 1, run_with_guest)
     assert summary.runs == SCHEDULE_COUNT
     assert [
-        literal(campaign.run_and_shrink(schedule).schedule) for schedule, _ in summary.failures
+        literal(campaign.run_and_shrink(schedule, run_with_guest).schedule)
+        for schedule, _ in summary.failures
     ] == []
 
 
@@ -59,7 +61,7 @@ def test_failure_is_printed_as_a_schedule(monkeypatch, capsys):
             1,
         )
 
-    monkeypatch.setattr(campaign, "run", fail_on_power_cut)
+    monkeypatch.setattr("tests.sim.search.__main__.run_with_guest", fail_on_power_cut)
     monkeypatch.setattr(sys, "argv", ["search", "orders", "--failures", "1", "--jobs", "1"])
     assert main() == 1
     failure, schedule, *_ = capsys.readouterr().out.splitlines()

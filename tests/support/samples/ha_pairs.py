@@ -13,6 +13,8 @@ RELEASE_NODE_1 = ReleaseNodes(CLUSTER, frozenset({NodeId(1)}))
 LONG_WAIT_S = 600.0
 # A minute for a node to start, and two for its previous lock to expire.
 MIN_CONTACT_S = 180.0
+# Long enough for a node that has rejoined to count as up to date.
+REUNION_S = 18.0
 
 
 def settings_with_ha_guests(ha_guests):
@@ -50,5 +52,6 @@ def rejoin_node_1(world, node2):
     node1 = world.join(1, 1, 2)
     node1.membership(ring(1, 22), 1, 2)
     node2.membership(ring(1, 22), 1, 2)
+    world.pass_time(REUNION_S, node1, node2)
     assert world.votes() == {1: Vote.ACK, 2: Vote.ACK}
     return node1

@@ -45,6 +45,7 @@ RECORD_CHANGES = [
     ("rejoined", frozenset({2})),
     ("may_run_twice", True),
     ("is_stale", True),
+    ("unsynced", frozenset({2})),
     *(("holders", (replace(HOLDER, **{name: value}),)) for name, value in HOLDER_CHANGES),
     *(("policy", RecordedPolicy(**{name: value})) for name, value in POLICY_CHANGES),
 ]

@@ -4,11 +4,14 @@ The deadline is the earliest of these times that is still in the future:
 
 * The wait for a *blocker* ends. That is a node which keeps the winners from getting the vote.
 * A warning about a rejoin expires, and has to leave the ledger.
+* The nodes are to be probed at `proof_at`, to see whether their reunion has lasted (`reunion`).
 * The nodes are to be probed again, to find out exactly when their ring changes.
 * A probe times out, or the next one is due, for a node whose silence could affect the vote.
 """
 
 from __future__ import annotations
+
+from math import inf
 
 from thirdvote.core.voting.handover import ClusterContext
 from thirdvote.core.voting.holder_registry import HolderRegistry
@@ -23,11 +26,15 @@ MIN_TIMER_DELAY_S = 0.001
 
 
 def compute_deadline(
-    context: ClusterContext, holders: HolderRegistry, rules: ReleaseRules, pending: PendingGrants
+    context: ClusterContext,
+    holders: HolderRegistry,
+    rules: ReleaseRules,
+    pending: PendingGrants,
+    proof_at: float,
 ) -> float | None:
     """Return the time of the next evaluation, or None if only an event can change anything."""
     now = context.now
-    deadlines = holders.list_warning_deadlines()
+    deadlines = [*holders.list_warning_deadlines(), proof_at]
     for blocker in pending.iter_blockers():
         if blocker.until is not None:
             # A blocker whose time has passed may still be waiting for a fresh check of whether its
@@ -45,7 +52,7 @@ def compute_deadline(
         if is_answer_awaited or is_lagging or node_id in blocking_nodes:
             deadlines.extend(get_probe_deadlines(node))
 
-    upcoming = [deadline for deadline in deadlines if deadline > now]
+    upcoming = [deadline for deadline in deadlines if now < deadline < inf]
     if not upcoming:
         return None
     return max(min(upcoming), now + MIN_TIMER_DELAY_S)

@@ -109,7 +109,7 @@ class HandoverReporter:
         awaits_fencing = blocker is not None and blocker.reason.code is ReasonCode.HA_GUESTS
         awaits_operator = owns_ha_state and not awaits_fencing
         if node is not None and awaits_operator:
-            return explain_awaited_node(self._holders), None
+            return explain_awaited_node(self._holders, pending.blockers.keys()), None
         if blocker is None:
             return None
         return blocker.reason, blocker.until

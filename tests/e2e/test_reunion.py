@@ -1,0 +1,178 @@
+"""Tests for a stale node that meets the other node only briefly, and for ACKs in Corosync's queue.
+
+Each story has its own cluster with Corosync's default token timeout. They run in parallel, because
+they spend most of their time waiting.
+"""
+
+import signal
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from dataclasses import replace
+from itertools import pairwise
+from threading import Semaphore
+
+import pytest
+
+from tests.e2e.lab.arbitrator import ThirdvoteArbitrator
+from tests.e2e.lab.cluster import ALL_VOTES_TIMEOUT_S, running_cluster
+from tests.e2e.lab.fleet import MAX_PARALLEL_STARTS
+from tests.e2e.lab.scene import ARBITRATOR
+from tests.e2e.lab.settings import Settings
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+
+PASTED = Settings(timeout_ms=2_500)
+PVECM = Settings()
+
+# Long enough for Corosync's `sync_timeout`, and for every wait of the arbitrator that has an end.
+WATCH_S = 120.0
+
+# HA needs 6 s of quorum to start a guest.
+MAX_STALE_QUORUM_S = 2.0
+
+
+def wait(cluster, condition, description):
+    return cluster.watch.wait(condition, ALL_VOTES_TIMEOUT_S, description)
+
+
+def make_node_1_stale(cluster):
+    """Let node 2 run alone. Node 1 is the tie-breaker, so only being stale can make it lose."""
+    cluster.switch.partition(["n1"], ["n2", ARBITRATOR])
+    wait(cluster, lambda now: now[2].is_quorate_alone and not now[1].quorate, "a failover")
+    cluster.switch.partition(["n1"], ["n2"])
+    wait_for_connection(cluster, node_id=1)
+
+
+def wait_for_connection(cluster, node_id):
+    deadline = time.monotonic() + ALL_VOTES_TIMEOUT_S
+    while "State:\t\t\tConnected" not in cluster.node(node_id).qdevice_tool():
+        assert time.monotonic() < deadline, f"node {node_id} does not connect"
+        time.sleep(0.2)
+
+
+def measure_quorum_s(cluster, node_id, since, watch_s=WATCH_S):
+    """Wait for `watch_s`, and return for how long the node was quorate in a ring of its own."""
+    time.sleep(watch_s)
+    changes = [change for change in cluster.watch.changes(since) if change.node == node_id]
+    times = [*(change.at for change in changes), time.monotonic()]
+    quorum_s = sum(
+        end - start
+        for change, (start, end) in zip(changes, pairwise(times), strict=True)
+        if change.state.quorate and change.state.ring == {node_id}
+    )
+    print(f"node {node_id} had quorum for {quorum_s:.3f} s")
+    return quorum_s
+
+
+def assert_node_1_gets_no_quorum(cluster, since):
+    assert measure_quorum_s(cluster, 1, since) <= MAX_STALE_QUORUM_S
+
+
+def unfinished_reunion(cluster):
+    """Node 2's daemon does not poll in the shared ring, and node 2 is then cut off."""
+    make_node_1_stale(cluster)
+    cluster.node(2).qdevice.signal(signal.SIGSTOP)
+    cluster.switch.heal()
+    met_at = wait(cluster, lambda now: now[1].ring == {1, 2}, "a shared ring")
+    time.sleep(2.0)
+    cluster.switch.partition(["n1", ARBITRATOR], ["n2"])
+    cluster.node(2).qdevice.signal(signal.SIGCONT)
+
+    assert_node_1_gets_no_quorum(cluster, met_at)
+    assert all(change.state.members != {1, 2} for change in cluster.watch.changes(met_at))
+
+
+def vote_in_a_broken_reunion(cluster):
+    """The nodes meet without the arbitrator. Node 1 reaches it just after node 2 was cut off."""
+    make_node_1_stale(cluster)
+    cluster.switch.partition(["n1", "n2"], [ARBITRATOR])
+    met_at = wait(cluster, lambda now: now[1].members == {1, 2}, "a finished ring")
+    cluster.switch.partition(["n1", ARBITRATOR], ["n2"])
+
+    assert_node_1_gets_no_quorum(cluster, met_at)
+    assert any(change.state.cast for change in cluster.watch.changes(met_at) if change.node == 1)
+
+
+def second_split(cluster):
+    """The nodes are in contact for a second, and both keep their connection to the arbitrator."""
+    make_node_1_stale(cluster)
+    cluster.switch.heal()
+    met_at = wait(cluster, lambda now: now[1].members == {1, 2}, "a finished ring")
+    time.sleep(1.0)
+    cluster.switch.partition(["n1"], ["n2"])
+
+    assert_node_1_gets_no_quorum(cluster, met_at)
+    assert cluster.watch.now[2].is_quorate_alone
+
+
+def shutdown_at_three_votes(cluster):
+    """A script reboots one node after the other, and waits only for three votes."""
+    for node, survivor in ((cluster.node(1), 2), (cluster.node(2), 1)):
+        start = time.monotonic()
+        node.stop_qdevice()
+        node.corosync.stop()
+        cluster.cut_power(node)
+        wait(cluster, lambda now, alone=survivor: now[alone].is_quorate_alone, "a handover")
+        assert cluster.watch.lost_quorum(survivor, start) == []
+        cluster.restore()
+
+
+def queued_vote_in_a_long_wait(cluster):
+    """Node 1 gets an ACK in a broken ring, and then has to wait beyond its `sync_timeout`."""
+    # With this token timeout in its settings, the arbitrator waits over 30 s for a lost node.
+    config = cluster.arbitrator.folder / "thirdvote.toml"
+    config.write_text("[clusters.lab]\ntoken = 30000\n", encoding="utf-8")
+    cluster.arbitrator.options += ("--config", str(config))
+    cluster.arbitrator.stop_server()
+    cluster.restore()
+
+    cluster.switch.partition(["n1"], [ARBITRATOR])
+    wait(cluster, lambda now: not now[1].cast, "node 1 gives up its vote")
+    cluster.switch.partition(["n1", ARBITRATOR], ["n2"])
+    timed_out_at = wait(cluster, lambda now: now[1].members == {1}, "the sync wait ends")
+
+    assert 0 < measure_quorum_s(cluster, 1, timed_out_at, watch_s=15.0) <= MAX_STALE_QUORUM_S
+    wait(cluster, lambda now: now[1].is_quorate_alone, "node 1 gets the vote in the end")
+
+
+STORIES = {
+    "unfinished reunion": (unfinished_reunion, PVECM),
+    "vote in a broken reunion": (vote_in_a_broken_reunion, PASTED),
+    "second split": (second_split, PASTED),
+    "second split after pvecm": (second_split, PVECM),
+    "shutdown at three votes": (shutdown_at_three_votes, PASTED),
+    "queued vote in a long wait": (
+        queued_vote_in_a_long_wait,
+        replace(PASTED, sync_timeout_ms=5_000),
+    ),
+}
+
+
+@pytest.fixture(scope="module")
+def stories(real_nodes, tmp_path_factory, certificates):
+    """The future of each story, by name."""
+    start_slots = Semaphore(MAX_PARALLEL_STARTS)
+
+    def run_story(story, settings, directory):
+        with ExitStack() as stack:
+            with start_slots:
+                cluster = stack.enter_context(
+                    running_cluster(settings, 2, ThirdvoteArbitrator, directory, certificates)
+                )
+            try:
+                story(cluster)
+            except AssertionError as error:
+                error.add_note(cluster.evidence())
+                raise
+
+    with ThreadPoolExecutor(len(STORIES)) as pool:
+        yield {
+            name: pool.submit(run_story, *story, tmp_path_factory.mktemp("reunion"))
+            for name, story in STORIES.items()
+        }
+
+
+@pytest.mark.parametrize("name", STORIES)
+def test_story(stories, name):
+    stories[name].result()
