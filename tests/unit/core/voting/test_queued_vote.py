@@ -2,7 +2,13 @@
 
 import pytest
 
-from tests.support.fakes.world import SAFE_SETTINGS, VotingWorld, make_settled_pair, ring
+from tests.support.fakes.world import (
+    SAFE_SETTINGS,
+    VotingWorld,
+    make_connected_pair,
+    make_settled_pair,
+    ring,
+)
 from tests.support.samples.ha_pairs import make_split_pair
 from thirdvote.core.protocol.messages import VoteInfo
 from thirdvote.core.voting.interface import ConnectionEnd, RecoveredState
@@ -44,12 +50,32 @@ def test_vote_is_revoked_again_from_a_loser():
     assert "tie-breaker" in world.snapshot().nodes[1].because
 
 
+def test_winner_does_not_wait_for_a_revoked_vote():
+    world, node1, node2 = make_connected_pair(SAFE_SETTINGS)
+    node2.membership(ring(2, 14), 2)
+    assert regain_quorum(node2, 2) == [Vote.NACK]
+    node2.quorum(2, quorate=False)
+
+    node1.membership(ring(1, 14), 1)
+
+    assert world.votes()[1] is Vote.ACK
+
+
 def test_vote_is_revoked_without_a_ledger():
     world = VotingWorld(SAFE_SETTINGS, RecoveredState(1000.0, complete=False))
     node1 = world.join(1, 1, 2)
     node1.membership(ring(1, 14), 1)
 
     assert regain_quorum(node1, 1) == [Vote.NACK]
+
+
+def test_vote_is_revoked_from_a_ring_with_half_of_the_votes():
+    """Three nodes and the device have four votes, so quorum needs three."""
+    world = VotingWorld(SAFE_SETTINGS)
+    node1, *_ = world.connect_settled_cluster(1, 2, 3)
+    node1.membership(ring(1, 14), 1, 2)
+
+    assert regain_quorum(node1, 1, 2) == [Vote.NACK]
 
 
 @pytest.mark.parametrize(("members", "votes"), [((1, 2), [Vote.NACK]), ((1, 2, 3), [])])

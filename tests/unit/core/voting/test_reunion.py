@@ -28,6 +28,44 @@ def make_reunion(settings=None, heuristics=None):
     return world, node1, node2
 
 
+def make_reunion_of_four():
+    """Return a split cluster of four nodes, in which node 2 has been with node 1 for 5 s."""
+    world = VotingWorld(settings_with_ha_guests(True))
+    one, two, three, four = (world.join(node_id, 1, 2, 3, 4) for node_id in (1, 2, 3, 4))
+    for sequence, halves in [
+        (14, [{1: one, 3: three}, {2: two, 4: four}]),
+        (18, [{1: one, 2: two}, {3: three, 4: four}]),
+    ]:
+        for half in halves:
+            for node in half.values():
+                node.membership(ring(min(half), sequence), *half)
+        for node in halves[1].values():
+            node.quorum(*halves[1], quorate=False)
+        world.pass_time(5.0, one, two, three, four)
+    assert world.ledger[CLUSTER].unsynced == {2}
+    return world, one, two, three, four
+
+
+def make_long_unproven_reunion():
+    """Return a pair that has been together for 260 s, but in no ring for more than 10 s."""
+    world, node1, node2 = make_reunion()
+    for sequence in range(22, 122, 4):
+        world.pass_time(10.0, node1, node2)
+        for node in (node1, node2):
+            node.membership(ring(1, sequence), 1, 2)
+    world.pass_time(10.0, node1, node2)
+    return world, node1, node2
+
+
+def restart(world):
+    """Return the world of an arbitrator that has restarted with the same ledger."""
+    recovered = RecoveredState(world.now, {CLUSTER: world.ledger[CLUSTER]})
+    restarted = VotingWorld(settings_with_ha_guests(True), recovered)
+    restarted.now = world.now
+    restarted.ledger.update(world.ledger)
+    return restarted
+
+
 def assert_synced_after(world, seconds, *nodes):
     world.pass_time(seconds - 0.05, *nodes)
     assert world.ledger[CLUSTER].unsynced == {2}
@@ -48,6 +86,12 @@ class TestProof:
 
     def test_allows_for_heuristics(self):
         world, node1, node2 = make_reunion(heuristics=Heuristics.PASS)
+        assert_synced_after(world, 16.75 + 15.3, node1, node2)
+
+    def test_allows_for_heuristics_of_a_single_node(self):
+        world, node1, node2 = make_split_pair()
+        node1.membership(ring(1, 18), 1, 2)
+        node2.membership(ring(1, 18), 1, 2, heuristics=Heuristics.PASS)
         assert_synced_after(world, 16.75 + 15.3, node1, node2)
 
     def test_allows_for_a_daemon_that_does_not_poll(self):
@@ -76,12 +120,9 @@ class TestProof:
 
     def test_starts_again_after_a_restart(self):
         world, _, _ = make_reunion()
-        recovered = RecoveredState(world.now, {CLUSTER: world.ledger[CLUSTER]})
-        world = VotingWorld(settings_with_ha_guests(True), recovered)
-        world.now = recovered.started
+        world = restart(world)
         node2 = world.join(2, 1, 2)
         node2.membership(ring(1, 18), 1, 2)
-        world.ledger.setdefault(CLUSTER, recovered.records[CLUSTER])
         assert_synced_after(world, 30.0 + 16.75, node2)
 
     def test_needs_an_answer(self):
@@ -89,6 +130,11 @@ class TestProof:
         node1.auto_reply = node2.auto_reply = False
         world.pass_time(20.0, node1, node2)
         assert world.ledger[CLUSTER].unsynced == {2}
+
+    def test_ignores_another_ring_with_the_same_number(self):
+        world, *nodes = make_reunion_of_four()
+        world.pass_time(7.0 + 3.25 * 4.3, *nodes)  # Four nodes have a token timeout of 4.3 s.
+        assert not world.ledger[CLUSTER].unsynced
 
     def test_needs_all_nodes_to_be_in_the_ring(self):
         world, node1, node2 = make_reunion()
@@ -126,14 +172,22 @@ class TestBriefReunion:
         assert not world.ledger[CLUSTER].unsynced
 
     def test_long_unproven_ring_gives_no_exemption(self):
-        world, node1, node2 = make_reunion()
-        for sequence in range(22, 122, 4):
-            world.pass_time(10.0, node1, node2)
-            for node in (node1, node2):
-                node.membership(ring(1, sequence), 1, 2)
+        world, node1, node2 = make_long_unproven_reunion()
         node1.leave(ConnectionEnd.LOST)
         node2.membership(ring(2, 122), 2)
         world.pass_time(LONG_WAIT_S, node2)
+        assert world.votes()[2] is Vote.NACK
+
+    def test_node_stays_stale_after_the_next_split(self):
+        world, node1, node2 = make_long_unproven_reunion()
+        node1.membership(ring(1, 122), 1)
+        node2.membership(ring(2, 122), 2)
+        node2.quorum(2, quorate=False)
+        assert world.votes()[1] is Vote.ACK
+
+        node1.leave()
+        world.pass_time(LONG_WAIT_S, node2)
+
         assert world.votes()[2] is Vote.NACK
 
     @pytest.mark.parametrize("ending", [ConnectionEnd.LOST, ConnectionEnd.GOODBYE])
@@ -145,19 +199,7 @@ class TestBriefReunion:
         assert world.ledger[CLUSTER].unsynced == {2}
 
     def test_takeover_also_abandons_the_copy_of_a_node_that_had_just_rejoined(self):
-        world = VotingWorld(settings_with_ha_guests(True))
-        one, two, three, four = (world.join(node_id, 1, 2, 3, 4) for node_id in (1, 2, 3, 4))
-        for sequence, halves in [
-            (14, [{1: one, 3: three}, {2: two, 4: four}]),
-            (18, [{1: one, 2: two}, {3: three, 4: four}]),
-        ]:
-            for half in halves:
-                for node in half.values():
-                    node.membership(ring(min(half), sequence), *half)
-            for node in halves[1].values():
-                node.quorum(*halves[1], quorate=False)
-            world.pass_time(5.0, one, two, three, four)
-        assert world.ledger[CLUSTER].unsynced == {2}
+        world, one, two, three, four = make_reunion_of_four()
         one.leave(ConnectionEnd.LOST)
         two.leave(ConnectionEnd.LOST)
         world.pass_time(LONG_WAIT_S, three, four)
@@ -194,7 +236,7 @@ class TestShutdown:
         node1.leave()
         assert does_node_2_go_on_alone(world, world.join(2, 1, 2))
 
-    @pytest.mark.parametrize(("late_s", "counts"), [(0.45, True), (0.55, False)])
+    @pytest.mark.parametrize(("late_s", "counts"), [(0.5, True), (0.55, False)])
     def test_does_not_count_after_the_ring_has_ended(self, late_s, counts):
         world, node1, node2 = make_reunion()
         node2.membership(ring(2, 22), 2)
@@ -220,6 +262,21 @@ class TestShutdown:
         world, node1, node2 = make_reunion()
         node1.leave()
         world.join(1)
+        assert not does_node_2_go_on_alone(world, node2)
+
+    def test_does_not_count_after_a_failed_attempt(self):
+        world, node1, node2 = make_reunion()
+        node1.leave()
+        world.join(1).leave()
+        assert not does_node_2_go_on_alone(world, node2)
+
+    def test_does_not_count_after_a_restart(self):
+        """The ledger does not say when the daemon exited."""
+        world, node1, _ = make_reunion()
+        node1.leave(ConnectionEnd.CLOSED)
+        world = restart(world)
+        node2 = world.join(2, 1, 2)
+        node2.membership(ring(1, 18), 1, 2)
         assert not does_node_2_go_on_alone(world, node2)
 
     def test_does_not_count_after_unseen_rings(self):
