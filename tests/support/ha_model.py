@@ -16,7 +16,6 @@ from thirdvote.sim.invariants import Violation
 from thirdvote.sim.schedule import (
     Heal,
     KillCorosync,
-    KillDaemon,
     OneWayLoss,
     PowerCut,
     PowerOn,
@@ -242,7 +241,7 @@ def is_listed_limit(outcome, before):
         up_to_date = next((report.members for report in reversed(reports) if report.quorate), ())
         for fault in earlier:
             looks_like_shutdown = (
-                isinstance(fault, StopDaemon | KillDaemon | KillCorosync)
+                isinstance(fault, StopDaemon | KillCorosync)
                 and fault.node in up_to_date
                 and fault.at >= met_at
             )

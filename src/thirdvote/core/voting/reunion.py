@@ -15,8 +15,8 @@ their ring only some seconds after they have lost contact. With a token timeout 
 Until then, the node is in `HolderRegistry.unsynced`, and `ha_guests` treats it as stale. No vote
 waits for the proof, unless the nodes that do have the copy are lost.
 
-If those nodes shut down before that, we do without the proof (`is_planned_handover`). That is a
-rolling reboot, which must not end with a node that waits for a person. A broken link, followed
+If those nodes shut down before that, we do without the proof (`HolderRegistry.up_to_date`). That is
+a rolling reboot, which must not end with a node that waits for a person. A broken link, followed
 within seconds by a stopped daemon, looks the same: docs/recovery.md lists that limit.
 """
 
@@ -24,14 +24,11 @@ from __future__ import annotations
 
 from math import inf
 
-from thirdvote.core.voting.evidence import MAX_ROUND_TRIP_S, NodeEvidence
 from thirdvote.core.voting.handover import ClusterContext
-from thirdvote.core.voting.holder import LossKind
 from thirdvote.core.voting.holder_registry import HolderRegistry
 from thirdvote.core.voting.liveness import LivenessProber
 from thirdvote.core.voting.release_rules import ReleaseRules
 from thirdvote.core.voting.timing import MAX_DETECTION_TOKENS
-from thirdvote.types import NodeId
 
 # How long pmxcfs needs in a finished ring: 6 s until its next attempt, and an estimated 1 s for
 # the copy.
@@ -57,8 +54,8 @@ class ReunionWatch:
         holders = self._holders
         if not holders.rejoining:
             return inf
-        members = [holders.evidence.get(node_id) for node_id in holders.partition]
-        if any(member.ring != holders.ring_sequence for member in members):
+        evidence = holders.evidence
+        if any(evidence.get(member).ring != holders.ring_sequence for member in holders.partition):
             return inf
         witnesses = [
             node
@@ -74,8 +71,9 @@ class ReunionWatch:
         if self._ring != holders.ring_sequence:
             self._ring = holders.ring_sequence
             self._finished_at = now + max(timing.sync_timeout for timing in timings)
-        # After a restart, `has_polled` is only an assumption until the node has reported its ring.
-        if len(witnesses) == len(members) and all(member.has_polled for member in members):
+        polled = {node.node_id for node in witnesses if evidence.get(node.node_id).has_polled}
+        # Corosync does not wait for a daemon that was stopped.
+        if holders.partition <= polled | evidence.find_stopped_nodes():
             self._finished_at = min(self._finished_at, now)
 
         # A node that can receive but not send needs one more token timeout to notice the loss.
@@ -90,32 +88,3 @@ class ReunionWatch:
         else:
             self._prober.probe_partition(holders.partition)
         return inf
-
-
-def is_planned_handover(holders: HolderRegistry, members: frozenset[NodeId]) -> bool:
-    """Return whether the up-to-date nodes have all shut down while these members were rejoining."""
-    rejoining = members & holders.rejoining
-    if not rejoining:
-        return False
-    rejoined_at = min(holders.evidence.get(node_id).together_since for node_id in rejoining)
-    return all(
-        _has_shut_down(holders.evidence.get(node_id), since=rejoined_at)
-        for node_id in holders.up_to_date
-    )
-
-
-def _has_shut_down(evidence: NodeEvidence, since: float) -> bool:
-    """Return whether the node's daemon closed its connection, and the node then left its ring."""
-    loss = evidence.loss
-    if loss is None or loss.last_alive_at is None or evidence.is_retrying:
-        return False
-    # A stopped daemon looks killed if TLS is off. It seems to have given up if it stops around a
-    # heartbeat, but a daemon that really gave up has rarely confirmed its vote for the shared ring.
-    may_have_stopped = loss.kind in (LossKind.STOPPED, LossKind.KILLED) or (
-        loss.kind is LossKind.GAVE_UP and evidence.has_polled
-    )
-    if not may_have_stopped or evidence.has_unseen_rings:
-        return False
-    left_at = min((change.at for change in evidence.ring_changes.values()), default=-inf)
-    # The close may have been in transit for longer than the report of the new ring.
-    return since <= loss.at <= left_at + MAX_ROUND_TRIP_S

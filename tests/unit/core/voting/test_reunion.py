@@ -15,6 +15,7 @@ from tests.support.samples.ha_pairs import (
     settings_with_ha_guests,
 )
 from thirdvote.core.protocol.messages import VoteInfo
+from thirdvote.core.protocol.server_session import TlsState
 from thirdvote.core.voting.interface import ConnectionEnd, RecoveredState, ReleaseNodes
 from thirdvote.types import Heuristics, NodeId, Vote
 
@@ -99,6 +100,12 @@ class TestProof:
         node2.leave(ConnectionEnd.CLOSED)
         node1.membership(ring(1, 18), 1, 2)
         assert_synced_after(world, 30.0 + 16.75, node1)
+
+    def test_does_not_wait_for_a_stopped_daemon(self):
+        world, node1, node2 = make_split_pair()
+        node1.leave()
+        node2.membership(ring(1, 18), 1, 2)
+        assert_synced_after(world, 16.75, node2)
 
     def test_waits_for_a_late_confirmation(self):
         world, node1, node2 = make_split_pair()
@@ -190,11 +197,10 @@ class TestBriefReunion:
 
         assert world.votes()[2] is Vote.NACK
 
-    @pytest.mark.parametrize("ending", [ConnectionEnd.LOST, ConnectionEnd.GOODBYE])
-    def test_offline_cluster_names_the_up_to_date_node(self, ending):
+    def test_offline_cluster_names_the_up_to_date_node(self):
         world, node1, node2 = make_reunion()
-        node2.leave(ending)
-        node1.leave(ending)
+        node2.leave(ConnectionEnd.LOST)
+        node1.leave(ConnectionEnd.LOST)
         assert world.state_machine.snapshot_offline(CLUSTER, world.now).last == (1,)
         assert world.ledger[CLUSTER].unsynced == {2}
 
@@ -217,11 +223,11 @@ class TestShutdown:
             (ConnectionEnd.GOODBYE, False),
             (ConnectionEnd.CLOSED, True),
         ],
-        ids=["stopped", "stopped around a heartbeat", "stopped without TLS"],
+        ids=["stopped", "stopped as a message arrives", "stopped without TLS"],
     )
     def test_hands_the_vote_over(self, ending, delivered):
         world, node1, node2 = make_reunion()
-        node1.leave(ending, delivered=delivered)
+        node1.leave(ending, delivered=delivered, in_transit=not delivered)
         node2.membership(ring(2, 22), 2)
         assert world.votes()[2] is not Vote.NACK, "the node must keep its quorum"
 
@@ -236,14 +242,12 @@ class TestShutdown:
         node1.leave()
         assert does_node_2_go_on_alone(world, world.join(2, 1, 2))
 
-    @pytest.mark.parametrize(("late_s", "counts"), [(0.5, True), (0.55, False)])
-    def test_does_not_count_after_the_ring_has_ended(self, late_s, counts):
+    def test_does_not_count_after_the_ring_has_ended(self):
         world, node1, node2 = make_reunion()
         node2.membership(ring(2, 22), 2)
-        world.pass_time(late_s)
         node1.leave()
         world.pass_time(LONG_WAIT_S, node2)
-        assert (world.votes()[2] is Vote.ACK) is counts
+        assert world.votes()[2] is Vote.NACK
 
     def test_does_not_count_after_a_report_of_the_split(self):
         world, node1, node2 = make_reunion()
@@ -270,23 +274,37 @@ class TestShutdown:
         world.join(1).leave()
         assert not does_node_2_go_on_alone(world, node2)
 
-    def test_does_not_count_after_a_restart(self):
-        """The ledger does not say when the daemon exited."""
+    def test_survives_a_restart(self):
         world, node1, _ = make_reunion()
-        node1.leave(ConnectionEnd.CLOSED)
+        node1.leave()
         world = restart(world)
-        node2 = world.join(2, 1, 2)
-        node2.membership(ring(1, 18), 1, 2)
+        assert does_node_2_go_on_alone(world, world.join(2, 1, 2))
+
+    def test_leaves_no_record_if_both_nodes_shut_down(self):
+        world, node1, node2 = make_reunion()
+        node2.leave()
+        node1.leave()
+        assert world.ledger[CLUSTER] is None
+
+    def test_does_not_count_for_a_later_reunion(self):
+        world, node1, node2 = make_reunion()
+        node1.leave()
+        world.pass_time(20.0, node2)
+        holders = world.state_machine._get_holders(CLUSTER)
+        holders.unsynced = frozenset({2})
+        assert holders.up_to_date == {1}
+
+    @pytest.mark.parametrize("ending", [ConnectionEnd.GOODBYE, ConnectionEnd.CLOSED])
+    def test_daemon_that_missed_a_reply_has_not_shut_down(self, ending):
+        world, node1, node2 = make_reunion()
+        node1.leave(ending, delivered=False)
         assert not does_node_2_go_on_alone(world, node2)
 
-    def test_does_not_count_after_unseen_rings(self):
+    def test_killed_daemon_with_tls_has_not_shut_down(self):
         world, node1, node2 = make_reunion()
-        node2.leave(ConnectionEnd.LOST)
-        node1.leave()
-        node2 = world.join(2, 1, 2)
-        node2.membership(ring(2, 30), 2)
-        world.pass_time(LONG_WAIT_S, node2)
-        assert world.votes()[2] is not Vote.ACK
+        world.state_machine._peers[node1.connection].session.tls_state = TlsState.SECURED
+        node1.leave(ConnectionEnd.CLOSED)
+        assert not does_node_2_go_on_alone(world, node2)
 
     def test_daemon_that_gave_up_earlier_has_not_shut_down(self):
         """Its close arrives only now, because the link that it gave up on works for a moment."""
@@ -295,5 +313,5 @@ class TestShutdown:
         node2.membership(ring(1, 18), 1, 2)
         world.pass_time(1.5)
         assert world.votes()[2] is Vote.ACK
-        node1.leave(delivered=False)
+        node1.leave(delivered=False, in_transit=True)
         assert not does_node_2_go_on_alone(world, node2)
