@@ -169,12 +169,15 @@ def _warn_about_starting(cluster: Cluster | Absent) -> str:
 
 def advise_next_step(cluster: Cluster, *, is_split: bool) -> Steps:
     """Return the steps for the current stage, or () if the copies of /etc/pve need no attention."""
+    lost = _find_awaited_lost_nodes(cluster)
     if _may_run_guests_twice(cluster):
-        # There may have been another takeover since the nodes met.
+        # The nodes may have parted again, or there may have been another takeover since they met.
+        if must_shut_down_first(cluster):
+            return *_advise_starting(cluster, lost), GUEST_RUNS_TWICE_STEP
         return *advise_on_unfinished_takeover(cluster), GUEST_RUNS_TWICE_STEP
     if _is_takeover_in_doubt(cluster):
         return DOUBTFUL_TAKEOVER_STEPS
-    if lost := _find_awaited_lost_nodes(cluster):
+    if lost:
         # A lost node is often only restarting, so the takeover comes last.
         return *_advise_starting(cluster, lost), *_advise_taking_over(cluster, lost)
     if confirmed := _find_confirmed_nodes(cluster):

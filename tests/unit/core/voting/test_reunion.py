@@ -11,12 +11,14 @@ from tests.support.samples.ha_pairs import (
     CLUSTER,
     LONG_WAIT_S,
     RELEASE_NODE_1,
+    make_pair_after_takeover,
     make_split_pair,
     settings_with_ha_guests,
 )
 from thirdvote.core.protocol.messages import VoteInfo
 from thirdvote.core.protocol.server_session import TlsState
 from thirdvote.core.voting.interface import ConnectionEnd, RecoveredState, ReleaseNodes
+from thirdvote.explain.cluster_health import assess_cluster
 from thirdvote.types import Heuristics, NodeId, Vote
 
 
@@ -315,3 +317,45 @@ class TestShutdown:
         assert world.votes()[2] is Vote.ACK
         node1.leave(delivered=False, in_transit=True)
         assert not does_node_2_go_on_alone(world, node2)
+
+
+class TestAfterTakeover:
+    """Node 2 has taken over without marking its copy, and node 1 returns with the abandoned one."""
+
+    @pytest.fixture
+    def reunion(self):
+        world, node2 = make_pair_after_takeover()
+        node1 = world.join(1, 1, 2)
+        for node in (node1, node2):
+            node.membership(ring(1, 22), 1, 2)
+        return world, node1, node2
+
+    def test_waiting_node_is_told_to_shut_down_at_once(self, reunion):
+        world, node1, node2 = reunion
+        node2.leave(ConnectionEnd.LOST)
+        node1.membership(ring(1, 26), 1)
+        world.pass_time(60.0, node1)
+
+        first, *_, last = assess_cluster(world.snapshot()).steps
+        assert first.title == "shut down node 1 now"
+        assert last.title == "look for a guest that runs on two nodes"
+
+    def test_later_reunion_is_reported_again(self, reunion):
+        world, node1, node2 = reunion
+        node2.leave(ConnectionEnd.LOST)
+        node1.membership(ring(1, 26), 1)
+        world.pass_time(2 * LONG_WAIT_S, node1)
+        node2 = world.join(2, 1, 2)
+        for node in (node1, node2):
+            node.membership(ring(1, 30), 1, 2)
+        world.pass_time(60.0, node1, node2)
+
+        assert world.snapshot().may_run_twice
+        assert world.snapshot().rejoined == (1,)
+
+    def test_handover_ends_the_divergence(self, reunion):
+        world, node1, node2 = reunion
+        node1.leave()
+        node2.leave()
+
+        assert not world.state_machine.snapshot_offline(CLUSTER, world.now).released
