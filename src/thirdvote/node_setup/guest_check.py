@@ -5,6 +5,7 @@ anywhere else. This check only reads, and never says that a guest will start.
 
 `guest_facts` asks the nodes, and `guest_config` parses their files. `guest_ha` finds out whether HA
 would try to start a guest, and `guest_needs` whether the other node has what that takes.
+`guest_storage` finds the storages that fail with a node, and `guest_remedies` words the way to ZFS.
 """
 
 from __future__ import annotations
@@ -12,7 +13,6 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import replace
 from typing import Any
 
 from thirdvote.core.portable.quoting import escape_unprintable
@@ -27,11 +27,23 @@ from thirdvote.node_setup.guest_config import (
 )
 from thirdvote.node_setup.guest_facts import NodeProbe, parse_probe
 from thirdvote.node_setup.guest_ha import HaManager
-from thirdvote.node_setup.guest_needs import NOT_CHECKED, STAYS_DOWN, GuestNeeds, Target, format_age
+from thirdvote.node_setup.guest_needs import (
+    MIB,
+    NOT_CHECKED,
+    STAYS_DOWN,
+    Finding,
+    GuestNeeds,
+    Target,
+    format_age,
+)
+from thirdvote.node_setup.guest_storage import LostStorages, find_host_names
 
 WIDTH = 80
 FINDING_PREFIX = "  ! "
-NO_HA_GUESTS_TEXT = "This cluster has no HA guests, so no guest restarts on another node."
+NO_HA_GUESTS_TEXT = (
+    "This cluster has no HA guests, so no guest restarts on another node.\n"
+    "To move a guest yourself after a failure, see 'Non-HA guests' in the manual."
+)
 LIMITS_TEXT = "This check cannot see everything. Only a test shows that a guest starts."
 
 # From U+1100 on, a character may take two columns.
@@ -64,29 +76,22 @@ class GuestCheck:
     def run(
         self, nodes: tuple[str, str], resources: dict[str, Any], probe: Prober, now: float
     ) -> Report:
-        no_answer = parse_probe("")
-        blank = Target(
-            "", no_answer, no_answer, set(), set(), resources, self._storages, self._mappings, now
-        )
         pairs = (nodes, (nodes[1], nodes[0]))
 
         # A first pass without answers shows which paths the guests need.
+        no_answers = dict.fromkeys(nodes, parse_probe(""))
         paths: dict[str, set[str]] = {node: set() for node in nodes}
         for node, other in pairs:
+            target = self._build_target(node, other, no_answers, resources, now)
             for guest in self._find_guests(node, in_ha=True):
-                paths[other].update(self._compare(guest, replace(blank, name=other)).paths)
+                needs = self._compare(guest, target)
+                paths[other].update(needs.paths)
+                paths[node].update(needs.optional_paths)
         probes = probe(paths)
 
         report = {}
         for node, other in pairs:
-            target = replace(
-                blank,
-                name=other,
-                probe=probes[other],
-                source=probes[node],
-                lost_addresses=self._find_addresses(node, probes[node], probes[other]),
-                used_pci_mappings=self._find_pci_mappings(other),
-            )
+            target = self._build_target(node, other, probes, resources, now)
             report[f"If {node} fails:"] = list(self._describe(node, target))
         located = {guest.service for guest in self._guests if guest.node in nodes}
         report["In HA, but on neither node:"] = [
@@ -102,60 +107,86 @@ class GuestCheck:
             if guest.node == node and (guest.service in self.ha.resources) == in_ha
         ]
 
-    def _find_addresses(self, node: str, own: NodeProbe, peer: NodeProbe) -> set[str]:
-        """Return a node's name and addresses, and those of its guests that the peer talks to."""
-        # The key of a MAC address varies, so take all values of the guests' network devices.
-        devices = self._list_devices(node, "net")
-        values = {value.lower() for device in devices for value in device.values()}
-        addresses = {node, *own.facts.get("address", ())}
-        for entry in peer.facts.get("neighbour", ()):
-            # The columns of /proc/net/arp start with the IP address, two numbers and the MAC.
-            columns = entry.split()
-            if values.intersection(columns[3:4]):
-                addresses.add(columns[0])
-        return addresses
+    def _find_running_guests(self, node: str, resources: dict[str, Any]) -> list[Guest]:
+        return [
+            guest
+            for guest in self._guests
+            if guest.node == node
+            and resources.get(guest.resource_id, {}).get("status") != "stopped"
+        ]
+
+    def _build_target(
+        self,
+        node: str,
+        other: str,
+        probes: Mapping[str, NodeProbe],
+        resources: dict[str, Any],
+        now: float,
+    ) -> Target:
+        """Describe `other` as it is when `node` has failed."""
+        running = self._find_running_guests(node, resources)
+        lost_hosts = find_host_names(node, running, probes[node], probes[other])
+        return Target(
+            name=other,
+            probe=probes[other],
+            source=probes[node],
+            source_name=node,
+            lost_storages=LostStorages(self._storages, lost_hosts),
+            used_pci_mappings=self._find_pci_mappings(other),
+            resources=resources,
+            storages=self._storages,
+            mappings=self._mappings,
+            now=now,
+        )
 
     def _find_pci_mappings(self, node: str) -> set[str]:
-        return {device.get("mapping", "") for device in self._list_devices(node, "hostpci")}
-
-    def _list_devices(self, node: str, kind: str) -> list[dict[str, str]]:
-        """Return the options of each device of a kind, such as "net", in the node's guests."""
-        return [
-            parse_options(value)
+        return {
+            parse_options(value).get("mapping", "")
             for guest in self._guests
             for key, value in guest.settings.items()
-            if guest.node == node and key.startswith(kind)
-        ]
+            if guest.node == node and key.startswith("hostpci")
+        }
 
     def _compare(self, guest: Guest, target: Target) -> GuestNeeds:
         return GuestNeeds(guest, self._jobs.get(str(guest.vmid), []), target)
 
     def _describe(self, node: str, target: Target) -> Iterator[str]:
-        """Yield what happens to the node's guests."""
+        """Yield what happens to the node's guests, and to those that depend on it."""
         obstacle = self.ha.find_general_obstacle(target)
         if obstacle:
             yield f"{FINDING_PREFIX}all HA guests {obstacle}"
-        clear = []
+
         stopped = []
+        # The findings of each guest, and the needs of those that may start, by label.
+        findings: dict[str, list[Finding]] = {}
+        starting: dict[str, GuestNeeds] = {}
         for guest in self._find_guests(node, in_ha=True):
             if self.ha.get_requested_state(guest.service) in ("stopped", "disabled"):
                 stopped.append(guest.label)
                 continue
             needs = self._compare(guest, target)
-            findings = [*self.ha.check(guest.service, target.name), *needs.findings]
+            found = [*self.ha.check(guest.service, target.name), *needs.findings]
             # If the guest stays down anyway, the other findings do not matter.
-            obstacles = [finding for finding in findings if finding.verdict == STAYS_DOWN]
-            for finding in dict.fromkeys(obstacles or findings):
-                yield f"{FINDING_PREFIX}{guest.label} {finding.verdict} {finding.text}"
-            if not findings and not obstacle:
-                age = "" if needs.data_age_s is None else format_age(needs.data_age_s)
-                clear.append(f"{guest.label} (data {age} old)" if age else guest.label)
+            obstacles = [finding for finding in found if finding.verdict == STAYS_DOWN]
+            findings[guest.label] = obstacles or found
+            if not obstacles:
+                starting[guest.label] = needs
+        shortage = _check_memory(sum(needs.memory_mib for needs in starting.values()), target)
+        for label in starting:
+            findings[label] += shortage
+        for guest in self._find_running_guests(target.name, target.resources):
+            findings[f"{guest.label} on {target.name}"] = target.check_served_data(guest)
+        yield from _format_findings(findings)
 
-        unmanaged = []
-        for guest in self._find_guests(node, in_ha=False):
-            status = target.resources.get(f"{'qemu' if guest.is_vm else 'lxc'}/{guest.vmid}", {})
-            if status.get("status") != "stopped":
-                unmanaged.append(guest.label)
+        clear = [
+            label
+            if needs.data_age_s is None
+            else f"{label} (data {format_age(needs.data_age_s)} old)"
+            for label, needs in starting.items()
+            if not findings[label] and not obstacle
+        ]
+        running = self._find_running_guests(node, target.resources)
+        unmanaged = [guest.label for guest in running if guest.service not in self.ha.resources]
         for heading, labels in (
             ("no obstacle found", clear),
             ("stopped in HA, so not checked", stopped),
@@ -163,6 +194,35 @@ class GuestCheck:
         ):
             if labels:
                 yield f"  {heading}: {', '.join(labels)}"
+
+
+def _check_memory(needed_mib: int, target: Target) -> list[Finding]:
+    """Return a finding if the guests that fail over may not fit into the target's memory."""
+    try:
+        status = target.resources[f"node/{target.name}"]
+        # Proxmox VE counts ZFS's cache as used, but the cache shrinks to make room.
+        cache = sum(max(int(size), 0) for size in target.probe.facts.get("cache", ()))
+        free_mib = (int(status["maxmem"]) - int(status["mem"]) + cache) // MIB
+    except (KeyError, ValueError, TypeError, OverflowError):
+        return [Finding(NOT_CHECKED, f"{target.name} does not report its memory")]
+    if needed_mib <= free_mib:
+        return []
+    text = (
+        f"memory: the guests that fail over need {needed_mib} MiB, but {target.name} has "
+        f"{free_mib} MiB free. Give guests less memory, or take some out of HA"
+    )
+    return [Finding("may run out of", text)]
+
+
+def _format_findings(findings: Mapping[str, list[Finding]]) -> Iterator[str]:
+    """Yield one line for each distinct finding, with the labels of all guests that have it."""
+    labels_by_finding: dict[Finding, list[str]] = {}
+    for label, own_findings in findings.items():
+        for finding in dict.fromkeys(own_findings):
+            labels_by_finding.setdefault(finding, []).append(label)
+    for finding, labels in labels_by_finding.items():
+        subject = labels[0] if len(labels) == 1 else f"each of {', '.join(labels)}"
+        yield f"{FINDING_PREFIX}{subject} {finding.verdict} {finding.text}"
 
 
 def keep_findings(report: Report) -> Report:

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from thirdvote.errors import UserError
 
 _GUEST_PATH_RE = re.compile(r"nodes/([^/]+)/(qemu-server|lxc)/(\d+)\.conf")
-_PENDING_HEADINGS = ("[pending]", "[pve:pending]")
+_PENDING_HEADINGS = ("pending", "pve:pending")
+
+DISK_KEY_RE = re.compile(r"rootfs|(mp|ide|sata|scsi|virtio|efidisk|tpmstate)\d+")
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,15 +25,30 @@ class Guest:
     settings: dict[str, str]
     # A container's `lxc.*` lines, whose keys can repeat, and any lines that make no sense.
     raw_lines: list[str]
+    # The settings without pending changes, and those of each snapshot by its name.
+    active_settings: dict[str, str]
+    snapshots: dict[str, dict[str, str]]
 
     @property
     def is_vm(self) -> bool:
         return self.service.startswith("vm:")
 
     @property
+    def is_protected(self) -> bool:
+        return is_true(self.settings.get("protection"))
+
+    @property
+    def name(self) -> str:
+        return self.settings.get("name" if self.is_vm else "hostname", "")
+
+    @property
     def label(self) -> str:
-        name = self.settings.get("name" if self.is_vm else "hostname", "")
-        return f"{self.vmid} {name}".strip()
+        return f"{self.vmid} {self.name}".strip()
+
+    @property
+    def resource_id(self) -> str:
+        """Its ID in Proxmox VE's list of resources."""
+        return f"{'qemu' if self.is_vm else 'lxc'}/{self.vmid}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,28 +86,50 @@ def parse_guests(files: Mapping[str, str]) -> list[Guest]:
         if match:
             node, directory, vmid = match.groups()
             kind = "ct" if directory == "lxc" else "vm"
-            guests.append(Guest(f"{kind}:{vmid}", int(vmid), node, *_parse_guest_settings(text)))
+            guests.append(_parse_guest(kind, int(vmid), node, text))
     return sorted(guests, key=lambda guest: guest.vmid)
 
 
-def _parse_guest_settings(text: str) -> tuple[dict[str, str], list[str]]:
-    """Return the settings with their pending changes, which a start applies, and the raw lines."""
-    settings = {}
+def _parse_guest(kind: str, vmid: int, node: str, text: str) -> Guest:
+    active: dict[str, str] = {}
+    pending: dict[str, str] = {}
+    snapshots: dict[str, dict[str, str]] = {}
     raw_lines = []
-    is_snapshot = False
+    section = active
     for line in filter(None, map(str.strip, text.split("\n"))):
+        heading = re.fullmatch(r"\[([\w:-]+)\]", line)
         setting = re.fullmatch(r"([\w-]+):\s*(.*)", line)
-        if re.fullmatch(r"\[[\w:-]+\]", line):
-            is_snapshot = line.lower() not in _PENDING_HEADINGS
-        elif is_snapshot or line.startswith("#"):
-            continue
+        if heading:
+            is_pending = heading[1].lower() in _PENDING_HEADINGS
+            section = pending if is_pending else snapshots.setdefault(heading[1], {})
         elif setting:
-            settings[setting[1]] = setting[2]
-        else:
+            section[setting[1]] = setting[2]
+        elif not line.startswith("#") and (section is active or section is pending):
             raw_lines.append(line)
+
+    # A start applies the pending changes.
+    settings = {**active, **pending}
     for key in re.findall(r"[\w-]+", settings.pop("delete", "")):
         settings.pop(key, None)
-    return settings, raw_lines
+    return Guest(f"{kind}:{vmid}", vmid, node, settings, raw_lines, active, snapshots)
+
+
+def list_disks(
+    settings: Mapping[str, str], other_keys: str = ""
+) -> Iterator[tuple[str, str, dict[str, str]]]:
+    """Yield the key, the volume or path, and the options of each disk and mount point.
+
+    CD drives are left out. `other_keys` is a pattern for further settings that name a volume.
+    """
+    for key, value in settings.items():
+        options = parse_options(value)
+        is_disk = DISK_KEY_RE.fullmatch(key) or re.fullmatch(other_keys, key)
+        if is_disk and options.get("media") != "cdrom":
+            yield key, get_volume(options), options
+
+
+def get_volume(options: Mapping[str, str]) -> str:
+    return options.get("file") or options.get("volume") or options.get("", "")
 
 
 def parse_sections(files: Mapping[str, str], path: str) -> list[Section]:

@@ -41,7 +41,10 @@ printf 'flag %s\\n' $(grep -m 1 ^flags /proc/cpuinfo)
 printf 'address %s\\n' $(hostname -I)
 sed 's/^/neighbour /' /proc/net/arp
 printf 'jobs %s\\n' "$(cat /var/lib/pve-manager/pve-replication-state.json)"
-echo "cpu $(grep -m 1 '^model name' /proc/cpuinfo)"
+awk '$1 == "size" { s = $3 } $1 == "c_min" { m = $3 } END { printf "cache %.0f\\n", s - m }' \
+    /proc/spl/kstat/zfs/arcstats
+echo "machine $(uname -m)"
+echo "cpu $(grep -E '^(model name|CPU implementer|CPU part)' /proc/cpuinfo | sort -u | tr -d '\\n')"
 while IFS= read -r path; do
     if cd -P "$path" && [ "$PWD" != "$(realpath -s "$path")" ]; then printf 'linked %s\\n' "$path"
     elif [ "$(find "$path" -maxdepth 0 -type d -empty)" ]; then printf 'empty %s\\n' "$path"
@@ -69,6 +72,11 @@ class NodeProbe:
     replicated_at: dict[str, int]
     # The IDs of the node's guests whose last replication has failed.
     failed_replications: set[str]
+
+    @property
+    def machine(self) -> str:
+        """The node's architecture, such as "x86_64"."""
+        return min(self.facts.get("machine", [""]))
 
     def has(self, kind: str, text: str) -> bool:
         return text in self.facts.get(kind, ())

@@ -11,29 +11,73 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from thirdvote.node_setup.guest_config import Guest, Section, is_true, parse_options
+from thirdvote.node_setup.guest_config import (
+    DISK_KEY_RE,
+    Guest,
+    Section,
+    get_volume,
+    is_true,
+    list_disks,
+    parse_options,
+)
 from thirdvote.node_setup.guest_facts import NodeProbe
+from thirdvote.node_setup.guest_remedies import UNPROTECT_STEP, ReplicationAdvice, find_owner
+from thirdvote.node_setup.guest_storage import LostStorages, get_root
 
 STAYS_DOWN = "stays down:"
+MAY_STAY_DOWN = "may stay down:"
 NOT_CHECKED = "not checked:"
+
+# A container's volumes and a TPM's state can be moved only while the guest is off.
+_MOVE_TEXT = "Shut the guest down, and move that data to"
+
+MIB = 2**20
 
 # An older replica is reported, even if its job is due that rarely.
 OLD_REPLICA_S = 26 * 3600
 
-# Settings that do not depend on the node. HA removes the lock of a backup when it moves a guest.
-_HARMLESS_RE = re.compile(
-    r"(acpi|agent|allow-ksm|autostart|balloon|bios|boot|bootdisk|ci(password|type|upgrade|user)"
-    r"|cmode|console|cores|cpu|cpulimit|cpuunits|debug|description|entrypoint|env|features|freeze"
-    r"|hostname|hotplug|ipconfig\d+|keyboard|kvm|localtime|machine|memory|meta|migrate_\w+|name"
-    r"|nameserver|numa|onboot|ostype|parent|protection|reboot|scsihw|searchdomain|shares|smbios1"
-    r"|smp|sockets|spice_enhancements|sshkeys|startdate|startup|swap|tablet|tags|tdf|timezone|tty"
-    r"|unprivileged|unused\d+|vcpus|vmgenid|vmstatestorage|watchdog|audio0): .*"
-    r"|arch: (amd64|i386|x86_64)|lock: backup|template: 0|serial\d: socket|vga: (?!.*virtio-gl).*"
-    r"|usb\d+: (host=)?spice\b.*"
-    r"|lxc\.(cap\.|cgroup2?\.devices\.|environment|mount\.auto|prlimit\.).*"
-    r"|lxc\.apparmor\.profile\W+(unconfined|generated)"
+# Settings that do not depend on the node, or that `_check_hardware` judges together.
+# fmt: off
+_HARMLESS_KEYS = {
+    "acpi", "agent", "allow-ksm", "arch", "audio0", "autostart", "balloon", "bios", "boot",
+    "bootdisk", "cipassword", "citype", "ciupgrade", "ciuser", "cmode", "console", "cores", "cpu",
+    "cpulimit", "cpuunits", "debug", "description", "entrypoint", "env", "features", "freeze",
+    "hostname", "hotplug", "keyboard", "kvm", "localtime", "machine", "memory", "meta",
+    "migrate_downtime", "migrate_speed", "name", "nameserver", "numa", "onboot", "ostype", "parent",
+    "protection", "reboot", "scsihw", "searchdomain", "shares", "smbios1", "smp", "sockets",
+    "spice_enhancements", "sshkeys", "startdate", "startup", "swap", "tablet", "tags", "tdf",
+    "timezone", "tty", "unprivileged", "vcpus", "vmgenid", "vmstatestorage", "watchdog",
+}
+# fmt: on
+
+# Settings that are harmless if their value matches, by their key without its number.
+_HARMLESS_VALUES = {
+    "ipconfig": r".*",
+    "unused": r".*",
+    "lock": r"backup",  # HA removes this lock when it moves a guest.
+    "serial": r"socket",
+    "template": r"0",
+    "usb": r"(host=)?spice\b.*",
+    "vga": r"(?!.*virtio-gl).*",
+}
+
+# How a container's harmless `lxc.*` lines begin.
+_HARMLESS_LINES = (
+    r"lxc\.apparmor\.profile\W+(unconfined|generated)$",
+    r"lxc\.cap\.",
+    r"lxc\.cgroup2?\.devices\.",
+    r"lxc\.environment",
+    r"lxc\.mount\.auto",
+    r"lxc\.prlimit\.",
 )
-_DISK_KEY_RE = re.compile(r"rootfs|(mp|ide|sata|scsi|virtio|efidisk|tpmstate)\d+")
+
+_MOUNT_ENTRY_RE = re.compile(r"lxc\.mount\.entry\s*[:=]\s*(/[^\s\\]*)\s.*")
+
+# The values of a guest's `arch` that need no emulator, by the node's `uname -m`.
+_NATIVE_ARCHITECTURES = {
+    "x86_64": ("x86_64", "amd64", "i386"),
+    "aarch64": ("aarch64", "arm64", "armhf"),
+}
 
 # The flags in /proc/cpuinfo that each common CPU type needs.
 _V2_FLAGS = ("pni", "popcnt", "sse4_1", "sse4_2", "ssse3")
@@ -46,6 +90,12 @@ _CPU_FLAGS: dict[str, tuple[str, ...]] = {
 _FILE_STORAGES = ("dir", "nfs", "cifs", "cephfs", "glusterfs")
 _REMOTE_STORAGES = ("rbd", "iscsi", "iscsidirect", "zfs")
 _LOCAL_STORAGES = ("lvm", "lvmthin", "btrfs")
+
+# What to do about a file whose storage is lost, by its kind of content.
+_FILE_REMEDIES = {
+    "iso": "Eject its ISO image",
+    "snippets": "Use a copy of its snippet in the storage local, on both nodes",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,9 +113,10 @@ class Target:
 
     name: str
     probe: NodeProbe
-    # The probe of the node that fails, and the addresses that fail with it.
+    # The probe of the node that fails, and the storages that fail with it.
     source: NodeProbe
-    lost_addresses: set[str]
+    source_name: str
+    lost_storages: LostStorages
     # The mappings of the PCI devices that its own guests have. "" stands for an unmapped device.
     used_pci_mappings: set[str]
     # The result of `read_resources`, which covers both nodes.
@@ -75,21 +126,70 @@ class Target:
     mappings: dict[str, Section]
     now: float
 
+    @property
+    def has_zfs(self) -> bool:
+        """Whether both nodes have a storage to which guests can be replicated."""
+        return any(
+            self.get_status(name, self.name).get("status") == "available"
+            and self.get_status(name, self.source_name).get("status") == "available"
+            for name, storage in self.storages.items()
+            if storage.kind == "zfspool"
+        )
+
+    @property
+    def local_storages(self) -> set[str]:
+        """The failing node's storages that are neither shared nor ZFS."""
+        return {
+            name
+            for name, storage in self.storages.items()
+            if storage.kind != "zfspool"
+            and not is_true(self.get_status(name, self.source_name).get("shared"))
+        }
+
+    def get_status(self, storage: str, node: str) -> dict[str, Any]:
+        status: dict[str, Any] = self.resources.get(f"storage/{node}/{storage}", {})
+        return status
+
+    def list_mapping_entries(self, kind: str, name: str) -> list[dict[str, str]]:
+        """Return this node's entries in a resource mapping."""
+        mapping = self.mappings.get(f"{kind}/{name}", Section("", name, {}))
+        entries = [parse_options(entry) for entry in mapping.values.get("map", [])]
+        return [entry for entry in entries if entry.get("node") == self.name]
+
+    def check_served_data(self, guest: Guest) -> list[Finding]:
+        """Return a finding for each storage of a running guest that fails with the other node."""
+        volumes = [volume for _, volume, _ in list_disks(guest.settings)]
+        volumes += [mount[1] for mount in map(_MOUNT_ENTRY_RE.fullmatch, guest.raw_lines) if mount]
+        for key, value in guest.settings.items():
+            if key.startswith("virtiofs"):
+                name = parse_options(value, "dirid").get("dirid", "")
+                entries = self.list_mapping_entries("directory", name)
+                volumes += [entry.get("path", "") for entry in entries]
+        # The server might fail over too, or Ceph might have a monitor on a third machine.
+        remedy = f"{_MOVE_TEXT} storage outside the cluster, or to ZFS with replication"
+        return [
+            Finding("may lose", f"its storage: {self.source_name} helps to serve {name}. {remedy}")
+            for name in sorted(set(map(self.lost_storages.find_source, volumes)) - {""})
+        ]
+
 
 class GuestNeeds:
     """Compares one guest with its target, and records which paths and replicas it has looked at."""
 
     def __init__(self, guest: Guest, jobs: list[Section], target: Target) -> None:
         self._guest = guest
-        self._jobs = [job for job in jobs if not job.get("remove_job")]
-        self._is_replicating = not all(job.is_on("disable") for job in self._jobs)
-        self._has_failed_job = str(guest.vmid) in target.source.failed_replications
+        has_failed = str(guest.vmid) in target.source.failed_replications
+        self._advice = ReplicationAdvice(guest, jobs, target.local_storages, has_failed=has_failed)
         self._target = target
         self._node = target.name
         self._probe = target.probe
+        self._served_data = target.check_served_data(guest)
         self.paths: list[str] = []
+        # The paths that matter only if the guest's own node has them.
+        self.optional_paths: list[str] = []
         # The age of its oldest replica, or None if it has none.
         self.data_age_s: float | None = None
+        self.memory_mib = 0
         try:
             self.findings = list(self._check_all())
         except (KeyError, ValueError, TypeError, OverflowError):
@@ -97,25 +197,37 @@ class GuestNeeds:
 
     def _check_all(self) -> Iterator[Finding]:
         settings = self._guest.settings
+        yield from self._served_data
         for key, value in settings.items():
-            if not _HARMLESS_RE.fullmatch(f"{key}: {value}"):
+            if not _is_harmless(key, value):
                 yield from self._check_setting(key, value)
         for line in self._guest.raw_lines:
-            if not _HARMLESS_RE.fullmatch(line):
+            if not any(re.match(start, line) for start in _HARMLESS_LINES):
                 yield from self._check_raw_line(line)
-        if not any(map(_DISK_KEY_RE.fullmatch, settings)):
+        if not any(map(DISK_KEY_RE.fullmatch, settings)):
             yield Finding(NOT_CHECKED, "it has no disk")
-        if self._guest.is_vm:
-            yield from self._check_hardware()
+        yield from self._check_hardware()
+        self.memory_mib = self._estimate_memory_mib()
         age_s = self.data_age_s
-        is_falling_behind = self._has_failed_job or not self._is_replicating
-        if age_s is not None and (age_s > OLD_REPLICA_S or is_falling_behind):
-            yield Finding("loses", f"{format_age(age_s)} of data. {self._advise_on_jobs()}")
+        if age_s is not None and (age_s > OLD_REPLICA_S or self._advice.is_falling_behind):
+            yield Finding("loses", f"{format_age(age_s)} of data. {self._advice.advise()}")
+
+    def _estimate_memory_mib(self) -> int:
+        settings = self._guest.settings
+        if not self._guest.is_vm:
+            # A container's setting is only a limit, so take what it uses.
+            status = self._target.resources.get(self._guest.resource_id, {})
+            return int(status.get("mem", 0)) // MIB
+        maximum = int(parse_options(settings.get("memory", "512"), "current")["current"])
+        # A VM with a PCI device cannot give memory back through its balloon.
+        if any(key.startswith("hostpci") for key in settings):
+            return maximum
+        return int(settings.get("balloon", 0)) or maximum
 
     def _check_setting(self, key: str, value: str) -> Iterator[Finding]:
         kind = key.rstrip("0123456789")
         options = parse_options(value)
-        if _DISK_KEY_RE.fullmatch(key):
+        if DISK_KEY_RE.fullmatch(key):
             yield from self._check_disk(key, options)
         elif kind == "net":
             if "bridge" in options:
@@ -149,29 +261,46 @@ class GuestNeeds:
             yield Finding(NOT_CHECKED, f"this check does not know its setting {key}")
 
     def _check_raw_line(self, line: str) -> Iterator[Finding]:
-        mount = re.fullmatch(r"lxc\.mount\.entry\s*[:=]\s*(/[^\s\\]*)\s.*", line)
+        mount = _MOUNT_ENTRY_RE.fullmatch(line)
         if mount is None:
             yield Finding(NOT_CHECKED, f"this check does not know its line {line.split()[0]}")
             return
-        for finding in self._need(mount[1], mount[1], "Mount it there, or remove its lxc line"):
-            if finding.verdict == STAYS_DOWN and re.search(r"[\s,]optional\b", line):
-                yield Finding("runs without", f"{mount[1]}, which {self._node} lacks")
-            else:
+        path = mount[1]
+        if self._target.lost_storages.find_source(path):
+            return  # `check_served_data` has reported it.
+        is_optional = re.search(r"[\s,]optional\b", line)
+        if is_optional:
+            self.optional_paths.append(path)
+        remedy = "Mount it there, or detach it by removing its lxc line"
+        for finding in self._need(path, path, remedy):
+            if finding.verdict != STAYS_DOWN or not is_optional:
                 yield finding
-        is_data = not re.match(r"/(dev|proc|sys)\b", mount[1])
-        if is_data and not self._probe.has("missing", mount[1]):
+            elif not self._target.source.has("missing", path):
+                yield Finding("runs without", f"{path}, which {self._node} lacks")
+        is_data = not re.match(r"/(dev|proc|sys)\b", path)
+        if is_data and not self._probe.has("missing", path):
             hint = "If both nodes share it, use a mount point with shared=1"
-            yield Finding("gets", f"{self._node}'s own {mount[1]}. {hint}")
+            yield Finding("gets", f"{self._node}'s own {path}. {hint}")
 
     def _check_hardware(self) -> Iterator[Finding]:
+        own = self._target.source.machine
+        other = self._probe.machine
+        architecture = self._guest.settings.get("arch", own)
+        if architecture in _NATIVE_ARCHITECTURES.get(other, (other,)):
+            if self._guest.is_vm:
+                yield from self._check_cpu()
+        elif own == other:
+            yield Finding(NOT_CHECKED, f"{self._node} needs an emulator for {architecture}")
+        else:
+            text = f"{self._node} has another CPU architecture. Take the guest out of HA"
+            yield Finding(MAY_STAY_DOWN, text)
+
+    def _check_cpu(self) -> Iterator[Finding]:
         settings = self._guest.settings
         node = self._target.resources[f"node/{self._node}"]
         sockets = int(settings.get("sockets") or settings.get("smp") or 1)
         if sockets * int(settings.get("cores", 1)) > int(node["maxcpu"]):
             yield Finding(STAYS_DOWN, f"{self._node} has {node['maxcpu']} CPUs. Use fewer cores")
-        memory_mib = int(parse_options(settings.get("memory", "512"), "current")["current"])
-        if memory_mib * 2**20 > int(node["maxmem"]) - int(node["mem"]):
-            yield Finding(NOT_CHECKED, f"it has more memory than is free on {self._node}")
         if settings.get("kvm") == "0":
             return  # QEMU emulates the CPU.
         yield from self._need("/dev/kvm", "KVM", "Enable virtualisation in its firmware")
@@ -186,9 +315,7 @@ class GuestNeeds:
 
     def _check_mapping(self, kind: str, name: str) -> Iterator[Finding]:
         directory = {"hostpci": "pci", "virtiofs": "directory"}.get(kind, kind)
-        mapping = self._target.mappings.get(f"{directory}/{name}", Section("", name, {}))
-        entries = [parse_options(entry) for entry in mapping.values.get("map", [])]
-        entries = [entry for entry in entries if entry["node"] == self._node]
+        entries = self._target.list_mapping_entries(directory, name)
         if not entries:
             yield Finding(STAYS_DOWN, f"the mapping {name} has no entry for {self._node}. Add one")
         if kind == "hostpci" and self._target.used_pci_mappings & {name, ""}:
@@ -206,38 +333,46 @@ class GuestNeeds:
                 yield from self._need(f"{group}/devices/{_complete(entry['path'])}", label, remedy)
 
     def _check_disk(self, key: str, options: dict[str, str]) -> Iterator[Finding]:
-        volume = options.get("file") or options.get("volume") or options[""]
+        volume = get_volume(options)
+        if self._target.lost_storages.find_source(volume) and self._served_data:
+            return  # One finding is enough, even if the guest's ISO image is there too.
         if volume.startswith("/"):
             is_device = volume.startswith("/dev/")
             remedy = "Move its data to shared storage" if is_device else "Mount it there too"
-            yield from self._need(volume, volume, f"{remedy}, or remove {key}")
+            detach = self._advise_on_disk_change(f"detach its data by removing {key}")
+            yield from self._need(volume, volume, f"{remedy}, or {detach}")
             if self._probe.has("linked", volume):
                 text = f"{volume} has a symbolic link on {self._node}. Replace that with a mount"
                 yield Finding(STAYS_DOWN, text)
             elif not is_true(options.get("shared")):
-                text = f"{self._node}'s own {volume}. If both nodes share it, set shared=1 on {key}"
-                yield Finding("gets", text)
+                step = self._advise_on_disk_change(f"set shared=1 on {key}")
+                yield Finding(
+                    "gets", f"{self._node}'s own {volume}. If both nodes share it, {step}"
+                )
         elif volume != "none":
             yield from self._check_volume(key, volume, options)
 
     def _check_volume(self, key: str, volume: str, options: dict[str, str]) -> Iterator[Finding]:
         name, _, path = volume.partition(":")
         storage = self._target.storages.get(name)
-        status = self._target.resources.get(f"storage/{self._node}/{name}", {})
+        status = self._target.get_status(name, self._node)
         is_shared = is_true(status.get("shared"))
         is_listed = storage and (not storage.get("nodes") or storage.lists_node(self._node))
+        # Proxmox VE can move only disks to another storage.
+        remedy = _FILE_REMEDIES.get(path.partition("/")[0])
+        source = self._target.lost_storages.find_source(volume)
         # A bare size stands for a pending disk, which the start creates.
         if storage is None or re.fullmatch(r"[\d.]*", path):
             yield Finding(NOT_CHECKED, f"this check does not know where {key} is stored")
         elif storage.is_on("disable") or not is_listed:
-            remedy = f"Move {key} to shared storage, or to ZFS with replication"
+            remedy = remedy or f"{_MOVE_TEXT} shared storage, or to ZFS with replication"
             yield Finding(STAYS_DOWN, f"{self._node} lacks the storage {name}. {remedy}")
         elif status.get("status") != "available":
             yield Finding(NOT_CHECKED, f"the storage {name} is not active on {self._node}")
-        elif self._is_served_by_failing_node(storage):
-            # The server might fail over too, or Ceph might have a monitor on a third machine.
-            remedy = f"Move {key} to storage outside the cluster, or to ZFS with replication"
-            yield Finding("may stay down:", f"its own node helps to serve {name}. {remedy}")
+        elif source:
+            remedy = remedy or f"Move {key} to another storage"
+            text = f"{self._target.source_name} helps to serve {source}. {remedy}"
+            yield Finding(MAY_STAY_DOWN, text)
         elif _is_cloud_init(volume):
             return  # Proxmox VE creates it again.
         elif storage.kind == "zfspool":
@@ -245,24 +380,27 @@ class GuestNeeds:
         elif storage.kind in _FILE_STORAGES or path.startswith(("iso/", "snippets/")):
             yield from self._check_file(key, storage, path, is_shared=is_shared)
         elif storage.kind in _LOCAL_STORAGES and not is_shared:
-            yield Finding(STAYS_DOWN, f"{key} is on {name}. Move it to ZFS and replicate it")
+            yield self._judge_local_disk(storage)
         elif storage.kind == "lvm":
             yield from self._check_logical_volume(key, storage, path)
         elif storage.kind not in _REMOTE_STORAGES or not is_shared:
             yield Finding(NOT_CHECKED, f"this check does not know storages of type {storage.kind}")
 
-    def _is_served_by_failing_node(self, storage: Section) -> bool:
-        if storage.kind in ("rbd", "cephfs"):
-            return not storage.get("monhost")  # Only an external Ceph cluster has this setting.
-        server = storage.get("server") or storage.get("portal")
-        # The server can be a full host name, or an address with a port.
-        spellings = {server, server.partition(".")[0], server.partition(":")[0]}
-        return bool(server) and not spellings.isdisjoint(self._target.lost_addresses)
+    def _judge_local_disk(self, storage: Section) -> Finding:
+        if not self._target.has_zfs:
+            remedy = "Add ZFS storage to both nodes, or shared storage, and check again"
+            return Finding(STAYS_DOWN, f"{storage.name} is neither shared nor ZFS. {remedy}")
+        remedy = self._advice.advise(moves_disks=True)
+        return Finding(STAYS_DOWN, f"it has local disks. {remedy}")
+
+    def _advise_on_disk_change(self, step: str) -> str:
+        """Return the step, after the one without which Proxmox VE would refuse it."""
+        return f"{UNPROTECT_STEP} and {step}" if self._guest.is_protected else step
 
     def _check_file(
         self, key: str, storage: Section, path: str, *, is_shared: bool
     ) -> Iterator[Finding]:
-        root = storage.get("path", f"/mnt/pve/{storage.name}")
+        root = get_root(storage)
         directories = {"iso": "template/iso", "snippets": "snippets", "images": "images"}
         directories.update(parse_options(storage.get("content-dirs")))
         content, _, file_name = path.partition("/")
@@ -277,10 +415,13 @@ class GuestNeeds:
             return
 
         # A linked clone names its base first: "100/base-100-disk-0.qcow2/101/vm-101-disk-0.qcow2".
-        remedy = f"Mount {storage.name} there" if is_shared else "Move it to ZFS and replicate it"
         for image in re.findall(r"\d+/[^/]+", path) or [path]:
             file = f"{root}/{directories['images']}/{image}"
-            yield from self._need(file, f"{key} on {storage.name}", remedy)
+            if not is_shared and self._probe.has("missing", file):
+                yield self._judge_local_disk(storage)
+            else:
+                remedy = f"Mount {storage.name} there"
+                yield from self._need(file, f"{key} on {storage.name}", remedy)
         if not is_shared:
             hint = f"If both nodes share {storage.name}, mark it as shared"
             yield Finding("gets", f"{self._node}'s own {key}. {hint}")
@@ -290,7 +431,7 @@ class GuestNeeds:
         if not self._probe.has("lvm", "."):
             yield Finding(NOT_CHECKED, f"`lvs` fails or hangs on {self._node}")
         elif not self._probe.has("lvm", f"{storage.get('vgname')}/{name}"):
-            remedy = "Move it to storage that both nodes share, or to ZFS with replication"
+            remedy = f"{_MOVE_TEXT} storage that both nodes share, or to ZFS with replication"
             yield Finding(STAYS_DOWN, f"{self._node} lacks {key} on {storage.name}. {remedy}")
 
     def _check_replica(
@@ -300,12 +441,15 @@ class GuestNeeds:
         base, _, disk = path.rpartition("/")
         replicated_at = self._probe.replicated_at.get(f"{storage.get('pool')}/{disk}")
         is_excluded = not is_true(options.get("replicate", "1"))
-        if is_excluded:
-            remedy = "Include it in replication"
+        owner = find_owner(disk)
+        if owner not in (None, self._guest.vmid):
+            remedy = f"Replicate guest {owner}, which owns that disk"
+        elif is_excluded:
+            remedy = self._advice.advise(include=key)
         elif base and replicated_at is None:
             remedy = "Replicate its template first, and then this linked clone"
         else:
-            remedy = self._advise_on_jobs()
+            remedy = self._advice.advise()
 
         if not self._probe.has("zfs", "."):
             yield Finding(NOT_CHECKED, f"`zfs list` fails or hangs on {self._node}")
@@ -316,16 +460,6 @@ class GuestNeeds:
         else:
             self.data_age_s = max(self.data_age_s or 0, self._target.now - replicated_at)
 
-    def _advise_on_jobs(self) -> str:
-        if not self._jobs:
-            return "Add a replication job"
-        if not self._is_replicating:
-            # After a failover, the job protects disks that may be newer than the guest's.
-            return "Enable its replication, once you have saved any disks that you need"
-        if self._has_failed_job:
-            return "Its replication fails, and the job's log says why"
-        return "Run its replication job, and see whether that fails"
-
     def _need(self, path: str, name: str, remedy: str) -> Iterator[Finding]:
         self.paths.append(path)
         if self._probe.has("missing", path):
@@ -334,6 +468,11 @@ class GuestNeeds:
             yield Finding("gets", f"an empty {name} on {self._node}. Mount its contents there")
         elif not any(self._probe.has(kind, path) for kind in ("present", "executable", "linked")):
             yield Finding(NOT_CHECKED, f"{self._node} hangs when it looks for {name}")
+
+
+def _is_harmless(key: str, value: str) -> bool:
+    pattern = _HARMLESS_VALUES.get(key.rstrip("0123456789"))
+    return key in _HARMLESS_KEYS or bool(pattern and re.fullmatch(pattern, value))
 
 
 def _is_cloud_init(value: str) -> bool:

@@ -82,7 +82,7 @@ def warn_about_guests(cluster: RunningCluster, print_line: LinePrinter) -> None:
         print_line(guest_check.format_line(text))
         return
     if findings:
-        print_line(f"\nThe vote works, but check these HA guests.\n{format_report(findings)}")
+        print_line(f"\nThe vote works, but check these guests.\n{format_report(findings)}")
 
 
 def _run(check: GuestCheck, hosts: Mapping[str, Host], deadline: float) -> Report:

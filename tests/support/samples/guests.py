@@ -58,13 +58,33 @@ STORAGES = {
     "dir: ssd": ["path /mnt/ssd", "nodes pve1"],
     "dir: old": ["path /mnt/old", "disable"],
     "nfs: asleep": ["path /mnt/pve/asleep"],
+    "rbd: listed-ceph": ["monhost 10.0.0.2:6789;10.0.0.1:6789"],
+    "cephfs: own-cephfs": ["path /mnt/pve/own-cephfs"],
+    "glusterfs: gluster": ["server 10.0.0.2", "server2 PVE1"],
+    "nfs: loopback": ["server localhost"],
+    "iscsi: by-ipv6": ["portal [FD00::1]:3260"],
+    "lvm: on-lun": ["vgname san", "base by-portal:0.0.0.scsi-1", "shared 1"],
+    "dir: inside": ["path /mnt/pve/by-address/vms", "shared 1"],
+    "nfs: truenas": ["server truenas.lan"],
     "drbd: linstor": ["resourcegroup pve"],
 }
-SHARED_STORAGES = ("san", "ceph", "lun", "zfs-san", "nas", "smb", "cephfs", "asleep", "linstor")
+SHARED_STORAGES = (
+    "san",
+    "ceph",
+    "lun",
+    "zfs-san",
+    "nas",
+    "smb",
+    "cephfs",
+    "asleep",
+    "linstor",
+    "truenas",
+)
 
 HEALTHY_PROBE = (
     "cpu model name\t: Intel(R) N100",
     *(f"flag {flag}" for flag in ("aes", "pni", "popcnt", "sse4_1", "sse4_2", "ssse3")),
+    "machine x86_64",
     "active pve-ha-crm",
     "active pve-ha-lrm",
     "zfs rpool/data",
@@ -159,7 +179,9 @@ def run_check(files, *, pve1=(), pve2=(), without=(), resources=None):
         lines = [line for line in HEALTHY_PROBE if line not in without]
         lines += [f"executable {path}" for path in paths["pve2"] - answered]
         return {
-            "pve1": guest_facts.parse_probe("\n".join([*HEALTHY_PROBE, "address 10.0.0.1", *pve1])),
+            "pve1": guest_facts.parse_probe(
+                "\n".join([*HEALTHY_PROBE, "address 10.0.0.1", "address fd00::1", *pve1])
+            ),
             "pve2": guest_facts.parse_probe("\n".join([*lines, *pve2])),
         }
 

@@ -7,6 +7,7 @@ import unicodedata
 import pytest
 
 from tests.support.samples.guests import (
+    CT_CONF,
     VM_CONF,
     VM_PATH,
     make_crowd,
@@ -28,13 +29,19 @@ UNKNOWN_SETTING = "not checked: this check does not know one of its HA settings"
 UNKNOWN_RULE = "not checked: this check does not know the HA rule r"
 FORBIDDEN = "stays down: the HA rule r keeps it off pve2. Change or disable the rule"
 UNKNOWN_HA = "! all HA guests may stay down: HA's state on pve2 is unknown. Run `ha-manager status`"
-TO_ZFS = "Move it to ZFS and replicate it"
+LOCAL = "stays down: it has local disks."
+TO_ZFS = "to ZFS and delete the source, and add a replication job"
+MOVE = "Shut the guest down, and move that data to {}, or to ZFS with replication"
 EMPTY = "gets an empty {} on pve2. Mount its contents there"
-SELF_SERVED = (
-    "may stay down: its own node helps to serve {}. "
-    "Move scsi1 to storage outside the cluster, or to ZFS with replication"
+SELF_SERVED = "may lose its storage: pve1 helps to serve {}. " + MOVE.format(
+    "storage outside the cluster"
+)
+SHORTAGE = (
+    "may run out of memory: the guests that fail over need {} MiB, but pve2 has 12288 MiB free. "
+    "Give guests less memory, or take some out of HA"
 )
 RUN_JOB = "Run its replication job, and see whether that fails"
+INCLUDE = "Include scsi1 in replication, and run its replication job"
 ENABLE_JOB = "Enable its replication, once you have saved any disks that you need"
 
 DISK = "scsi1: tank:vm-100-disk-1,size=8G"
@@ -51,7 +58,8 @@ MAPPINGS = {
     "mapping/pci.cfg": section("gpu", f"map id=8086:46d1,{GPU_SLOT},subsystem-id=8086:7270")
     + section("other", f"map id=8086:1521,{GPU_SLOT},subsystem-id=8086:7270")
     + section("variant", f"map id=8086:46d1,{GPU_SLOT},subsystem-id=1043:8694"),
-    "mapping/directory.cfg": section("media", "map node=pve2,path=/srv/media"),
+    "mapping/directory.cfg": section("media", "map node=pve2,path=/srv/media")
+    + section("share", "map node=pve2,path=/mnt/pve/by-name/films"),
 }
 
 
@@ -71,17 +79,17 @@ VM_CASES = [
     ("", "", CLEAR),
     *((f"scsi1: {name}:vm-100-disk-1", "", CLEAR) for name in ("san", "lun", "zfs-san")),
     ("scsi1: san:vm-100-disk-2", "", lacks(
-        "scsi1 on san", "Move it to storage that both nodes share, or to ZFS with replication")),
+        "scsi1 on san", MOVE.format("storage that both nodes share"))),
     *((f"scsi1: {name}:100/a.raw", "", CLEAR) for name in ("nas", "smb", "cephfs")),
-    *((f"scsi1: {name}:vm-100-disk-1", "", f"stays down: scsi1 is on {name}. {TO_ZFS}")
+    *((f"scsi1: {name}:vm-100-disk-1", "", f"{LOCAL} Move scsi1 {TO_ZFS}")
       for name in ("thin", "butter", "vg")),
     *((f"efidisk0: {name}:100/a.raw", "",
-       lacks(f"the storage {name}", "Move efidisk0 to shared storage, or to ZFS with replication"))
+       lacks(f"the storage {name}", MOVE.format("shared storage")))
       for name in ("ssd", "old")),
     ("scsi1: smb:100/a.raw", "missing /mnt/pve/smb/images/100/a.raw",
      lacks("scsi1 on smb", "Mount smb there")),
     ("scsi1: local:100/a.raw", "missing /var/lib/vz/images/100/a.raw",
-     lacks("scsi1 on local", TO_ZFS)),
+     f"{LOCAL} Move scsi1 {TO_ZFS}"),
     ("scsi1: local:100/a.raw", "",
      "gets pve2's own scsi1. If both nodes share local, mark it as shared"),
     ("scsi1: nas:9/base.qcow2/100/a.qcow2", "", CLEAR),
@@ -91,9 +99,19 @@ VM_CASES = [
     ("scsi1: linstor:pm-1", "", "not checked: this check does not know storages of type drbd"),
     ("scsi1: gone:a", "", "not checked: this check does not know where scsi1 is stored"),
     ("scsi1: /dev/sdb", "missing /dev/sdb",
-     lacks("/dev/sdb", "Move its data to shared storage, or remove scsi1")),
+     lacks("/dev/sdb", "Move its data to shared storage, or detach its data by removing scsi1")),
     *((f"scsi1: {name}:100/a.raw", "", SELF_SERVED.format(name))
-      for name in ("own-ceph", "by-address", "by-name", "by-portal")),
+      for name in ("by-address", "by-name", "by-portal", "by-ipv6", "gluster", "loopback")),
+    *((f"scsi1: {name}:100/a.raw", "", SELF_SERVED.format(source))
+      for name, source in (("own-ceph", "Ceph"), ("listed-ceph", "Ceph"), ("own-cephfs", "Ceph"),
+                           ("on-lun", "by-portal"), ("inside", "by-address"))),
+    ("scsi1: own-ceph:a\nide2: own-cephfs:iso/a.iso,media=cdrom", "", SELF_SERVED.format("Ceph")),
+    ("ide2: by-name:iso/a.iso,media=cdrom", "",
+     "may stay down: pve1 helps to serve by-name. Eject its ISO image"),
+    ("ide2: ssd:iso/a.iso,media=cdrom", "", lacks("the storage ssd", "Eject its ISO image")),
+    ("hookscript: ssd:snippets/a.sh", "", lacks(
+        "the storage ssd", "Use a copy of its snippet in the storage local, on both nodes")),
+    ("virtiofs0: share", "", SELF_SERVED.format("by-name")),
     ("scsi1: smb:100/a.raw", "neighbour 10.0.0.5  0x1  0x2  bc:24:11:00:00:01  *  vmbr0",
      SELF_SERVED.format("smb")),
     ("scsi1: smb:100/a.raw", "neighbour 10.0.0.5  0x1  0x2  bc:24:11:00:00:09  *  vmbr0", CLEAR),
@@ -130,7 +148,12 @@ VM_CASES = [
     ("sockets: 2", "", CLEAR),
     ("sockets: 3", "", "stays down: pve2 has 4 CPUs. Use fewer cores"),
     ("memory: current=12288", "", CLEAR),
-    ("memory: 12289", "", "not checked: it has more memory than is free on pve2"),
+    ("memory: 12289", "", SHORTAGE.format(12289)),
+    ("memory: 12289", f"cache {2**20}", CLEAR),
+    ("memory: 12288", f"cache -{2**30}", CLEAR),
+    ("memory: 16384\nballoon: 4096", "", CLEAR),
+    ("memory: 16384\nballoon: 0", "", SHORTAGE.format(16384)),
+    ("memory: 16384\nballoon: 4096\nhostpci0: mapping=gpu", "", SHORTAGE.format(16384)),
     ("cpu: EPYC", "", CLEAR),
     ("cpu: host", "cpu other", CLEAR),
     ("cpu: EPYC", "cpu other", "not checked: pve2 has another CPU, which must support its type"),
@@ -174,12 +197,18 @@ CT_CASES = [
     ("mp0: /srv,mp=/srv", "", "gets pve2's own /srv. If both nodes share it, set shared=1 on mp0"),
     ("dev0: /dev/dri,gid=44", "missing /dev/dri",
      lacks("/dev/dri", "Add the device, or remove dev0")),
-    ("[pve:pending]\nmp0: thin:vm-100-disk-1", "", f"stays down: mp0 is on thin. {TO_ZFS}"),
+    ("[pve:pending]\nmp0: thin:vm-100-disk-1", "",
+     f"{LOCAL} Shut it down, move mp0 {TO_ZFS}"),
+    ("mp0: /mnt/pve/by-name/films,mp=/srv", "", SELF_SERVED.format("by-name")),
+    ("mp0: /mnt/pve/by-name-2,mp=/srv,shared=1", "", CLEAR),
+    ("lxc.mount.entry: /mnt/pve/by-name srv none bind", "", SELF_SERVED.format("by-name")),
+    ("protection: 1\nmp0: /srv,mp=/srv", "", "gets pve2's own /srv. "
+     "If both nodes share it, turn its protection off and set shared=1 on mp0"),
     ("mp0: thin:vm-100-disk-1\n[pve:pending]\ndelete: mp0", "", CLEAR),
     ("[pve:pending]\ndelete: rootfs", "", "not checked: it has no disk"),
     (f"lxc.cgroup2.devices.allow: c 226:0 rwm\n{MOUNT}", "", CLEAR),
     (f"{MOUNT}\nlxc.mount.entry: /srv srv none bind", "missing /dev/dri",
-     lacks("/dev/dri", "Mount it there, or remove its lxc line")),
+     lacks("/dev/dri", "Mount it there, or detach it by removing its lxc line")),
     (f"{MOUNT},optional", "missing /dev/dri", "runs without /dev/dri, which pve2 lacks"),
     ("lxc.idmap: u 0 1000 1", "", "not checked: this check does not know its line lxc.idmap:"),
 ]
@@ -198,9 +227,11 @@ REPLICA_CASES = [
     (DISK, [], [replica("old-vm-100-disk-1", 0)], f"stays down: scsi1 is not on pve2. {RUN_JOB}"),
     (DISK, [], ["zfs rpool/data/vm-100-disk-1@daily_1798556982"],
      f"gets an old copy of scsi1 on pve2. {RUN_JOB}"),
-    (f"{DISK},replicate=0", [], [], "stays down: scsi1 is not on pve2. Include it in replication"),
+    (f"{DISK},replicate=0", [], [], f"stays down: scsi1 is not on pve2. {INCLUDE}"),
+    ("scsi1: tank:vm-7-disk-0", None, [],
+     "stays down: scsi1 is not on pve2. Replicate guest 7, which owns that disk"),
     (f"{DISK},replicate=0", [], [FRESH],
-     "gets an old copy of scsi1 on pve2. Include it in replication"),
+     f"gets an old copy of scsi1 on pve2. {INCLUDE}"),
     ("scsi1: tank:base-9-disk-0/vm-100-disk-1", [], [FRESH], f"{CLEAR} (data 11 min old)"),
     ("scsi1: tank:base-9-disk-0/vm-100-disk-1", [], [],
      "stays down: scsi1 is not on pve2. Replicate its template first, and then this linked clone"),
@@ -342,6 +373,138 @@ def test_incomplete_probe_clears_no_guest(omitted, added, verdict):
     assert describe(files, pve2=[FRESH, added], without=[omitted]) == verdict
 
 
+def add_guest(files, node, vmid, text, *, ha=True):
+    kind, directory = ("ct", "lxc") if "rootfs" in text else ("vm", "qemu-server")
+    files[f"nodes/{node}/{directory}/{vmid}.conf"] = text
+    files["ha/resources.cfg"] += section(f"{kind}: {vmid}") if ha else ""
+
+
+@pytest.mark.parametrize(("used_gib", "fits"), [(4, True), (5, False)])
+def test_guests_must_fit_into_memory_together(used_gib, fits):
+    files = make_files(vm="memory: 8192")
+    add_guest(files, "pve1", 101, CT_CONF)
+    add_guest(files, "pve1", 102, f"{VM_CONF}memory: 8192\nsockets: 9")
+    resources = [*make_resources(), {"id": "lxc/101", "mem": used_gib * 2**30}]
+
+    shortage = f"! each of 100 web, 101 web {SHORTAGE.format(13312)}"
+    verdicts = describe(files, resources=resources).splitlines()
+    assert (f"{CLEAR}, 101 web" if fits else shortage) in verdicts
+
+
+@pytest.mark.parametrize(
+    ("disk", "status", "is_reported"),
+    [
+        ("by-name:200/a.raw", "running", True),
+        ("by-name:200/a.raw", "stopped", False),
+        ("by-name:iso/a.iso,media=cdrom", "running", False),
+        ("smb:200/a.raw", "running", False),
+    ],
+)
+def test_survivors_guest_may_lose_a_share(disk, status, is_reported):
+    files = make_files()
+    add_guest(files, "pve2", 200, f"ide0: {disk}", ha=False)
+    resources = [*make_resources(), {"id": "qemu/200", "status": status}]
+    assert ("200 on pve2 may lose" in describe(files, resources=resources)) == is_reported
+
+
+@pytest.mark.parametrize(
+    ("storage", "server"),
+    [
+        ("truenas", "name: TrueNAS"),
+        ("smb", "ipconfig0: ip=10.0.0.5/24"),
+        ("smb", "rootfs: thin:a\nnet0: name=eth0,ip=10.0.0.5/24"),
+    ],
+)
+@pytest.mark.parametrize("status", ["running", "stopped"])
+def test_server_is_recognised_among_the_running_guests(storage, server, status):
+    files = make_files(vm=f"scsi1: {storage}:100/a.raw")
+    add_guest(files, "pve1", 101, server, ha=False)
+    states = [{"id": f"{kind}/101", "status": status} for kind in ("qemu", "lxc")]
+
+    verdict = describe(files, resources=[*make_resources(), *states]).splitlines()[0]
+    assert verdict == (SELF_SERVED.format(storage) if status == "running" else CLEAR)
+
+
+def test_ceph_on_the_nodes_takes_one_line():
+    files = make_files(vm="scsi1: own-ceph:a\nscsi2: listed-ceph:b")
+    add_guest(files, "pve1", 101, f"{CT_CONF}mp0: /mnt/pve/own-cephfs/films,mp=/srv")
+    add_guest(files, "pve2", 200, "name: db\nscsi0: own-ceph:c")
+
+    subject = "! each of 100 web, 101 web, 200 db on pve2"
+    assert describe(files) == f"{subject} {SELF_SERVED.format('Ceph')}"
+
+
+def test_cluster_without_zfs_takes_one_line():
+    files = make_files(vm="scsi1: thin:vm-100-disk-1\nscsi2: thin:vm-100-disk-2")
+    add_guest(files, "pve1", 101, f"{CT_CONF}mp0: thin:vm-101-disk-1")
+    resources = [entry for entry in make_resources() if entry["id"] != "storage/pve2/tank"]
+
+    assert describe(files, resources=resources) == (
+        "! each of 100 web, 101 web stays down: thin is neither shared nor ZFS. "
+        "Add ZFS storage to both nodes, or shared storage, and check again"
+    )
+
+
+def test_optional_device_that_neither_node_has_is_no_loss():
+    missing = ["missing /dev/dri"]
+    assert describe(make_files(ct=f"{MOUNT},optional"), pve1=missing, pve2=missing) == CLEAR
+    assert "stays down" in describe(make_files(ct=MOUNT), pve1=missing, pve2=missing)
+
+
+# fmt: off
+# Each row has more lines for a guest whose disk on ZFS has no job, and the steps before the job.
+REFUSAL_CASES = [
+    ("ct", "mp1: /a,mp=/a\nmp2: volume=/b,mp=/b", "Set replicate=0 on mp1, mp2, restart it"),
+    ("ct", "mp1: /a,mp=/a,replicate=0", ""),
+    ("ct", "mp1: /a,mp=/a\n[pve:pending]\nmp1: /a,mp=/a,replicate=0", "Restart it"),
+    ("ct", "protection: 1\nmp1: /a,mp=/a",
+     "Turn its protection off, set replicate=0 on mp1, restart it"),
+    ("vm", "protection: 1\nscsi2: /dev/sdb", "Set replicate=0 on scsi2"),
+    ("vm", "unused0: thin:vm-100-disk-2", "Move unused0 to ZFS or delete that data"),
+    ("vm", "protection: 1\nunused0: local:100/a.qcow2",
+     "Turn its protection off, move unused0 to ZFS or delete that data"),
+    ("vm", "unused0: thin:vm-7-disk-2\nunused1: nas:100/a.raw\nunused2: tank:vm-100-disk-5", ""),
+    ("vm", "tpmstate0: thin:vm-100-disk-2",
+     "Shut it down, move tpmstate0 to ZFS and delete the source"),
+    ("vm", "ide0: thin:vm-100-cloudinit,media=cdrom\nide1: local:iso/a.iso", ""),
+    ("vm", "[old]\nvmstate: thin:vm-100-state-old\n[new]\nscsi1: tank:vm-100-disk-1",
+     "Delete its snapshots old for good"),
+]
+# fmt: on
+
+
+@pytest.mark.parametrize(("kind", "lines", "steps"), REFUSAL_CASES)
+def test_remedy_starts_with_what_proxmox_ve_would_refuse(kind, lines, steps):
+    key = "mp0" if kind == "ct" else "scsi1"
+    files = make_files(**{kind: f"{key}: tank:vm-100-disk-1\n{lines}"})
+
+    remedy = f"{steps}, and add a replication job" if steps else "Add a replication job"
+    assert f"stays down: {key} is not on pve2. {remedy}" in describe(files).splitlines()
+
+
+def test_local_disks_share_one_remedy():
+    disks = "scsi1: thin:vm-100-disk-1\nscsi2: vg:vm-100-disk-2,replicate=0"
+    files = make_files(vm=f"{disks}\n[old]\n{disks}")
+
+    steps = "Delete its snapshots old for good, move scsi1, scsi2"
+    assert describe(files) == f"{LOCAL} {steps} {TO_ZFS}"
+
+
+@pytest.mark.parametrize(
+    ("guest", "source", "target", "verdict"),
+    [
+        ({"ct": "arch: arm64"}, "aarch64", "aarch64", CLEAR),
+        ({"vm": "cpu: host"}, "aarch64", "aarch64", CLEAR),
+        ({"ct": ""}, "x86_64", "aarch64", "may stay down: pve2 has another CPU architecture"),
+        ({"vm": ""}, "x86_64", "aarch64", "may stay down: pve2 has another CPU architecture"),
+        ({"ct": "arch: arm64"}, "x86_64", "x86_64", "not checked: pve2 needs an emulator"),
+    ],
+)
+def test_guest_needs_a_node_of_its_architecture(guest, source, target, verdict):
+    facts = {"pve1": [f"machine {source}"], "pve2": [f"machine {target}"]}
+    assert describe(make_files(**guest), **facts).startswith(verdict)
+
+
 def test_report_covers_both_nodes_and_guests_without_ha():
     files = make_files()
     files["ha/resources.cfg"] += "ct: 103\n\nvm: 999\n"
@@ -385,7 +548,8 @@ def test_damaged_file_is_named_in_an_error(path, text):
 @pytest.mark.parametrize("value", [None, "many", [], float("nan"), float("inf")])
 def test_nonsense_about_a_node_clears_no_vm(key, value):
     resources = [{**resource, key: value} for resource in make_resources()]
-    assert describe(make_files(), resources=resources) == UNEXPECTED
+    verdict = UNEXPECTED if key == "maxcpu" else "not checked: pve2 does not report its memory"
+    assert describe(make_files(), resources=resources) == verdict
 
 
 def test_rules_cost_the_same_for_each_guest(monkeypatch):
@@ -398,7 +562,8 @@ def test_rules_cost_the_same_for_each_guest(monkeypatch):
     assert len(entries) < 10 * 90
     assert len(report["If pve1 fails:"]) < 3 * 90
     # Each of the last 30 inherits a rule through the chain.
-    assert sum("keeps it off" in line for line in report["If pve1 fails:"]) == 30
+    subjects = [line.partition("stays")[0] for line in report["If pve1 fails:"] if "it off" in line]
+    assert "".join(subjects).count(" web") == 30
 
 
 # fmt: off

@@ -86,9 +86,12 @@ def test_thirdvote_command_exits_with_1_for_a_finding(cluster, capsys):
     assert STRANDED in capsys.readouterr().out
 
 
-def test_cluster_without_ha_guests_gets_one_line(cluster, check):
+def test_cluster_without_ha_guests_is_sent_to_the_manual(cluster, check):
     cluster.write({"ha/resources.cfg": ""})
-    assert check() == (0, "This cluster has no HA guests, so no guest restarts on another node.")
+    status, output = check()
+    assert output.startswith("This cluster has no HA guests, so no guest restarts on another node.")
+    assert "see 'Non-HA guests' in the manual" in output
+    assert status == 0
 
 
 def test_host_without_proxmox_is_refused(cluster, check):
