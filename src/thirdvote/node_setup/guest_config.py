@@ -128,6 +128,11 @@ def list_disks(
             yield key, get_volume(options), options
 
 
+def is_replicated(options: Mapping[str, str]) -> bool:
+    """Return whether a disk with these options is part of its guest's replication."""
+    return is_true(options.get("replicate", "1"))
+
+
 def get_volume(options: Mapping[str, str]) -> str:
     return options.get("file") or options.get("volume") or options.get("", "")
 

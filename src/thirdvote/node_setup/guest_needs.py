@@ -16,6 +16,7 @@ from thirdvote.node_setup.guest_config import (
     Guest,
     Section,
     get_volume,
+    is_replicated,
     is_true,
     list_disks,
     parse_options,
@@ -27,9 +28,6 @@ from thirdvote.node_setup.guest_storage import LostStorages, get_root
 STAYS_DOWN = "stays down:"
 MAY_STAY_DOWN = "may stay down:"
 NOT_CHECKED = "not checked:"
-
-# A container's volumes and a TPM's state can be moved only while the guest is off.
-_MOVE_TEXT = "Shut the guest down, and move that data to"
 
 MIB = 2**20
 
@@ -89,6 +87,7 @@ _CPU_FLAGS: dict[str, tuple[str, ...]] = {
 
 _FILE_STORAGES = ("dir", "nfs", "cifs", "cephfs", "glusterfs")
 _REMOTE_STORAGES = ("rbd", "iscsi", "iscsidirect", "zfs")
+_SHARED_STORAGES = (*_REMOTE_STORAGES, "nfs", "cifs", "cephfs", "glusterfs")
 _LOCAL_STORAGES = ("lvm", "lvmthin", "btrfs")
 
 # What to do about a file whose storage is lost, by its kind of content.
@@ -126,25 +125,19 @@ class Target:
     mappings: dict[str, Section]
     now: float
 
-    @property
-    def has_zfs(self) -> bool:
-        """Whether both nodes have a storage to which guests can be replicated."""
+    def has_zfs(self, content: str) -> bool:
+        """Return whether both nodes have a ZFS storage for this kind of content."""
         return any(
             self.get_status(name, self.name).get("status") == "available"
             and self.get_status(name, self.source_name).get("status") == "available"
             for name, storage in self.storages.items()
-            if storage.kind == "zfspool"
+            if storage.kind == "zfspool" and content in storage.get("content", content)
         )
 
-    @property
-    def local_storages(self) -> set[str]:
-        """The failing node's storages that are neither shared nor ZFS."""
-        return {
-            name
-            for name, storage in self.storages.items()
-            if storage.kind != "zfspool"
-            and not is_true(self.get_status(name, self.source_name).get("shared"))
-        }
+    def is_shared(self, storage: Section) -> bool:
+        # Proxmox VE reports no status for a storage that is disabled.
+        is_reported = is_true(self.get_status(storage.name, self.source_name).get("shared"))
+        return is_reported or storage.kind in _SHARED_STORAGES
 
     def get_status(self, storage: str, node: str) -> dict[str, Any]:
         status: dict[str, Any] = self.resources.get(f"storage/{node}/{storage}", {})
@@ -156,8 +149,8 @@ class Target:
         entries = [parse_options(entry) for entry in mapping.values.get("map", [])]
         return [entry for entry in entries if entry.get("node") == self.name]
 
-    def check_served_data(self, guest: Guest) -> list[Finding]:
-        """Return a finding for each storage of a running guest that fails with the other node."""
+    def find_served_storages(self, guest: Guest) -> list[str]:
+        """Return the storages that a running guest needs, and that fail with the other node."""
         volumes = [volume for _, volume, _ in list_disks(guest.settings)]
         volumes += [mount[1] for mount in map(_MOUNT_ENTRY_RE.fullmatch, guest.raw_lines) if mount]
         for key, value in guest.settings.items():
@@ -165,11 +158,14 @@ class Target:
                 name = parse_options(value, "dirid").get("dirid", "")
                 entries = self.list_mapping_entries("directory", name)
                 volumes += [entry.get("path", "") for entry in entries]
+        return sorted(set(map(self.lost_storages.find_source, volumes)) - {""})
+
+    def check_served_data(self, guest: Guest) -> list[Finding]:
         # The server might fail over too, or Ceph might have a monitor on a third machine.
-        remedy = f"{_MOVE_TEXT} storage outside the cluster, or to ZFS with replication"
+        remedy = "Keep that data on a server outside the cluster, or on ZFS with replication"
         return [
             Finding("may lose", f"its storage: {self.source_name} helps to serve {name}. {remedy}")
-            for name in sorted(set(map(self.lost_storages.find_source, volumes)) - {""})
+            for name in self.find_served_storages(guest)
         ]
 
 
@@ -179,11 +175,12 @@ class GuestNeeds:
     def __init__(self, guest: Guest, jobs: list[Section], target: Target) -> None:
         self._guest = guest
         has_failed = str(guest.vmid) in target.source.failed_replications
-        self._advice = ReplicationAdvice(guest, jobs, target.local_storages, has_failed=has_failed)
+        zfs = {name for name, storage in target.storages.items() if storage.kind == "zfspool"}
+        shared = {name for name, storage in target.storages.items() if target.is_shared(storage)}
+        self._advice = ReplicationAdvice(guest, jobs, zfs, shared, has_failed)
         self._target = target
         self._node = target.name
         self._probe = target.probe
-        self._served_data = target.check_served_data(guest)
         self.paths: list[str] = []
         # The paths that matter only if the guest's own node has them.
         self.optional_paths: list[str] = []
@@ -197,7 +194,7 @@ class GuestNeeds:
 
     def _check_all(self) -> Iterator[Finding]:
         settings = self._guest.settings
-        yield from self._served_data
+        yield from self._target.check_served_data(self._guest)
         for key, value in settings.items():
             if not _is_harmless(key, value):
                 yield from self._check_setting(key, value)
@@ -266,8 +263,6 @@ class GuestNeeds:
             yield Finding(NOT_CHECKED, f"this check does not know its line {line.split()[0]}")
             return
         path = mount[1]
-        if self._target.lost_storages.find_source(path):
-            return  # `check_served_data` has reported it.
         is_optional = re.search(r"[\s,]optional\b", line)
         if is_optional:
             self.optional_paths.append(path)
@@ -278,7 +273,7 @@ class GuestNeeds:
             elif not self._target.source.has("missing", path):
                 yield Finding("runs without", f"{path}, which {self._node} lacks")
         is_data = not re.match(r"/(dev|proc|sys)\b", path)
-        if is_data and not self._probe.has("missing", path):
+        if is_data and not self._probe.has("missing", path) and not self._is_served(path):
             hint = "If both nodes share it, use a mount point with shared=1"
             yield Finding("gets", f"{self._node}'s own {path}. {hint}")
 
@@ -286,7 +281,8 @@ class GuestNeeds:
         own = self._target.source.machine
         other = self._probe.machine
         architecture = self._guest.settings.get("arch", own)
-        if architecture in _NATIVE_ARCHITECTURES.get(other, (other,)):
+        # The first pass has no answers, but must still record the paths.
+        if not other or architecture in _NATIVE_ARCHITECTURES.get(other, (other,)):
             if self._guest.is_vm:
                 yield from self._check_cpu()
         elif own == other:
@@ -334,8 +330,6 @@ class GuestNeeds:
 
     def _check_disk(self, key: str, options: dict[str, str]) -> Iterator[Finding]:
         volume = get_volume(options)
-        if self._target.lost_storages.find_source(volume) and self._served_data:
-            return  # One finding is enough, even if the guest's ISO image is there too.
         if volume.startswith("/"):
             is_device = volume.startswith("/dev/")
             remedy = "Move its data to shared storage" if is_device else "Mount it there too"
@@ -344,11 +338,12 @@ class GuestNeeds:
             if self._probe.has("linked", volume):
                 text = f"{volume} has a symbolic link on {self._node}. Replace that with a mount"
                 yield Finding(STAYS_DOWN, text)
-            elif not is_true(options.get("shared")):
-                step = self._advise_on_disk_change(f"set shared=1 on {key}")
-                yield Finding(
-                    "gets", f"{self._node}'s own {volume}. If both nodes share it, {step}"
-                )
+            elif not is_true(options.get("shared")) and not self._is_served(volume):
+                # With a replication job, Proxmox VE accepts no change that leaves it replicated.
+                values = "shared=1 and replicate=0" if is_replicated(options) else "shared=1"
+                step = self._advise_on_disk_change(f"set {values} on {key}")
+                text = f"{self._node}'s own {volume}. If both nodes share it, {step}"
+                yield Finding("gets", text)
         elif volume != "none":
             yield from self._check_volume(key, volume, options)
 
@@ -359,39 +354,47 @@ class GuestNeeds:
         is_shared = is_true(status.get("shared"))
         is_listed = storage and (not storage.get("nodes") or storage.lists_node(self._node))
         # Proxmox VE can move only disks to another storage.
-        remedy = _FILE_REMEDIES.get(path.partition("/")[0])
+        file_remedy = _FILE_REMEDIES.get(path.partition("/")[0])
         source = self._target.lost_storages.find_source(volume)
         # A bare size stands for a pending disk, which the start creates.
         if storage is None or re.fullmatch(r"[\d.]*", path):
             yield Finding(NOT_CHECKED, f"this check does not know where {key} is stored")
         elif storage.is_on("disable") or not is_listed:
-            remedy = remedy or f"{_MOVE_TEXT} shared storage, or to ZFS with replication"
-            yield Finding(STAYS_DOWN, f"{self._node} lacks the storage {name}. {remedy}")
+            yield self._judge_unavailable_storage(storage, file_remedy)
         elif status.get("status") != "available":
             yield Finding(NOT_CHECKED, f"the storage {name} is not active on {self._node}")
         elif source:
-            remedy = remedy or f"Move {key} to another storage"
-            text = f"{self._target.source_name} helps to serve {source}. {remedy}"
-            yield Finding(MAY_STAY_DOWN, text)
+            # If the guest's data is there too, one finding is enough.
+            if source not in self._target.find_served_storages(self._guest):
+                remedy = file_remedy or f"Move {key} to another storage"
+                text = f"{self._target.source_name} helps to serve {source}. {remedy}"
+                yield Finding(MAY_STAY_DOWN, text)
         elif _is_cloud_init(volume):
             return  # Proxmox VE creates it again.
         elif storage.kind == "zfspool":
-            yield from self._check_replica(key, storage, path, options)
+            yield from self._check_replica(storage, path, options)
         elif storage.kind in _FILE_STORAGES or path.startswith(("iso/", "snippets/")):
             yield from self._check_file(key, storage, path, is_shared=is_shared)
         elif storage.kind in _LOCAL_STORAGES and not is_shared:
             yield self._judge_local_disk(storage)
         elif storage.kind == "lvm":
-            yield from self._check_logical_volume(key, storage, path)
+            yield from self._check_logical_volume(storage, path)
         elif storage.kind not in _REMOTE_STORAGES or not is_shared:
             yield Finding(NOT_CHECKED, f"this check does not know storages of type {storage.kind}")
 
+    def _judge_unavailable_storage(self, storage: Section, file_remedy: str | None) -> Finding:
+        remedy = file_remedy or f"Enable it for {self._node}"
+        if storage.kind == "zfspool":
+            remedy = f"Create its pool there, and enable the storage for {self._node}"
+        elif not file_remedy and not self._target.is_shared(storage):
+            return self._judge_local_disk(storage)
+        return Finding(STAYS_DOWN, f"{self._node} lacks the storage {storage.name}. {remedy}")
+
     def _judge_local_disk(self, storage: Section) -> Finding:
-        if not self._target.has_zfs:
-            remedy = "Add ZFS storage to both nodes, or shared storage, and check again"
+        if not self._target.has_zfs("images" if self._guest.is_vm else "rootdir"):
+            remedy = "Add ZFS storage for it to both nodes, or shared storage, and check again"
             return Finding(STAYS_DOWN, f"{storage.name} is neither shared nor ZFS. {remedy}")
-        remedy = self._advice.advise(moves_disks=True)
-        return Finding(STAYS_DOWN, f"it has local disks. {remedy}")
+        return Finding(STAYS_DOWN, f"a disk is not on {self._node}. {self._advice.advise()}")
 
     def _advise_on_disk_change(self, step: str) -> str:
         """Return the step, after the one without which Proxmox VE would refuse it."""
@@ -426,39 +429,40 @@ class GuestNeeds:
             hint = f"If both nodes share {storage.name}, mark it as shared"
             yield Finding("gets", f"{self._node}'s own {key}. {hint}")
 
-    def _check_logical_volume(self, key: str, storage: Section, name: str) -> Iterator[Finding]:
+    def _check_logical_volume(self, storage: Section, name: str) -> Iterator[Finding]:
         # Proxmox VE lets the owner mark any volume group as shared, even one on a local disk.
         if not self._probe.has("lvm", "."):
             yield Finding(NOT_CHECKED, f"`lvs` fails or hangs on {self._node}")
         elif not self._probe.has("lvm", f"{storage.get('vgname')}/{name}"):
-            remedy = f"{_MOVE_TEXT} storage that both nodes share, or to ZFS with replication"
-            yield Finding(STAYS_DOWN, f"{self._node} lacks {key} on {storage.name}. {remedy}")
+            remedy = "If it is not really shared, turn that option off, and check again"
+            yield Finding(STAYS_DOWN, f"{self._node} lacks a disk on {storage.name}. {remedy}")
 
     def _check_replica(
-        self, key: str, storage: Section, path: str, options: dict[str, str]
+        self, storage: Section, path: str, options: dict[str, str]
     ) -> Iterator[Finding]:
         # A linked clone names its base first: "base-100-disk-0/vm-101-disk-0".
         base, _, disk = path.rpartition("/")
         replicated_at = self._probe.replicated_at.get(f"{storage.get('pool')}/{disk}")
-        is_excluded = not is_true(options.get("replicate", "1"))
+        is_excluded = not is_replicated(options)
         owner = find_owner(disk)
         if owner not in (None, self._guest.vmid):
             remedy = f"Replicate guest {owner}, which owns that disk"
-        elif is_excluded:
-            remedy = self._advice.advise(include=key)
         elif base and replicated_at is None:
-            remedy = "Replicate its template first, and then this linked clone"
+            remedy = self._advice.advise("replicate its template")
         else:
             remedy = self._advice.advise()
 
         if not self._probe.has("zfs", "."):
             yield Finding(NOT_CHECKED, f"`zfs list` fails or hangs on {self._node}")
         elif replicated_at is None:
-            yield Finding(STAYS_DOWN, f"{key} is not on {self._node}. {remedy}")
+            yield Finding(STAYS_DOWN, f"a disk is not on {self._node}. {remedy}")
         elif is_excluded or not replicated_at:
-            yield Finding("gets", f"an old copy of {key} on {self._node}. {remedy}")
+            yield Finding("gets", f"an old copy of a disk on {self._node}. {remedy}")
         else:
             self.data_age_s = max(self.data_age_s or 0, self._target.now - replicated_at)
+
+    def _is_served(self, path: str) -> bool:
+        return bool(self._target.lost_storages.find_source(path))
 
     def _need(self, path: str, name: str, remedy: str) -> Iterator[Finding]:
         self.paths.append(path)

@@ -3,8 +3,8 @@
 Proxmox VE refuses to create or run a replication job while any volume of the guest is neither on
 ZFS, nor shared, nor excluded with `replicate=0`. That includes bind mounts, unused disks and the
 disks in snapshots (`get_replicatable_volumes` in pve-container and qemu-server). It moves a
-container's volumes and a TPM's state only while the guest is off, and keeps the source of a disk
-that has snapshots. A guest's `protection` forbids removing a disk, and changing a mount point.
+container's volumes and a TPM's state only while the guest is off, and refuses to delete the source
+of a disk that has snapshots. `protection` forbids removing a disk, and changing a mount point.
 """
 
 from __future__ import annotations
@@ -12,20 +12,21 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Set
 
-from thirdvote.node_setup.guest_config import Guest, Section, is_true, list_disks
+from thirdvote.node_setup.guest_config import Guest, Section, is_replicated, list_disks
 
 UNPROTECT_STEP = "turn its protection off"
 
 
 class ReplicationAdvice:
-    """Advises on one guest. `local_storages` are those that are neither shared nor ZFS."""
+    """Advises on one guest. `zfs` and `shared` are the names of the storages of those kinds."""
 
     def __init__(
-        self, guest: Guest, jobs: list[Section], local_storages: Set[str], *, has_failed: bool
+        self, guest: Guest, jobs: list[Section], zfs: Set[str], shared: Set[str], has_failed: bool
     ) -> None:
         self._guest = guest
         self._jobs = [job for job in jobs if not job.get("remove_job")]
-        self._local_storages = local_storages
+        self._zfs = zfs
+        self._shared = shared
         self._has_failed = has_failed
         self._is_enabled = not all(job.is_on("disable") for job in self._jobs)
 
@@ -33,14 +34,9 @@ class ReplicationAdvice:
     def is_falling_behind(self) -> bool:
         return self._has_failed or not self._is_enabled
 
-    def advise(self, *, moves_disks: bool = False, include: str = "") -> str:
-        """Return all steps.
-
-        Args:
-            moves_disks: Whether to move every local disk, even those that replication would skip.
-            include: The key of a disk on ZFS that is excluded from replication.
-        """
-        steps = self._list_preparations(moves_disks, include)
+    def advise(self, *first_steps: str) -> str:
+        """Return a sentence with all steps."""
+        steps = [*first_steps, *self._list_preparations()]
         if not self._jobs:
             steps.append("add a replication job")
         elif not self._is_enabled:
@@ -54,28 +50,39 @@ class ReplicationAdvice:
             return "Run its replication job, and see whether that fails"
         return _join_steps(steps)
 
-    def _list_preparations(self, moves_disks: bool, include: str) -> list[str]:
+    def _list_preparations(self) -> list[str]:
         guest = self._guest
         blockers = self._find_blockers(guest.settings)
         paths = [key for key, volume in blockers.items() if volume.startswith("/")]
         unused = [key for key in blockers if key.startswith("unused")]
-        local = [key for key, volume, _ in list_disks(guest.settings) if self._is_local(volume)]
-        to_move = [key for key in local if moves_disks or key in blockers]
-        snapshots = [name for name, saved in guest.snapshots.items() if self._find_blockers(saved)]
-        changes_mounts = not guest.is_vm and bool(paths or include)
-        needs_stop = bool(to_move) and (not guest.is_vm or "tpmstate0" in to_move)
+        disks = [disk for disk in list_disks(guest.settings) if self._needs_replica(disk[1])]
+        excluded = [key for key, _, options in disks if not is_replicated(options)]
+        local = {key: volume for key, volume, _ in disks if self._is_local(volume)}
+        # Deleting the source of another guest's volume would take it from that guest.
+        foreign = [key for key, volume in local.items() if self._is_foreign(volume)]
+        own = [key for key in local if key not in foreign]
+        snapshots = [
+            name
+            for name, saved in guest.snapshots.items()
+            if self._find_blockers(saved) or any(self._has_volume(saved, local[key]) for key in own)
+        ]
+        lock = guest.settings.get("lock", "backup")  # A backup removes its own lock.
+        changes_mounts = not guest.is_vm and bool(paths or excluded)
+        needs_stop = bool(local) and (not guest.is_vm or "tpmstate0" in local)
         # A change of a running container's mount point stays pending until it restarts.
         is_pending = bool(self._find_blockers(guest.active_settings).keys() - blockers.keys())
 
         steps = {
+            f"unlock it unless its {lock} task is still running": lock != "backup",
             UNPROTECT_STEP: guest.is_protected and (unused or changes_mounts),
-            f"delete its snapshots {', '.join(snapshots)} for good": snapshots,
+            f"permanently delete its snapshots ({', '.join(snapshots)})": snapshots,
             "shut it down": needs_stop,
             f"set replicate=0 on {', '.join(paths)}": paths,
-            f"include {include} in replication": include,
+            f"include {', '.join(excluded)} in replication": excluded,
             "restart it": (changes_mounts or is_pending) and not needs_stop,
-            f"move {', '.join(to_move)} to ZFS and delete the source": to_move,
-            f"move {', '.join(unused)} to ZFS or delete that data": unused,
+            f"move {', '.join(own)} to ZFS and delete the source": own,
+            f"move {', '.join(foreign)} to ZFS but keep the source for its owner": foreign,
+            f"attach and move {', '.join(unused)} to ZFS or delete that data": unused,
         }
         return [step for step, is_needed in steps.items() if is_needed]
 
@@ -84,15 +91,24 @@ class ReplicationAdvice:
         blockers = {}
         for key, volume, options in list_disks(settings, r"unused\d+|vmstate"):
             # Proxmox VE skips another guest's volume.
-            is_own = self._is_local(volume) and find_owner(volume) == self._guest.vmid
-            is_included = is_true(options.get("replicate", "1"))
-            if is_included and (volume.startswith("/") or is_own):
+            is_own_local = self._is_local(volume) and not self._is_foreign(volume)
+            if is_replicated(options) and (volume.startswith("/") or is_own_local):
                 blockers[key] = volume
         return blockers
 
+    def _has_volume(self, settings: Mapping[str, str], volume: str) -> bool:
+        return any(other == volume for _, other, _ in list_disks(settings))
+
+    def _needs_replica(self, volume: str) -> bool:
+        """Return whether this is a disk image on a storage that is not shared."""
+        image = re.match(r"([\w.-]+):(?!iso/)", volume)
+        return image is not None and image[1] not in self._shared
+
     def _is_local(self, volume: str) -> bool:
-        storage, _, name = volume.partition(":")
-        return storage in self._local_storages and not name.startswith("iso/")
+        return self._needs_replica(volume) and volume.partition(":")[0] not in self._zfs
+
+    def _is_foreign(self, volume: str) -> bool:
+        return find_owner(volume) not in (None, self._guest.vmid)
 
 
 def find_owner(volume: str) -> int | None:

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Mapping
 from thirdvote.node_setup.guest_config import Guest, Section, parse_options
 from thirdvote.node_setup.guest_facts import NodeProbe
 
-# The settings that name a storage's servers: NFS, SMB and GlusterFS, iSCSI, and Ceph.
-_SERVER_KEYS = ("server", "server2", "portal", "monhost")
+# The settings that name a storage's servers: NFS, SMB and GlusterFS, iSCSI, Ceph, and LINSTOR.
+_SERVER_KEYS = ("server", "server2", "portal", "monhost", "controller")
 
 # A storage at such an address is made of the nodes' own disks.
 _LOOPBACK_NAMES = ("localhost", "127.0.0.1", "::1")
@@ -23,7 +23,7 @@ def find_host_names(
     # The key of a MAC address varies, so take all values of the guests' network devices.
     values: set[str] = set()
     for guest in guests:
-        names.add(guest.name)
+        names.update(_list_spellings(guest.name))
         for key, value in guest.settings.items():
             if key.startswith(("net", "ipconfig")):
                 options = parse_options(value.lower())

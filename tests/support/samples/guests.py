@@ -56,6 +56,8 @@ STORAGES = {
     "cifs: smb": ["server 10.0.0.5"],
     "cephfs: cephfs": ["path /mnt/pve/cephfs", "monhost 10.0.0.7"],
     "dir: ssd": ["path /mnt/ssd", "nodes pve1"],
+    "zfspool: fast": ["pool fast", "nodes pve1"],
+    "nfs: private": ["server 10.0.0.1", "nodes pve1"],
     "dir: old": ["path /mnt/old", "disable"],
     "nfs: asleep": ["path /mnt/pve/asleep"],
     "rbd: listed-ceph": ["monhost 10.0.0.2:6789;10.0.0.1:6789"],
@@ -117,7 +119,7 @@ def make_resources():
         resources.append({"id": f"node/{node}", "maxcpu": 4, "maxmem": 2**34, "mem": 2**32})
         for heading in STORAGES:
             name = heading.split()[1]
-            status = "unknown" if name == "asleep" else "available"
+            status = "unknown" if name in ("asleep", "fast") else "available"
             shared = int(name in SHARED_STORAGES)
             resources.append({"id": f"storage/{node}/{name}", "status": status, "shared": shared})
     return resources

@@ -29,12 +29,12 @@ UNKNOWN_SETTING = "not checked: this check does not know one of its HA settings"
 UNKNOWN_RULE = "not checked: this check does not know the HA rule r"
 FORBIDDEN = "stays down: the HA rule r keeps it off pve2. Change or disable the rule"
 UNKNOWN_HA = "! all HA guests may stay down: HA's state on pve2 is unknown. Run `ha-manager status`"
-LOCAL = "stays down: it has local disks."
+LOCAL = "stays down: a disk is not on pve2."
 TO_ZFS = "to ZFS and delete the source, and add a replication job"
-MOVE = "Shut the guest down, and move that data to {}, or to ZFS with replication"
 EMPTY = "gets an empty {} on pve2. Mount its contents there"
-SELF_SERVED = "may lose its storage: pve1 helps to serve {}. " + MOVE.format(
-    "storage outside the cluster"
+SELF_SERVED = (
+    "may lose its storage: pve1 helps to serve {}. "
+    "Keep that data on a server outside the cluster, or on ZFS with replication"
 )
 SHORTAGE = (
     "may run out of memory: the guests that fail over need {} MiB, but pve2 has 12288 MiB free. "
@@ -79,13 +79,17 @@ VM_CASES = [
     ("", "", CLEAR),
     *((f"scsi1: {name}:vm-100-disk-1", "", CLEAR) for name in ("san", "lun", "zfs-san")),
     ("scsi1: san:vm-100-disk-2", "", lacks(
-        "scsi1 on san", MOVE.format("storage that both nodes share"))),
+        "a disk on san", "If it is not really shared, turn that option off, and check again")),
     *((f"scsi1: {name}:100/a.raw", "", CLEAR) for name in ("nas", "smb", "cephfs")),
     *((f"scsi1: {name}:vm-100-disk-1", "", f"{LOCAL} Move scsi1 {TO_ZFS}")
       for name in ("thin", "butter", "vg")),
     *((f"efidisk0: {name}:100/a.raw", "",
-       lacks(f"the storage {name}", MOVE.format("shared storage")))
+       f"{LOCAL} Move efidisk0 {TO_ZFS}")
       for name in ("ssd", "old")),
+    ("scsi1: fast:vm-100-disk-1", "", lacks(
+        "the storage fast", "Create its pool there, and enable the storage for pve2")),
+    ("scsi1: private:100/a.raw", "", lacks("the storage private", "Enable it for pve2")),
+    ("arch: x86_64", "", CLEAR),
     ("scsi1: smb:100/a.raw", "missing /mnt/pve/smb/images/100/a.raw",
      lacks("scsi1 on smb", "Mount smb there")),
     ("scsi1: local:100/a.raw", "missing /var/lib/vz/images/100/a.raw",
@@ -194,7 +198,8 @@ CT_CASES = [
      "gets pve2's own /srv. If both nodes share it, use a mount point with shared=1"),
     ("mp0: /srv,mp=/srv,shared=1", "linked /srv",
      "stays down: /srv has a symbolic link on pve2. Replace that with a mount"),
-    ("mp0: /srv,mp=/srv", "", "gets pve2's own /srv. If both nodes share it, set shared=1 on mp0"),
+    ("mp0: /srv,mp=/srv,replicate=0", "",
+     "gets pve2's own /srv. If both nodes share it, set shared=1 on mp0"),
     ("dev0: /dev/dri,gid=44", "missing /dev/dri",
      lacks("/dev/dri", "Add the device, or remove dev0")),
     ("[pve:pending]\nmp0: thin:vm-100-disk-1", "",
@@ -203,7 +208,7 @@ CT_CASES = [
     ("mp0: /mnt/pve/by-name-2,mp=/srv,shared=1", "", CLEAR),
     ("lxc.mount.entry: /mnt/pve/by-name srv none bind", "", SELF_SERVED.format("by-name")),
     ("protection: 1\nmp0: /srv,mp=/srv", "", "gets pve2's own /srv. "
-     "If both nodes share it, turn its protection off and set shared=1 on mp0"),
+     "If both nodes share it, turn its protection off and set shared=1 and replicate=0 on mp0"),
     ("mp0: thin:vm-100-disk-1\n[pve:pending]\ndelete: mp0", "", CLEAR),
     ("[pve:pending]\ndelete: rootfs", "", "not checked: it has no disk"),
     (f"lxc.cgroup2.devices.allow: c 226:0 rwm\n{MOUNT}", "", CLEAR),
@@ -223,18 +228,18 @@ REPLICA_CASES = [
     (DISK, None, [replica("vm-100-disk-1", 3 * 86400)],
      "loses 3 days of data. Add a replication job"),
     (DISK, ["remove_job full"], [FRESH], "loses 11 min of data. Add a replication job"),
-    (DISK, None, [], "stays down: scsi1 is not on pve2. Add a replication job"),
-    (DISK, [], [replica("old-vm-100-disk-1", 0)], f"stays down: scsi1 is not on pve2. {RUN_JOB}"),
+    (DISK, None, [], "stays down: a disk is not on pve2. Add a replication job"),
+    (DISK, [], [replica("old-vm-100-disk-1", 0)], f"stays down: a disk is not on pve2. {RUN_JOB}"),
     (DISK, [], ["zfs rpool/data/vm-100-disk-1@daily_1798556982"],
-     f"gets an old copy of scsi1 on pve2. {RUN_JOB}"),
-    (f"{DISK},replicate=0", [], [], f"stays down: scsi1 is not on pve2. {INCLUDE}"),
+     f"gets an old copy of a disk on pve2. {RUN_JOB}"),
+    (f"{DISK},replicate=0", [], [], f"stays down: a disk is not on pve2. {INCLUDE}"),
     ("scsi1: tank:vm-7-disk-0", None, [],
-     "stays down: scsi1 is not on pve2. Replicate guest 7, which owns that disk"),
+     "stays down: a disk is not on pve2. Replicate guest 7, which owns that disk"),
     (f"{DISK},replicate=0", [], [FRESH],
-     f"gets an old copy of scsi1 on pve2. {INCLUDE}"),
+     f"gets an old copy of a disk on pve2. {INCLUDE}"),
     ("scsi1: tank:base-9-disk-0/vm-100-disk-1", [], [FRESH], f"{CLEAR} (data 11 min old)"),
     ("scsi1: tank:base-9-disk-0/vm-100-disk-1", [], [],
-     "stays down: scsi1 is not on pve2. Replicate its template first, and then this linked clone"),
+     "stays down: a disk is not on pve2. Replicate its template, and run its replication job"),
 ]
 PINNED = ("node-affinity: r", "strict 1", "nodes pve1")
 APART = ("resource-affinity: r", "affinity negative")
@@ -410,7 +415,7 @@ def test_survivors_guest_may_lose_a_share(disk, status, is_reported):
 @pytest.mark.parametrize(
     ("storage", "server"),
     [
-        ("truenas", "name: TrueNAS"),
+        ("truenas", "name: TrueNAS.home.arpa"),
         ("smb", "ipconfig0: ip=10.0.0.5/24"),
         ("smb", "rootfs: thin:a\nnet0: name=eth0,ip=10.0.0.5/24"),
     ],
@@ -441,7 +446,7 @@ def test_cluster_without_zfs_takes_one_line():
 
     assert describe(files, resources=resources) == (
         "! each of 100 web, 101 web stays down: thin is neither shared nor ZFS. "
-        "Add ZFS storage to both nodes, or shared storage, and check again"
+        "Add ZFS storage for it to both nodes, or shared storage, and check again"
     )
 
 
@@ -460,15 +465,20 @@ REFUSAL_CASES = [
     ("ct", "protection: 1\nmp1: /a,mp=/a",
      "Turn its protection off, set replicate=0 on mp1, restart it"),
     ("vm", "protection: 1\nscsi2: /dev/sdb", "Set replicate=0 on scsi2"),
-    ("vm", "unused0: thin:vm-100-disk-2", "Move unused0 to ZFS or delete that data"),
+    ("vm", "unused0: thin:vm-100-disk-2", "Attach and move unused0 to ZFS or delete that data"),
     ("vm", "protection: 1\nunused0: local:100/a.qcow2",
-     "Turn its protection off, move unused0 to ZFS or delete that data"),
+     "Turn its protection off, attach and move unused0 to ZFS or delete that data"),
     ("vm", "unused0: thin:vm-7-disk-2\nunused1: nas:100/a.raw\nunused2: tank:vm-100-disk-5", ""),
     ("vm", "tpmstate0: thin:vm-100-disk-2",
      "Shut it down, move tpmstate0 to ZFS and delete the source"),
     ("vm", "ide0: thin:vm-100-cloudinit,media=cdrom\nide1: local:iso/a.iso", ""),
+    ("ct", "mp1: thin:vm-7-disk-1",
+     "Shut it down, move mp1 to ZFS but keep the source for its owner"),
+    ("vm", "lock: snapshot", "Unlock it unless its snapshot task is still running"),
+    ("vm", "unused0: private:100/a.raw", ""),
+    ("vm", "unused0: gone:vm-100-disk-2", "Attach and move unused0 to ZFS or delete that data"),
     ("vm", "[old]\nvmstate: thin:vm-100-state-old\n[new]\nscsi1: tank:vm-100-disk-1",
-     "Delete its snapshots old for good"),
+     "Permanently delete its snapshots (old)"),
 ]
 # fmt: on
 
@@ -479,14 +489,16 @@ def test_remedy_starts_with_what_proxmox_ve_would_refuse(kind, lines, steps):
     files = make_files(**{kind: f"{key}: tank:vm-100-disk-1\n{lines}"})
 
     remedy = f"{steps}, and add a replication job" if steps else "Add a replication job"
-    assert f"stays down: {key} is not on pve2. {remedy}" in describe(files).splitlines()
+    assert describe(files) == f"{LOCAL} {remedy}"
 
 
 def test_local_disks_share_one_remedy():
     disks = "scsi1: thin:vm-100-disk-1\nscsi2: vg:vm-100-disk-2,replicate=0"
     files = make_files(vm=f"{disks}\n[old]\n{disks}")
 
-    steps = "Delete its snapshots old for good, move scsi1, scsi2"
+    steps = (
+        "Permanently delete its snapshots (old), include scsi2 in replication, move scsi1, scsi2"
+    )
     assert describe(files) == f"{LOCAL} {steps} {TO_ZFS}"
 
 
@@ -520,7 +532,7 @@ def test_report_covers_both_nodes_and_guests_without_ha():
         "  no obstacle found: 100 web",
         "  not under HA, so they stay down: 101 test",
         "If pve2 fails:",
-        "  ! 103 nextcloud stays down: rootfs is not on pve1. Add a replication job",
+        "  ! 103 nextcloud stays down: a disk is not on pve1. Add a replication job",
         "In HA, but on neither node:",
         "  ! vm:999 not checked: its configuration is missing or empty",
         "This check cannot see everything. Only a test shows that a guest starts.",

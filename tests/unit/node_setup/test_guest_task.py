@@ -30,7 +30,7 @@ from thirdvote.node_setup.host import LocalHost
 
 URL = "https://192.0.2.9:6443/join"
 CLEAR_RE = r"no obstacle found: 100 pihole \(data \d min old\)"
-STRANDED = "! 100 pihole stays down: rootfs is not on pve2. Run its replication job"
+STRANDED = "! 100 pihole stays down: a disk is not on pve2. Run its replication job"
 THIRD_NODE = "nodelist {\n  node {\n    nodeid: 3\n    ring0_addr: 10.0.0.3\n  }"
 
 # A healthy command must not reach this limit, even on a busy machine.
