@@ -1,8 +1,8 @@
 """Measure the memory of an idle arbitrator, alone and with the dashboard and enrolment enabled.
 
 The first HTTP request loads the dashboard's web server, and the first SSH connection starts the
-enrolment process. The memory is measured again after each, as is the SSH response time. The peak
-is measured last, while a command runs as well.
+enrolment process. The memory is measured again after each, as is the SSH response time, and after
+a series of logins. The peak is measured last, while a command runs as well.
 """
 
 from __future__ import annotations
@@ -10,7 +10,10 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
+from http import HTTPStatus
+from http.client import HTTPConnection
+from urllib.parse import urlencode
 
 from bench import scale
 from bench.process import (
@@ -25,18 +28,23 @@ from bench.results import QNETD
 from bench.run import Run
 from bench.servers import BenchError, Server, create_server, create_thirdvote, running
 from tests.support.ports import free_port
+from thirdvote.dashboard.access import credentials
 
 # Metric names.
 IDLE_MEMORY = "memory, idle"
 IDLE_PROPORTIONAL_MEMORY = "memory, idle, proportional"
 TOTAL_MEMORY = "memory, idle, all processes"
 TOTAL_MEMORY_WITH_WEB_SERVER = "memory, all processes, dashboard in use"
+TOTAL_MEMORY_AFTER_LOGINS = "memory, all processes, after twenty logins"
 TOTAL_MEMORY_WITH_ENROLMENT = "memory, all processes, dashboard and enrolment in use"
 PEAK_MEMORY = "memory, all processes, dashboard and enrolment in use, peak during a command"
 FIRST_SSH_RESPONSE = "first SSH response, which starts the enrolment process"
 
 # The time for all processes to start and to finish their one-time work.
 SETTLE_S = 15.0
+
+LOGINS = 20
+PASSWORD = "only for the benchmark"
 
 # A command runs for about half a second, so this gives several samples.
 PEAK_POLL_INTERVAL_S = 0.01
@@ -66,6 +74,12 @@ async def _measure_all_processes(run: Run) -> None:
 
         await _request_login_page(ports["dashboard"])
         await _record_total_memory(run, server, TOTAL_MEMORY_WITH_WEB_SERVER, scale.SETTLE_S)
+
+        credentials.set_password(server.directory / "data", PASSWORD)
+        for number in range(1, LOGINS + 1):
+            # The dashboard limits the logins from each address.
+            await asyncio.to_thread(_log_in, ports["dashboard"], f"127.0.0.{number}")
+        await _record_total_memory(run, server, TOTAL_MEMORY_AFTER_LOGINS, scale.SETTLE_S)
 
         response_s = await _time_ssh_banner(ports["enroll-ssh"])
         run.results.add(server.name, FIRST_SSH_RESPONSE, response_s)
@@ -116,6 +130,16 @@ async def _request_login_page(port: int) -> None:
     writer.close()
     if not response.startswith(b"HTTP/"):
         raise BenchError("the dashboard did not respond")
+
+
+def _log_in(port: int, source: str) -> None:
+    headers = {"Content-Type": "application/x-www-form-urlencoded"}
+    connection = HTTPConnection("127.0.0.1", port, scale.REPLY_TIMEOUT_S, (source, 0))
+    with closing(connection):
+        connection.request("POST", "/login", urlencode({"password": PASSWORD}), headers)
+        status = connection.getresponse().status
+    if status != HTTPStatus.SEE_OTHER:
+        raise BenchError(f"the login failed with status {status}")
 
 
 async def _time_ssh_banner(port: int) -> float:

@@ -33,6 +33,7 @@ COMPARISON_HEADER = ("corosync-qnetd", "thirdvote")
 MEMORY_LABELS = {
     idle.TOTAL_MEMORY: "idle",
     idle.TOTAL_MEMORY_WITH_WEB_SERVER: "after the dashboard's first request",
+    idle.TOTAL_MEMORY_AFTER_LOGINS: "after twenty logins",
     idle.TOTAL_MEMORY_WITH_ENROLMENT: "with the enrolment process running as well",
     idle.PEAK_MEMORY: "peak, with a command running as well",
     idle.IDLE_MEMORY: "the voting process alone, idle",
