@@ -33,3 +33,14 @@ def test_interrupted_setup_is_redone_and_python_is_replaced(tmp_path):
     second_python = set_up(venv, f"PYTHON={find_interpreters()[version]}")
 
     assert second_python.startswith(f"Python {version}.")
+
+
+@pytest.mark.slow
+def test_environment_is_rebuilt_after_python_is_upgraded(tmp_path):
+    """The newer Python looks for the packages in a directory with another version in its name."""
+    venv = tmp_path / "venv"
+    set_up(venv)
+    (packages,) = (venv / "lib").iterdir()
+    packages.rename(venv / "lib/python3.0")
+
+    assert set_up(venv).startswith("Python 3.")
