@@ -54,8 +54,9 @@ SSH_FAILED = 255
 
 # Hints by substring of an ssh error, such as "connect to host 10.0.0.2 port 22: No route to host".
 SSH_ERROR_HINTS = {
-    "connect to host": "is that host on?",
-    "Could not resolve hostname": "does this host know the name?",
+    "Connection refused": "check that sshd runs there on that port, and that no firewall blocks it",
+    "connect to host": "check that the host is on",
+    "Could not resolve hostname": "check that this host knows the name",
 }
 
 _LOGIN_REFUSED_RE = re.compile("Permission denied|Too many authentication failures")
@@ -119,13 +120,17 @@ class CommandResult:
     @property
     def last_line(self) -> str:
         """The last line of stderr or else of stdout, or else the status, for an error message."""
+        return self.last_lines(1)
+
+    def last_lines(self, count: int) -> str:
+        """Return the end of stdout followed by stderr on one line, or else the status."""
         lines = [
             line.strip() for line in f"{self.text}\n{self.stderr}".splitlines() if line.strip()
         ]
         if not lines:
             return f"status {self.status}"
         # Drop the full stop, because more text follows.
-        return escape_unprintable(lines[-1][:300].rstrip("."))
+        return escape_unprintable(" | ".join(line[:300].rstrip(".") for line in lines[-count:]))
 
 
 class CommandFailedError(UserError):
@@ -299,9 +304,11 @@ class SshHost:
     def _connection_error(self, result: CommandResult) -> UserError:
         test_command = self._format_for_user("true")
         matching = [hint for text, hint in SSH_ERROR_HINTS.items() if text in result.last_line]
-        advice = matching[0] if matching else "copy a key, accept the host's key"
+        advice = matching[0] if matching else "if it asks, accept the host's key or copy yours"
 
-        message = f"{self.name} cannot be reached over ssh: {result.last_line}"
+        # ssh often ends with "Disconnected" or "Connection closed", after a line with the reason.
+        reason = replace(result, stdout=b"").last_lines(2)
+        message = f"{self.name} cannot be reached over ssh: {reason}"
         hint = f"as root on this host, `{test_command}` must work without a prompt: {advice}"
         if _LOGIN_REFUSED_RE.search(result.stderr):
             return LoginRefusedError(message, hint)
