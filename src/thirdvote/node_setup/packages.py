@@ -20,8 +20,8 @@ PROGRAMS = ("corosync-qdevice", "corosync-qdevice-net-certutil", "certutil", "pk
 # This allows for a slow mirror, or for another process holding the package manager's lock.
 INSTALL_TIMEOUT_S = 900.0
 
-# This repository rejects nodes without a subscription. The others work without one.
-ENTERPRISE_REPOSITORY = "enterprise.proxmox.com"
+# apt ends with a summary. A cause such as a full disk or a DNS failure is a few lines above it.
+MAX_ERROR_LINES = 6
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,20 +53,20 @@ MANAGERS = (
         "apt-get",
         (*APT, "install", "--yes", PACKAGE),
         (*APT, "update"),
-        "check that the node can reach the Internet and its DNS server. "
-        "`apt-get update` there says which repository does not answer",
+        "if the package was not found, check that `apt-get update` there reaches Debian's "
+        "repository. The package needs no subscription",
     ),
     PackageManager(
         "dnf",
         ("dnf", "install", "--assumeyes", PACKAGE),
         ("dnf", "makecache"),
-        "enable the High Availability repository there, from which Corosync came",
+        "if the package was not found, enable the High Availability repository there",
     ),
     PackageManager(
         "zypper",
         ("zypper", "--non-interactive", "install", PACKAGE),
         ("zypper", "--non-interactive", "refresh"),
-        "add the High Availability extension there, from which Corosync came",
+        "if the package was not found, add the High Availability extension there",
     ),
 )
 
@@ -120,30 +120,13 @@ def _install(host: Host, manager: PackageManager) -> None:
     if host.run(*manager.install_command, timeout_s=INSTALL_TIMEOUT_S).status == 0:
         return
 
-    # The package lists are often outdated or empty, so refresh them and try again.
-    refresh = host.run(*manager.refresh_command, timeout_s=INSTALL_TIMEOUT_S)
+    # The package lists are often outdated or empty, so refresh them and try again. The refresh
+    # fails on Proxmox VE without a subscription, but still gets Debian's list, with the package.
+    host.run(*manager.refresh_command, timeout_s=INSTALL_TIMEOUT_S)
     retry = host.run(*manager.install_command, timeout_s=INSTALL_TIMEOUT_S)
-    if retry.status == 0:
-        return
-    if _lacks_subscription(f"{refresh.text}\n{refresh.stderr}"):
-        raise CommandFailedError(
-            f"{host.name}: {PACKAGE} was not found: "
-            f"without a subscription, {ENTERPRISE_REPOSITORY} does not answer",
-            "there, choose the no-subscription repository (Updates, Repositories), "
-            "or install the package by hand",
-        )
-    raise CommandFailedError(
-        f"{host.name}: {PACKAGE} cannot be installed: {retry.last_line}", manager.hint
-    )
-
-
-def _lacks_subscription(refresh_output: str) -> bool:
-    """Return whether the enterprise repository rejected the node.
-
-    apt also names this repository when the Internet is down, and when the repository works.
-    """
-    lines = refresh_output.splitlines()
-    return any(ENTERPRISE_REPOSITORY in line and " 401 " in line for line in lines)
+    if retry.status:
+        message = f"{host.name}: {PACKAGE} cannot be installed: {retry.last_lines(MAX_ERROR_LINES)}"
+        raise CommandFailedError(message, manager.hint)
 
 
 def _lacks_programs(host: Host) -> bool:
