@@ -91,7 +91,7 @@ def test_foreign_proxmox_lock_times_out(proxmox, monkeypatch):
     lock = proxmox.hosts[0].path(PROXMOX_LOCK)
     lock.mkdir(parents=True)
 
-    with pytest.raises(UserError, match="another program changes"):
+    with pytest.raises(UserError, match=r"cannot be locked: mkdir: .*file-corosync_conf"):
         apply_change(proxmox)
     assert [host.conf for host in proxmox.hosts] == [PROXMOX, PROXMOX]
     # Setting this time asks Proxmox VE's file system to delete the lock if it has expired.
