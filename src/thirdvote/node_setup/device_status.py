@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 
 from thirdvote.errors import UserError
-from thirdvote.node_setup.host import Host, Systemd
+from thirdvote.node_setup.host import CommandResult, Host, Systemd
 from thirdvote.node_setup.running_cluster import RunningCluster, query_quorum
 from thirdvote.node_setup.steps import InterruptFlag
 
@@ -50,7 +50,7 @@ def wait_for_vote(
 
 def is_connected(host: Host) -> bool:
     """Return whether the node's daemon is connected, which means its certificate was accepted."""
-    return _read_daemon_state(host) == _CONNECTED_STATE
+    return _parse_daemon_state(host.run("corosync-qdevice-tool", "-s")) == _CONNECTED_STATE
 
 
 def read_daemon_timeout_ms(host: Host) -> int | None:
@@ -60,21 +60,20 @@ def read_daemon_timeout_ms(host: Host) -> int | None:
     return int(match[1]) if match else None
 
 
-def _read_daemon_state(host: Host) -> str | None:
-    """Return the daemon's connection state, or None if it is not running."""
-    result = host.run("corosync-qdevice-tool", "-s")
-    if result.status:
-        return None
-    for line in result.text.splitlines():
-        if line.startswith("State:"):
-            return line.partition(":")[2].strip()
-    return None
+def _parse_daemon_state(result: CommandResult) -> str | None:
+    """Return the connection state from `corosync-qdevice-tool -s`, or None if it has failed."""
+    match = re.search(r"^State:(.*)", result.text, re.MULTILINE)
+    return match[1].strip() if match and result.status == 0 else None
 
 
 def _explain_missing_vote(host: Host, unit: str) -> str:
-    state = _read_daemon_state(host)
+    result = host.run("corosync-qdevice-tool", "-s")
+    state = _parse_daemon_state(result)
     if state is None:
-        return f"{unit} is not running on {host.name}: journalctl -u {unit} there says why"
+        return (
+            f"corosync-qdevice-tool fails on {host.name}: {result.last_line}. "
+            f"Check that {unit} is running there: journalctl -u {unit}"
+        )
     if state != _CONNECTED_STATE:
         return (
             f"the device on {host.name} reports {state!r}: "

@@ -243,7 +243,7 @@ def test_join_needs_a_node(monkeypatch, user):
     monkeypatch.setattr(os, "geteuid", lambda: user)
     monkeypatch.setenv("PATH", "/nothing")
     monkeypatch.setattr("thirdvote.node_setup.host.SBIN_PATH", "/nothing")
-    with pytest.raises(UserError, match="this host is not a cluster node"):
+    with pytest.raises(UserError, match="this host does not seem to be a cluster node"):
         run_thirdvote("join", URL)
 
 

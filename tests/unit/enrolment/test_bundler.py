@@ -196,7 +196,7 @@ class TestHostWithoutCorosync:
         result = run_script(script, "--yes", env=environment)
 
         assert result.returncode == 1
-        assert "this host is not a cluster node" in result.stderr
+        assert "this host does not seem to be a cluster node" in result.stderr
         assert "another way" not in result.stderr
 
     def test_script_without_token_cannot_join(self, environment):

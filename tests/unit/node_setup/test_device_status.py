@@ -22,7 +22,7 @@ class FakeNode:
 
     def run(self, program, *arguments, **options):
         if program not in self._outputs:
-            return CommandResult(1, b"", "")
+            return CommandResult(1, b"", "no socket")
         return CommandResult(0, self._outputs[program].encode(), "")
 
 
@@ -41,7 +41,7 @@ def test_device_must_have_the_expected_number_of_votes():
 @pytest.mark.parametrize(
     ("state", "hint"),
     [
-        (None, "corosync-qdevice is not running on n2: journalctl -u corosync-qdevice"),
+        (None, "corosync-qdevice-tool fails on n2: no socket. Check that corosync-qdevice is"),
         ("Connect failed", "the device on n2 reports 'Connect failed': see the arbitrator's log"),
         ("Connected", "the device on n2 is connected: `thirdvote clusters`"),
     ],
