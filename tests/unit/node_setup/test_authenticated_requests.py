@@ -173,6 +173,12 @@ def test_dns_failure_is_reported(enrolment_server, monkeypatch):
         )
 
 
+def test_unreadable_certificate_error_has_the_reason(tmp_path, monkeypatch):
+    monkeypatch.setattr(authenticated_requests, "PKCS12_PATH", str(tmp_path / "missing.p12"))
+    with pytest.raises(UserError, match=r"n1: .*missing\.p12: No such file"):
+        authenticated_requests.read_certificate_and_key([LocalHost("n1")])
+
+
 def test_legacy_pkcs12_file_can_be_read(tmp_path, monkeypatch):
     """Old versions of NSS encrypted it with RC2."""
     pem = make_authority(tmp_path).issue("office")

@@ -27,7 +27,7 @@ def run_remove(fake_cluster, purge=False):
 
 def test_device_is_removed_and_certificates_stay(tmp_path):
     fake_cluster = create_joined_cluster(tmp_path)
-    output = run_remove(fake_cluster)
+    *output, warning = run_remove(fake_cluster)
 
     assert output == [
         "warning: without the device, each of the two nodes loses quorum when the other node fails",
@@ -38,10 +38,9 @@ def test_device_is_removed_and_certificates_stay(tmp_path):
         "all nodes: reload corosync.conf",
         "all nodes: wait for quorum without the device (corosync-quorumtool -s)",
         "inform 10.0.0.9 that the cluster has left",
-        "10.0.0.9 could not be informed: no node has a certificate that can be read and would "
-        "prove it. If thirdvote runs there, run "
-        "`thirdvote ca revoke office` there",
     ]
+    assert warning.startswith("10.0.0.9 could not be informed: the cluster's certificate cannot be")
+    assert warning.endswith("If thirdvote runs there, run `thirdvote ca revoke office` there")
     assert fake_cluster.loaded_conf == PROXMOX.replace("config_version: 7", "config_version: 9")
     for host in fake_cluster.hosts:
         assert host.is_qdevice_running is False
