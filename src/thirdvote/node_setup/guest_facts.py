@@ -10,11 +10,12 @@ import re
 import time
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
+from thirdvote.core.portable.quoting import escape_unprintable
 from thirdvote.errors import UserError
-from thirdvote.node_setup.host import Host
+from thirdvote.node_setup.host import CommandResult, Host
 
 # A healthy node answers the probe at once. Waiting longer would only delay the result.
 PROBE_TIMEOUT_S = 8
@@ -29,7 +30,7 @@ _RESOURCES_SCRIPT = "pvesh get /cluster/resources --output-format json"
 
 # Prints one "KIND TEXT" for each fact. The paths come from stdin. Whatever may hang runs in the
 # background, so that a storage does not hide the answers about the others. Long output comes before
-# that, because the lines from the background could interrupt it.
+# that, because the lines from the background could interrupt it. A list ends with "." or "! ERROR".
 _PROBE_SCRIPT = """for usb in /sys/bus/usb/devices/*/idVendor; do
     cd "${usb%/*}" && id=$(cat idVendor):$(cat idProduct) &&
         printf 'usb %s\\n' "$id" "$id ${PWD##*/}"
@@ -52,14 +53,16 @@ while IFS= read -r path; do
     elif [ -e "$path" ]; then printf 'present %s\\n' "$path"
     else printf 'missing %s\\n' "$path"; fi &
 done
-{ zfs list -H -t all -o name && echo .; } | sed -u 's/^/zfs /' &
-{ lvs --readonly --noheadings -o lv_full_name && echo .; } | sed -u 's/^ */lvm /; s/ *$//' &
+list() { set -f; error=$("$@" 2>&1 >&3) && echo . || echo ! ${error:-status $?}; } 3>&1
+list zfs list -H -t all -o name | sed -u 's/^/zfs /' &
+list lvs --readonly --noheadings -o lv_full_name | sed -u 's/^ */lvm /; s/ *$//' &
 for unit in pve-ha-crm pve-ha-lrm; do echo "$(systemctl is-active $unit) $unit"; done
 wait"""
 
 # Runs the script "$2" for "$1" seconds. A process that waits for a disk may survive SIGKILL, so it
-# gets only a pipe to `cat`, which we can end.
-_TIME_LIMIT_SCRIPT = 'timeout -s KILL "$1" sh -c "$2" 2> /dev/null | timeout "$1" cat'
+# gets only pipes to `cat`, which we can end. The first is for stderr, and the second for stdout.
+_TIME_LIMIT_SCRIPT = """{ timeout -s KILL "$1" sh -c "$2" 2>&1 >&3 | timeout "$1" cat >&2; } 3>&1 |
+timeout "$1" cat"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,14 +84,19 @@ class NodeProbe:
     def has(self, kind: str, text: str) -> bool:
         return text in self.facts.get(kind, ())
 
+    def get_error(self, kind: str) -> str:
+        """Return why the list of this kind is incomplete."""
+        errors = [text[2:] for text in self.facts.get(kind, ()) if text.startswith("! ")]
+        return escape_unprintable(errors[0][:300].rstrip(".")) if errors else "timed out"
+
 
 def read_files(host: Host, deadline: float) -> dict[str, str]:
     """Return the relevant files in /etc/pve by their relative path, or nothing without it."""
-    lines = _run(host, _READ_FILES_SCRIPT, deadline).split("\n")
+    result = _run(host, _READ_FILES_SCRIPT, deadline)
+    lines = result.text.split("\n")
     if lines[-2:] != [".", ""]:
-        raise UserError(
-            f"{host.name}: /etc/pve cannot be read", "see why: systemctl status pve-cluster"
-        )
+        hint = "check the service: systemctl status pve-cluster"
+        raise UserError(f"{host.name}: /etc/pve cannot be read: {result.last_line}", hint)
     lines_by_path: dict[str, list[str]] = {}
     for line in lines[:-2]:
         path, _, text = line.partition(":")
@@ -98,11 +106,13 @@ def read_files(host: Host, deadline: float) -> dict[str, str]:
 
 def read_resources(host: Host, deadline: float) -> dict[str, Any]:
     """Return Proxmox VE's status of each node, storage and guest, by IDs such as "node/pve1"."""
+    result = _run(host, _RESOURCES_SCRIPT, deadline)
     try:
-        return {item["id"]: item for item in json.loads(_run(host, _RESOURCES_SCRIPT, deadline))}
+        return {item["id"]: item for item in json.loads(result.text)}
     except (ValueError, TypeError, KeyError, RecursionError):
         raise UserError(
-            f"{host.name}: Proxmox VE does not report the status of its storages",
+            f"{host.name}: Proxmox VE does not report the status of its storages: "
+            f"{result.last_line}",
             "see why: pvesh get /cluster/resources",
         ) from None
 
@@ -110,9 +120,10 @@ def read_resources(host: Host, deadline: float) -> dict[str, Any]:
 def probe_node(host: Host, paths: Iterable[str], deadline: float) -> NodeProbe:
     """Find out which of the paths a node has, and list its replicas and devices."""
     deadline = min(deadline, time.monotonic() + PROBE_TIMEOUT_S)
-    probe = parse_probe(_run(host, _PROBE_SCRIPT, deadline, "".join(f"{path}\n" for path in paths)))
+    result = _run(host, _PROBE_SCRIPT, deadline, "".join(f"{path}\n" for path in paths))
+    probe = parse_probe(result.text)
     if "cpu" not in probe.facts:  # The facts before it would seem to be missing.
-        raise UserError(f"{host.name} does not list its devices in time", "run the check again")
+        raise UserError(f"{host.name} does not list its devices: {result.last_line}", "try again")
     return probe
 
 
@@ -140,13 +151,16 @@ def parse_probe(output: str) -> NodeProbe:
     return NodeProbe(facts, replicated_at, failed_replications)
 
 
-def _run(host: Host, script: str, deadline: float, stdin: str = "") -> str:
+def _run(host: Host, script: str, deadline: float, stdin: str = "") -> CommandResult:
     """Return what a script prints until it ends, or until the monotonic time `deadline`."""
     seconds = max(deadline - time.monotonic(), 0.1)
-    command = ("sh", "-c", _TIME_LIMIT_SCRIPT, "sh", f"{seconds:.1f}", script)
+    command = ("sh", "-c", _TIME_LIMIT_SCRIPT, "sh", f"{seconds:.3f}", script)
     data = stdin.encode("utf-8", "surrogateescape")
     try:
         # The extra time is for logging in over SSH.
-        return host.run(*command, data=data, timeout_s=seconds + 2).text
-    except UserError:
-        raise UserError(f"{host.name} does not answer", "try again while it is up") from None
+        result = host.run(*command, data=data, timeout_s=seconds + 2)
+    except UserError as error:  # Its hint may contain the whole script.
+        raise UserError(str(error), "check that the node is up, and try again") from None
+    # The status is that of `cat`, so it shows neither a timeout nor a failure.
+    stderr = result.stderr.strip() if time.monotonic() < deadline else "timed out"
+    return replace(result, stderr=stderr or "no error message")

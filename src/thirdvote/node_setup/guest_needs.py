@@ -432,7 +432,8 @@ class GuestNeeds:
     def _check_logical_volume(self, storage: Section, name: str) -> Iterator[Finding]:
         # Proxmox VE lets the owner mark any volume group as shared, even one on a local disk.
         if not self._probe.has("lvm", "."):
-            yield Finding(NOT_CHECKED, f"`lvs` fails or hangs on {self._node}")
+            error = self._probe.get_error("lvm")
+            yield Finding(NOT_CHECKED, f"`lvs` fails on {self._node}: {error}")
         elif not self._probe.has("lvm", f"{storage.get('vgname')}/{name}"):
             remedy = "If it is not really shared, turn that option off, and check again"
             yield Finding(STAYS_DOWN, f"{self._node} lacks a disk on {storage.name}. {remedy}")
@@ -453,7 +454,8 @@ class GuestNeeds:
             remedy = self._advice.advise()
 
         if not self._probe.has("zfs", "."):
-            yield Finding(NOT_CHECKED, f"`zfs list` fails or hangs on {self._node}")
+            error = self._probe.get_error("zfs")
+            yield Finding(NOT_CHECKED, f"`zfs list` fails on {self._node}: {error}")
         elif replicated_at is None:
             yield Finding(STAYS_DOWN, f"a disk is not on {self._node}. {remedy}")
         elif is_excluded or not replicated_at:

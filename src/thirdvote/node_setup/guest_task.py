@@ -36,7 +36,7 @@ def check_guests(ssh: Sequence[str], print_line: LinePrinter) -> bool:
     files = guest_facts.read_files(local_host, deadline)
     if "corosync.conf" not in files:
         raise UserError(
-            "this check needs a Proxmox VE cluster, but /etc/pve/corosync.conf does not exist",
+            "this check needs a Proxmox VE cluster, but /etc/pve/corosync.conf was not found",
             "run it on a Proxmox VE node, while the service pve-cluster is running",
         )
     check = GuestCheck(files)

@@ -292,8 +292,8 @@ HA_CASES = [
 ]
 # Each row has what pve2's probe leaves out, what it adds, and the verdict.
 PROBE_CASES = [
-    ("zfs .", "", "not checked: `zfs list` fails or hangs on pve2"),
-    ("lvm .", "", "not checked: `lvs` fails or hangs on pve2"),
+    ("zfs .", "", "not checked: `zfs list` fails on pve2: timed out"),
+    ("lvm .", "", "not checked: `lvs` fails on pve2: timed out"),
     ("flag aes", "", "stays down: pve2's CPU lacks aes. Use an older CPU type"),
     ("/dev/kvm", "", "not checked: pve2 hangs when it looks for KVM"),
     ("active pve-ha-lrm", "", UNKNOWN_HA),

@@ -26,7 +26,7 @@ from tests.support.waiting import poll_until
 from thirdvote.enrolment.bundler import build_script
 from thirdvote.node_setup import guest_facts, guest_task, standalone
 from thirdvote.node_setup.cluster import parse_cluster
-from thirdvote.node_setup.host import LocalHost
+from thirdvote.node_setup.host import OUTPUT_MARKER, LocalHost
 
 URL = "https://192.0.2.9:6443/join"
 CLEAR_RE = r"no obstacle found: 100 pihole \(data \d min old\)"
@@ -98,6 +98,7 @@ def test_host_without_proxmox_is_refused(cluster, check):
     shutil.rmtree(cluster.root / "pve")
     status, output = check()
     assert output.startswith("error: this check needs a Proxmox VE cluster")
+    assert "corosync.conf was not found" in output
     assert status == 1
 
 
@@ -112,14 +113,29 @@ def test_only_two_nodes_are_supported(cluster, check, old, new, count):
 @pytest.mark.parametrize(
     ("program", "script", "text"),
     [
-        ("pvesh", "exit 2", "does not report the status of its storages"),
-        ("zfs", "exit 1", "! 100 pihole not checked: `zfs list` fails or hangs on pve2"),
+        ("pvesh", "echo no ACL >&2; exit 2", "does not report the status of its storages: no ACL"),
+        ("xargs", "echo I/O error >&2; exit 1", "/etc/pve cannot be read: I/O error"),
+        ("zfs", r"printf 'no\n\033module' >&2; exit 1", r"`zfs list` fails on pve2: no \x1bmodule"),
+        (
+            "ssh",
+            "case $* in *timeout*) echo Broken pipe >&2; exit 255 ;; esac; echo " + OUTPUT_MARKER,
+            "pve2 cannot be reached over ssh: Broken pipe",
+        ),
         ("systemctl", "exit 1", "HA's state on pve2 is unknown"),
         ("ssh", "echo No route >&2; exit 255", "pve2 cannot be reached over ssh: No route"),
         ("ssh", r"printf 'a\033[2J' >&2; exit 255", r"cannot be reached over ssh: a\x1b[2J"),
         ("corosync-quorumtool", re.sub(r".*pve2\n", "", QUORUM_SCRIPT), "pve2 is off"),
     ],
-    ids=["pvesh", "zfs", "systemctl", "ssh", "control codes", "node is off"],
+    ids=[
+        "pvesh",
+        "files",
+        "zfs",
+        "ssh in the probe",
+        "systemctl",
+        "ssh",
+        "control codes",
+        "node is off",
+    ],
 )
 def test_failing_program_gets_a_sentence(cluster, check, program, script, text):
     cluster.install(program, script)
@@ -175,8 +191,8 @@ def test_probe_lists_empty_directories_volumes_and_hardware(cluster):
 @pytest.mark.parametrize(
     ("program", "limit", "text"),
     [
-        ("pvesh", "guest_task.CHECK", "does not report the status of its storages"),
-        ("zfs", "guest_facts.PROBE", "not checked: `zfs list` fails or hangs on pve2"),
+        ("pvesh", "guest_task.CHECK", "does not report the status of its storages: timed out"),
+        ("zfs", "guest_facts.PROBE", "not checked: `zfs list` fails on pve2: timed out"),
         ("systemctl", "guest_facts.PROBE", "HA's state on pve2 is unknown"),
         ("ssh", "guest_task.CHECK", "pve2: ssh did not end within"),
         ("ssh", "guest_task.CHECK", "by hand: ssh -o UpdateHostKeys=no root@10.0.0.2 true"),
@@ -216,7 +232,7 @@ def test_hung_etc_pve_gets_a_sentence(cluster, check, monkeypatch):
     monkeypatch.setattr(guest_task, "CHECK_TIMEOUT_S", 0.5)
     with hung_mount(cluster.root / "pve"):
         status, output = check()
-    assert output.startswith("error: this host: /etc/pve cannot be read")
+    assert output.startswith("error: this host: /etc/pve cannot be read: timed out")
     assert status == 1
 
 
