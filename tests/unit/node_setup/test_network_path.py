@@ -13,6 +13,7 @@ import pytest
 
 from tests.support.ports import free_port
 from thirdvote.common.net.tcp import listen_tcp
+from thirdvote.errors import UserError
 from thirdvote.node_setup import timeouts
 from thirdvote.node_setup.host import CommandResult, LocalHost
 from thirdvote.node_setup.network_path import (
@@ -74,6 +75,14 @@ def test_vote_port_is_distinguishable_from_others(host):
             _, port, *_ = listening.getsockname()
             with socket.create_connection((host, port)):
                 assert is_direct([LocalHost("n1")], port) is expected
+
+
+def test_missing_bash_is_not_blamed_on_the_network(tmp_path, monkeypatch):
+    for program in ("env", "timeout", "getent"):
+        (tmp_path / program).symlink_to(shutil.which(program))
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(UserError, match="failed to run command 'bash'"):
+        check_vote_port([LocalHost("n1")], "127.0.0.1", free_port())
 
 
 @pytest.fixture

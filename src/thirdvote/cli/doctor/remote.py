@@ -12,11 +12,7 @@ from contextlib import contextmanager, suppress
 from typing import Protocol
 
 from thirdvote.node_setup.host import OUTPUT_MARKER, CommandResult, Host
-from thirdvote.node_setup.network_path import (
-    is_connection_refused,
-    parse_connect_error,
-    parse_error_reason,
-)
+from thirdvote.node_setup.network_path import is_connection_refused, parse_connect_error
 
 # Enough for a program that only queries a daemon.
 COMMAND_TIMEOUT_S = 10
@@ -140,9 +136,7 @@ class Relay:
         stderr = self._shell.stderr.read().decode("utf-8", "replace").strip()
         if reason := parse_connect_error(stderr):
             return RefusedError(reason) if is_connection_refused(stderr) else Disconnected(reason)
-        last_line = stderr.rpartition("\n")[2]
-        reason = parse_error_reason(last_line)
-        return Disconnected(reason) if reason else None
+        return Disconnected(CommandResult(1, b"", stderr).last_line) if stderr else None
 
 
 @contextmanager
