@@ -186,7 +186,7 @@ def test_killed_daemon_is_detected(doctor):
     assert doctor.local_findings(first)["device-hangs"] == "n2, as n1 (this host) sees it"
     assert "device-not-running" in doctor.local_findings(second)
     _, summary = doctor.status(second)
-    assert "it crashed or was killed" in summary
+    assert "it probably crashed or was killed" in summary
 
     second.run("systemctl", "start", "corosync-qdevice")
 

@@ -72,7 +72,7 @@ def test_failure_has_evidence_and_a_remedy(examiner, capsys):
 
     out = capsys.readouterr().out
     assert out.startswith(
-        "failure n1: corosync-qdevice is not running (it was stopped), "
+        "failure n1: corosync-qdevice is not running, "
         "so this node does not have the arbitrator's vote "
         "[device-not-running]\n"
         "        seen  corosync-quorumtool -s: NR; no socket\n"

@@ -253,13 +253,14 @@ def _diagnose_from_flags(node: NodeFacts, flags: str | None) -> Finding:
 def _daemon_stopped_finding(node: NodeFacts, flags: str | None) -> Finding:
     unit_name = device_unit(node)
     # A daemon that exits cleanly unregisters its device.
-    cause = "it crashed or was killed" if _is_registered(flags) else "it was stopped"
+    cause = " (it probably crashed or was killed)" if _is_registered(flags) else ""
+    details = "; ".join(filter(None, (node.daemon_problem, node.daemon_log)))
     stopped_units = [unit.name for unit in node.units if unit.is_enabled and not unit.is_active]
     return Finding(
         FindingKind.DEVICE_NOT_RUNNING,
         node.where,
-        f"{unit_name} is not running ({cause}), so this node does not have the arbitrator's vote",
-        evidence=_format_evidence(flags, node.daemon_log or node.daemon_problem),
+        f"{unit_name} is not running{cause}, so this node does not have the arbitrator's vote",
+        evidence=_format_evidence(flags, details),
         remedy=(f"systemctl enable --now {unit_name}", _log_command(node)),
         fix=("systemctl", "start", unit_name) if unit_name in stopped_units else (),
     )

@@ -17,6 +17,7 @@ from thirdvote.cli.doctor.remote import (
     RemoteHost,
     run_with_timeout,
 )
+from thirdvote.core.portable.quoting import escape_unprintable
 from thirdvote.errors import UserError
 from thirdvote.node_setup import corosync_conf, running_cluster, sbd
 from thirdvote.node_setup.cluster import parse_device
@@ -86,6 +87,7 @@ def collect(host: RemoteHost, is_this_host: bool) -> NodeFacts:
     is_proxmox = node.conf_path == PROXMOX_CONF_PATH
 
     cmap_text = _read_output(host, "corosync-cmapctl")
+    conf_test_text = _read_output(host, *running_cluster.CONF_TEST_COMMAND)
     ordering = _read_output(host, "systemctl", "show", "-p", "Before", QDEVICE_UNIT)
     # systemd stops services in reverse order, so a service that starts before the one that runs the
     # HA guests (pve-ha-lrm) stops after it.
@@ -97,9 +99,7 @@ def collect(host: RemoteHost, is_this_host: bool) -> NodeFacts:
     node = replace(
         node,
         version_problem=running_cluster.parse_version_error(_read_output(host, "corosync", "-v")),
-        conf_problem=running_cluster.parse_conf_error(
-            _read_output(host, *running_cluster.CONF_TEST_COMMAND)
-        ),
+        conf_problem=node.conf_problem or running_cluster.parse_conf_error(conf_test_text),
         missing_programs=tuple(_run_script(host, FIND_MISSING_SCRIPT, *PROGRAMS).split()),
         runtime_conf=dict(_CMAP_ENTRY_RE.findall(cmap_text)),
         addresses=query_addresses(host),
@@ -193,6 +193,7 @@ def _collect_basics(host: Host, timeout_s: float) -> NodeFacts:
         where=host.name,
         conf_path=conf_path,
         conf_text=conf.text if conf.status == 0 else None,
+        conf_problem=conf.last_line if conf.status else "",
         units=units,
         loopback_address=loopback_match[1] if loopback_match else "",
         unreachable_by_link=_parse_unreachable_nodes(links_text),
@@ -266,7 +267,7 @@ def _read_daemon_log(host: Host) -> list[str]:
 
 
 def _last_line(lines: list[str]) -> str:
-    return lines[-1][:MAX_LOG_LINE_LENGTH] if lines else ""
+    return escape_unprintable(lines[-1][:MAX_LOG_LINE_LENGTH]) if lines else ""
 
 
 def _merge_conf_for_probe(node: NodeFacts, cmap_text: str) -> ConfigMap:

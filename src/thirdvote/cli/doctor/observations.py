@@ -132,7 +132,7 @@ class NodeFacts:
     conf_path: str
     # None if the file cannot be read.
     conf_text: str | None = None
-    # Why Corosync would not start with this file.
+    # Why this file cannot be read, or why Corosync would not start with it.
     conf_problem: str = ""
     # An error message if the installed Corosync is too old.
     version_problem: str = ""

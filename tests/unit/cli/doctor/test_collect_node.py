@@ -190,6 +190,16 @@ def test_collects_errors_of_stopped_daemons(tmp_path):
     assert node.daemon_log == "the vote is lost"
 
 
+def test_collects_why_the_conf_cannot_be_read(tmp_path):
+    host = fake_host(tmp_path, cat="echo I/O error >&2; exit 1")
+    assert collect(host, is_this_host=True).conf_problem == "I/O error"
+
+
+def test_log_line_is_escaped(tmp_path):
+    host = fake_host(tmp_path, corosync_qdevice_tool="exit 3", journalctl=r"printf '\033[2J'")
+    assert collect_node.collect_quick(host).daemon_log == r"\x1b[2J"
+
+
 def test_non_root_user_is_reported_as_the_cause(tmp_path):
     host = fake_host(tmp_path, id="echo ubuntu")
     with pytest.raises(

@@ -20,12 +20,17 @@ from thirdvote.cli.doctor.observations import SystemdUnit
 
 NO_DEVICE_CONF = CONF[: CONF.index("  device {")] + "}\n"
 THIRDVOTE_UNIT = SystemdUnit("thirdvote-node", is_active=True, is_enabled=True)
+STOPPED_UNIT = SystemdUnit("corosync", is_active=False, is_enabled=True)
 BOTH_VOTING = make_quorum_status("A,V,NMW", "A,V,NMW")
 
 
 def node_status(**changes):
     """Return the status of node n1, which is healthy except for `changes`."""
     return build_status(make_node_facts(**changes))
+
+
+def test_unknown_status_shows_the_error_of_the_tool():
+    assert ("seen", "no CMAP") in node_status(quorum=None, quorum_problem="no CMAP").details
 
 
 def test_healthy_cluster_has_its_vote():
@@ -106,7 +111,8 @@ def test_healthy_cluster_has_its_vote():
             VoteStatus.UNKNOWN,
             "corosync is running but does not answer",
         ),
-        ({"quorum": None, "daemon": None}, VoteStatus.UNKNOWN, "corosync is not running"),
+        ({"quorum": None, "units": (STOPPED_UNIT,)}, VoteStatus.UNKNOWN, "corosync is not running"),
+        ({"quorum": None}, VoteStatus.UNKNOWN, "corosync does not report its votes"),
     ],
     ids=[
         "device with three votes",
@@ -121,6 +127,7 @@ def test_healthy_cluster_has_its_vote():
         "no device, quorum of one",
         "Corosync hangs",
         "Corosync stopped",
+        "Corosync's tool fails",
     ],
 )
 def test_headline_and_votes_describe_each_state(changes, vote_status, phrase):
