@@ -123,8 +123,8 @@ class FindingKind(Enum):
         "the arbitrator's data is on a suitable file system now",
     )
     """Inode numbers can change at a mount, so the ledger then looks like a copy. This applies to
-    mergerfs by default, Unraid's `/mnt/user`, FAT, exFAT, SMB without `serverino`, and FUSE without
-    `use_ino`."""
+    Unraid's `/mnt/user`, FAT, exFAT, SMB without `serverino`, FUSE without `use_ino`, and mergerfs
+    before 2.41. The check cannot see the version of mergerfs, so ignore it with a later one."""
     LEDGER_FAILING = ("ledger-failing", _FAILURE, "the arbitrator can write to its ledger again")
     """The running arbitrator cannot write to its ledger."""
     LEDGER_DAMAGED = ("ledger-damaged", _FAILURE)
@@ -250,7 +250,7 @@ class FindingKind(Enum):
     PROGRAM_MISSING = ("program-missing", _FAILURE)
     """A program of Corosync or corosync-qdevice is not installed."""
     COROSYNC_NOT_RUNNING = ("corosync-not-running", _FAILURE)
-    """Corosync is not running on this node."""
+    """Corosync is not running on this node, or does not report its votes."""
     COROSYNC_OLD = ("corosync-old", _FAILURE)
     """Corosync 2 runs on this node, as in SLES 12 and 15. Version 3 is required."""
     COROSYNC_HANGS = ("corosync-hangs", _FAILURE)
