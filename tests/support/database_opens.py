@@ -14,11 +14,12 @@ ALLOWED = {
     "thirdvote.arbitrator.ledger_file:LedgerFile._create_file",
     "thirdvote.common.storage.database:DatabaseFile.__init__",
     "thirdvote.common.system.inode_version:read_inode_version",
-    # No other thread uses an NSS database, a snapshot, or the files that an import replaces.
+    # No other thread uses an NSS database, a temporary copy, or the files that an import replaces.
     "thirdvote.certificates.files:move",
     "thirdvote.certificates.nss_read:_query",
     "thirdvote.certificates.rollover:back_up",
     "thirdvote.backup.archive:_save_and_hash",
+    "thirdvote.backup.restore:_replace_staged",
     # It copies the file only if SQLite has refused to read it.
     "thirdvote.backup.archive:_snapshot_database",
 }
