@@ -34,7 +34,7 @@ from bench.performance_tables import (
 )
 from bench.process import MIB
 from bench.results import THIRDVOTE_SAFE, Results
-from bench.versions import format_note, label_cell, label_table
+from bench.versions import append_note, format_note, label_cell
 from tests.e2e.lab.settings import QUICK_TOKEN_MS
 from thirdvote.core.portable.quorum_device import DEFAULT_TOKEN_MS
 
@@ -107,7 +107,7 @@ def _list_handover_versions(*titles: str) -> list[str]:
 def _format_handover(formatter: Callable[[str | None], str]) -> str:
     """Format a table of failover times with its versions."""
     parts = {version: formatter(version) for version in _list_handover_versions()}
-    return label_table(formatter(None), parts)
+    return append_note(formatter(None), parts)
 
 
 def _format_performance(name: str) -> str:
@@ -121,7 +121,7 @@ def _format_performance(name: str) -> str:
     if not parts:
         return text
     if text.startswith("|"):
-        return label_table(text, parts)
+        return append_note(text, parts)
     return f"{text}\n\n{format_note(parts)}"
 
 
