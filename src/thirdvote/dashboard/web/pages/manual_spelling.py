@@ -12,6 +12,10 @@ from thirdvote.dashboard.web.pages.manual_words import KNOWN_WORDS, extract_term
 # A shorter word is one letter away from too many others.
 MIN_WORD_CHARS = 4
 
+# Changing or removing a letter of a shorter word often gives an unrelated one, such as "said" for
+# "raid". Such a word is corrected only if it lacks a letter, or has two of them swapped.
+MIN_CHANGED_WORD_CHARS = 6
+
 # The manual has no longer words, and each letter adds about 50 variants to look up.
 MAX_WORD_CHARS = 24
 
@@ -44,6 +48,8 @@ class Vocabulary:
 
     def _guess(self, word: str) -> str:
         candidates = [variant for variant in _list_variants(word) if variant in self._counts]
+        if len(word) < MIN_CHANGED_WORD_CHARS:
+            candidates = [variant for variant in candidates if Counter(word) <= Counter(variant)]
         return max(candidates, key=self._counts.__getitem__, default=word)
 
 

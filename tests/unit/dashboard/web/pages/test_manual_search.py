@@ -89,15 +89,29 @@ async def test_one_wrong_letter_is_forgiven(tmp_path, typed, word):
 @pytest.mark.parametrize(
     ("typed", "expected"),
     [
-        ("mode", "mode"),
-        ("modes", "modes"),
-        ("xode", "node"),
-        ("xode-down", "node-down"),
-        ("nod node2 nxxe", "nod node2 nxxe"),
+        ("master", "master"),
+        ("masters", "masters"),
+        ("xaster", "faster"),
+        ("xaster-boot", "faster-boot"),
+        ("nod faster2 fxxter", "nod faster2 fxxter"),
     ],
 )
 def test_only_unknown_words_become_the_commonest(typed, expected):
-    assert manual_spelling.Vocabulary(["mode node node"]).correct(typed) == expected
+    assert manual_spelling.Vocabulary(["master faster faster node"]).correct(typed) == expected
+
+
+@pytest.mark.parametrize(
+    ("typed", "expected"),
+    [
+        ("raid", "raid"),
+        ("smart", "smart"),
+        ("slave", "slave"),
+        ("ndoe", "node"),
+        ("quorm", "quorum"),
+    ],
+)
+def test_short_word_keeps_all_its_letters(typed, expected):
+    assert manual_spelling.Vocabulary(["said start save node quorum"]).correct(typed) == expected
 
 
 def test_long_query_has_a_limited_number_of_corrections():
