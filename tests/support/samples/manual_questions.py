@@ -90,6 +90,8 @@ OWNER_QUESTIONS = {
     "pasword": "dashboard#reset-or-change-the-password",
     "split brain": "how-it-works#how-it-works",
     "how much RAM": "installation#where-the-arbitrator-can-run",
+    "memory usage": "guarantees#load-on-the-arbitrators-host",
+    "CPU usage": "guarantees#load-on-the-arbitrators-host",
     "certificate warning": "monitoring#the-browsers-certificate-warning",
     "get rid of the certificate warning": "monitoring#the-browsers-certificate-warning",
     "browser says certificate not trusted": "monitoring#the-browsers-certificate-warning",
