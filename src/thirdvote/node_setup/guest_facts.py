@@ -160,7 +160,7 @@ def _run(host: Host, script: str, deadline: float, stdin: str = "") -> CommandRe
         # The extra time is for logging in over SSH.
         result = host.run(*command, data=data, timeout_s=seconds + 2)
     except UserError as error:  # Its hint may contain the whole script.
-        raise UserError(str(error), "check that the node is up, and try again") from None
+        raise UserError(str(error), "when that is solved, try again") from None
     # The status is that of `cat`, so it shows neither a timeout nor a failure.
     stderr = result.stderr.strip() if time.monotonic() < deadline else "timed out"
     return replace(result, stderr=stderr or "no error message")

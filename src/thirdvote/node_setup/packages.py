@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from thirdvote.core.portable.quoting import format_command
+from thirdvote.core.portable.quoting import escape_unprintable, format_command
 from thirdvote.errors import UserError
 from thirdvote.node_setup.host import CommandFailedError, Host, filter_hosts, try_script
 from thirdvote.node_setup.steps import Step
@@ -19,6 +19,9 @@ PROGRAMS = ("corosync-qdevice", "corosync-qdevice-net-certutil", "certutil", "pk
 
 # This allows for a slow mirror, or for another process holding the package manager's lock.
 INSTALL_TIMEOUT_S = 900.0
+
+# It rejects every node without a subscription, which does not matter: the package is Debian's.
+ENTERPRISE_REPOSITORY = "enterprise.proxmox.com"
 
 # apt ends with a summary. A cause such as a full disk or a DNS failure is a few lines above it.
 MAX_ERROR_LINES = 6
@@ -120,13 +123,16 @@ def _install(host: Host, manager: PackageManager) -> None:
     if host.run(*manager.install_command, timeout_s=INSTALL_TIMEOUT_S).status == 0:
         return
 
-    # The package lists are often outdated or empty, so refresh them and try again. The refresh
-    # fails on Proxmox VE without a subscription, but still gets Debian's list, with the package.
-    host.run(*manager.refresh_command, timeout_s=INSTALL_TIMEOUT_S)
+    # The package lists are often outdated or empty, so refresh them and try again.
+    refresh = host.run(*manager.refresh_command, timeout_s=INSTALL_TIMEOUT_S)
     retry = host.run(*manager.install_command, timeout_s=INSTALL_TIMEOUT_S)
-    if retry.status:
-        message = f"{host.name}: {PACKAGE} cannot be installed: {retry.last_lines(MAX_ERROR_LINES)}"
-        raise CommandFailedError(message, manager.hint)
+    if retry.status == 0:
+        return
+    message = f"{host.name}: {PACKAGE} cannot be installed: {retry.last_lines(MAX_ERROR_LINES)}"
+    errors = [line for line in refresh.stderr.splitlines() if ENTERPRISE_REPOSITORY not in line]
+    if errors:
+        message += f". Updating the package lists gave: {escape_unprintable(errors[0])}"
+    raise CommandFailedError(message, manager.hint)
 
 
 def _lacks_programs(host: Host) -> bool:
