@@ -19,6 +19,7 @@ ALLOWED = {
     "thirdvote.certificates.nss_read:_query",
     "thirdvote.certificates.rollover:back_up",
     "thirdvote.backup.archive:_save_and_hash",
+    # A restore runs in a process of its own.
     "thirdvote.backup.restore:_replace_staged",
     # It copies the file only if SQLite has refused to read it.
     "thirdvote.backup.archive:_snapshot_database",
