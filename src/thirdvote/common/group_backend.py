@@ -5,6 +5,10 @@ the others are standbys. Groups are optional: `get_group_backend` returns the im
 `extras/group` for a member, and `NoGroup` for a single arbitrator, which therefore never imports
 the extra.
 
+The group's commands print through `cli/`, so `GroupBackend` closes a cycle between packages. It
+does not exist at import time. Avoiding it would mean passing a backend from each process's entry
+point to every command that behaves differently in a group.
+
 This module is loaded before the arbitrator opens its port, so its imports must stay small.
 """
 
