@@ -68,6 +68,7 @@ class Cause(Enum):
         Retry.WAIT_UNLESS_BLOCKING,
         "Check that the URL is complete, and its token still exists",
     )
+    # An Apprise API server reports this if any of its services has failed, or even all of them.
     RELAY_FAILED = (Retry.NEVER, "At least one of this server's services failed, so check its log")
     OLD_RELAY = (Retry.SHORTEN, "If the server runs Apprise API 1.x, add ?v=1 to the URL")
 
