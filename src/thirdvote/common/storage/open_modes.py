@@ -29,7 +29,8 @@ from thirdvote.core.portable.quoting import escape_unprintable, format_command
 from thirdvote.core.settings import CONTROL_SOCKET, Settings
 
 # With `fsGroup`, Kubernetes adds these mode bits to each directory of a volume at every mount. It
-# also lets the group read and write the files.
+# also lets the group read and write the files. We remove that access, so that a sidecar cannot read
+# the keys.
 FSGROUP_MODE_BITS = stat.S_ISGID | stat.S_IRWXG
 
 # The deepest files are like before-restore-DATE/pki/ca.key. The limit also ends a loop of links.

@@ -14,6 +14,10 @@ a stop, and restarting the daemons is an obvious attempt at a repair.
 
 Then the states that a node merely passes through are removed. For example, a node that loses power
 first seems cut off from the arbitrator, until the others notice that it is gone.
+
+Times can be inexact. The dashboard notes only hourly that the arbitrator runs, so a crash can be
+up to an hour later than recorded. A group of arbitrators is assumed to change its leader within
+seconds. If the clock is set forward, the jump adds to the length of an ongoing incident.
 """
 
 from __future__ import annotations
