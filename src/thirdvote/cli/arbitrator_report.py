@@ -252,7 +252,7 @@ class ArbitratorReport:
         if has_advice:
             return f"{text}. Add --verbose for advice"
         if dashboard and dashboard["listen"] != "off":
-            return f"{text}. Dashboard: `thirdvote dashboard`"
+            return f"{text}. Dashboard: thirdvote dashboard"
         return text
 
 

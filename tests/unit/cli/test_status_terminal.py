@@ -36,7 +36,7 @@ def test_healthy_cluster_is_named_in_few_words(show, cluster, terminal):
 @pytest.mark.parametrize(
     ("cluster", "ending"),
     [
-        (WITHOUT_ADVICE, "`docker exec -it thirdvote thirdvote dashboard --data /data`"),
+        (WITHOUT_ADVICE, "docker exec -it thirdvote thirdvote dashboard --data /data"),
         (TUNED, "advice"),
         (AFTER_PVECM, "advice"),
     ],

@@ -18,10 +18,10 @@ _LIST_MARKER_RE = re.compile(r" *(?:[-!]|\d+\.) +")
 # Many hints contain a command without backquotes. This matches the start of such a command. If a
 # program's name also occurs in prose, a subcommand or an option has to follow it.
 _PROGRAM_PATTERN = (
-    r"(?:apt|apt-get|chmod|chown|cp|df|dnf|docker|echo|getent|ha-manager|journalctl|ls|mkdir|mv"
-    r"|pcs|pip|podman|pvecm|pvesh|pvesr|rm|sed|sudo|systemctl|zypper"
+    r"(?:apt|apt-get|chmod|chown|cp|df|dnf|docker|echo|fuser|getent|ha-manager|journalctl"
+    r"|kubectl|ls|mkdir|mv|pcs|pip|podman|pvecm|pvesh|pvesr|rm|sed|sudo|systemctl|zypper"
     r"|(?:certutil|corosync-[a-z-]+|curl|export|sh|ssh|su)(?= [-A-Z]| \w+@)|install(?= -)"
-    r"|openssl(?= rand)|etcdctl"
+    r"|openssl(?= pkey| rand)|etcdctl"
     r"|thirdvote(?= (?:-|(?:backup|ca|check|clusters|compat|completion|config|dashboard"
     r"|demo|doctor|enroll|group|history|join|may-be-off|name|node|notify|plan|release|remove"
     r"|restore|serve|setup|simulate|status|tune|watch)\b)))"
@@ -87,6 +87,11 @@ def fill_comment(line: str, width: int, measure: Measure = len) -> str:
         start = f"{code.rstrip()}\n{' ' * column}"
     lines = wrap(comment, width - column - len("# "), measure=measure)
     return f"{start}# " + f"\n{' ' * column}# ".join(lines)
+
+
+def quote_final_command(text: str) -> str:
+    """Put backquotes around a command that follows a colon at the end of a text."""
+    return re.sub(rf"(?<=: ){_COMMAND_PATTERN}$", r"`\g<0>`", text)
 
 
 def strip_styles(text: str) -> str:

@@ -12,6 +12,7 @@ from markupsafe import Markup, escape
 
 from thirdvote.common.system.deployment import rewrite_commands_for_host
 from thirdvote.core.model.node_names import NodeNames
+from thirdvote.core.portable.wrapping import quote_final_command
 from thirdvote.explain.steps import capitalize
 
 MAX_HEADLINE_NAME_LENGTH = 40
@@ -39,6 +40,7 @@ def sentence(clause: str, near: str | None = None, names: NodeNames | None = Non
     if not clause:
         return Markup()
     # A full stop next to a command would be copied with it, or end up on a line of its own.
+    clause = quote_final_command(clause)
     if not clause.endswith(("`", ":")):
         clause += "."
     return prose(capitalize(clause, names), near)

@@ -74,6 +74,9 @@ def test_long_and_invisible_names_stay_readable():
         ("quorum.device.timeout: 1250 shortens it", "quorum.device.timeout: 1250 shortens it."),
         ("it's off", "It&#39;s off."),
         ("see `ca list`", "See <code>ca list</code>"),
+        ("then delete it: rm /data/a.old", "Then delete it: <code>rm /data/a.old</code>"),
+        ("free up space: df -i '/my data'", "Free up space: <code>df -i &#39;/my data&#39;</code>"),
+        ("it failed: docker is not installed", "It failed: docker is not installed."),
         ("", ""),
     ],
 )
