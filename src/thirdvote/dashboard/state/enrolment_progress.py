@@ -22,6 +22,8 @@ class EnrolmentProgress:
     # The cluster that has received its certificate through this window.
     cluster: str | None = None
     is_open: bool = True
+    # Whether the user has been told that the cluster is connected.
+    is_announced: bool = False
 
     def update(self, open_windows: Iterable[Window]) -> None:
         """Record the window's current state, given all windows that are still open."""

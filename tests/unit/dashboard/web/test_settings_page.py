@@ -54,6 +54,18 @@ def assert_no_secrets(*texts):
         assert [secret for secret in SECRETS if secret in text] == []
 
 
+def test_footer_has_one_link_after_the_session_has_ended(tmp_path):
+    admin = AdminBrowser(tmp_path, dashboard_access="token")
+    (session,) = (cookie.name for cookie in admin.browser.cookies.jar if "session" in cookie.name)
+    admin.browser.cookies.delete(session)
+
+    main, _, footer = admin.browser.get("/settings").text.partition('id="foot"')
+
+    assert "Log in</a> to change these settings" in main
+    assert "Log out" in footer
+    assert "Log in" not in footer
+
+
 def test_email_is_saved_after_successful_test(admin, tmp_path):
     with FakeSmtpServer(login=(SMTP_USER, SMTP_PASSWORD)) as smtp:
         response = admin.add_email(smtp)

@@ -83,12 +83,16 @@ class EnrolmentPages:
         if session is not None and progress is not None and not problem:
             progress.update(windows)
             # An open tab shows how the enrolment ended, but a new visit starts afresh.
-            if not progress.is_open and rendering.is_navigation(request):
+            has_ended = progress.is_announced or not progress.is_open
+            if has_ended and rendering.is_navigation(request):
                 session.enrolment = None
                 progress = None
 
         views = self._context.live_state.clusters
-        connected = None if progress is None else progress.find_connected(views)
+        connected = None
+        if progress is not None:
+            connected = progress.find_connected(views)
+            progress.is_announced = connected is not None
         opened = None
         if progress is not None and progress.is_open and connected is None:
             opened = progress.opened

@@ -78,6 +78,9 @@ def test_success_needs_the_vote_on_every_node(tmp_path, enrolment):
     assert '<a href="/clusters/home"><bdi>home</bdi></a> has its third vote' in page
     assert 'href="/settings">Set up notifications' in page
     assert "secret-token" not in page
+    assert "New cluster" not in page
+    assert "Open enrolments" not in page
+    assert "Show the command" in visit(browser), "a new visit starts afresh"
 
 
 def test_notifications_are_suggested_only_if_missing(tmp_path, enrolment):
