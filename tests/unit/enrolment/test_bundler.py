@@ -197,7 +197,7 @@ class TestHostWithoutCorosync:
 
         assert result.returncode == 1
         assert "this host does not seem to be a cluster node" in result.stderr
-        assert "another way" not in result.stderr
+        assert "pvecm qdevice setup" not in result.stderr  # That is the hint without Python.
 
     def test_script_without_token_cannot_join(self, environment):
         result = run_script(bundler.build_script(URL_WITHOUT_TOKEN), env=environment)
