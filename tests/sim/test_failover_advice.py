@@ -51,7 +51,7 @@ def test_steps_appear_once_after_a_split(name, seed):
     before, after = watch_steps(SETUPS[name], Split(FAULT_AT, ((1,), (2,))), seed)
 
     assert before == ()
-    assert "ZFS replication" in after[-1].caution
+    assert "unreplicated changes" in after[-1].caution
 
 
 def test_steps_after_a_power_cut_have_at_most_90_words():

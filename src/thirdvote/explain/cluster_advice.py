@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from thirdvote.api.shapes import Cluster, ClusterProblem, LastResort, ProblemKind, Step
-from thirdvote.core.model.node_names import format_node, names_by_id
+from thirdvote.core.model.node_names import authoritative_names, format_node, names_by_id
 from thirdvote.core.model.reasons import HA_GUEST_REASONS, ReasonCode
 from thirdvote.core.portable.bootstrap_command import TUNE_HINT
 from thirdvote.core.portable.fault_tolerance import recommend_device
@@ -110,10 +110,12 @@ def _offer_switch(cluster: Cluster, problems: Sequence[ClusterProblem]) -> Steps
     if not are_shutdowns or problems[0].planned:
         return ()
     node = format_nodes_of(cluster, lost[:1])
+    # The command accepts no name from DNS.
+    argument = authoritative_names(cluster.names).get(lost[0], lost[0])
     step = Step(
         title=f"if you shut down {node} on purpose, allow it to be off",
         text=describe_switch(node),
-        command=format_command("thirdvote", "may-be-off", cluster.name, str(lost[0])),
+        command=format_command("thirdvote", "may-be-off", cluster.name, argument),
         action=StepAction.MAY_BE_OFF,
     )
     return (step,)

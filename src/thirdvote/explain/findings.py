@@ -130,7 +130,8 @@ class FindingKind(Enum):
     LEDGER_DAMAGED = ("ledger-damaged", _FAILURE)
     """The ledger of a stopped arbitrator is damaged."""
     LEDGER_INCOMPLETE = ("ledger-incomplete", _NOTE)
-    """The last start was the first one, or records were missing. You need not do anything."""
+    """The last start was the first one, or records were missing. If a cluster is off,
+    start the node that last had quorum first."""
     HISTORY_FAILING = ("history-failing", _WARNING, "the arbitrator can write to its history again")
     """The history cannot be written. Votes are not affected."""
     CERTIFICATES_UNUSABLE = (

@@ -49,13 +49,13 @@ def advise_on_unreachable_node(cause: OutageCause, node: str) -> Steps:
 def advise_on_stopped_proxmox_node(node: str, survivor: str) -> Steps:
     """Return the steps for a Proxmox VE node that was shut down, while `survivor` has quorum.
 
-    We cannot tell a shutdown from a reboot. By default, HA does not move the guests of a node that
-    reboots, even if it never returns. After a shutdown, it moves them without replicating first.
+    We cannot tell a shutdown from a reboot. By default, the guests of a node that reboots do not
+    fail over, even if it never returns. After a shutdown, they fail over without a replication.
     """
     title = "after a fault or reboot, check the guests"
     check_guests = Step(title=title, host=survivor, command="ha-manager status")
     start, check_corosync = advise_on_unreachable_node(OutageCause.SHUT_DOWN, node)
-    return _with_replication_caution(start), check_guests, check_corosync
+    return _with_replication_caution(start, node), check_guests, check_corosync
 
 
 def advise_on_failover(cause: OutageCause, failed: str, survivor: str) -> Steps:
@@ -66,7 +66,7 @@ def advise_on_failover(cause: OutageCause, failed: str, survivor: str) -> Steps:
     return (
         replace(_first_check_step(cause, failed), manual=manual.FAILED_NODE),
         _check_guests_step(failed, survivor),
-        _with_replication_caution(start),
+        _with_replication_caution(start, failed),
     )
 
 
@@ -84,7 +84,7 @@ def advise_on_proxmox_split(quorate: str, cut_off: str, survivor: str, *, is_plu
         command="corosync-cfgtool -s",
         manual=manual.SPLIT,
     )
-    repair = _with_replication_caution(REPAIR_NETWORK_STEP)
+    repair = _with_replication_caution(REPAIR_NETWORK_STEP, cut_off)
     return check_network, _check_guests_step(cut_off, survivor), repair
 
 
@@ -99,14 +99,14 @@ def _check_guests_step(absent: str, survivor: str) -> Step:
     )
 
 
-def _with_replication_caution(step: Step) -> Step:
-    """Add the caution for a step that brings back a node whose guests may have moved.
+def _with_replication_caution(step: Step, absent: str) -> Step:
+    """Add the caution for a step that brings back a node whose guests may have failed over.
 
     Usually only minutes of data are at stake, so the step does not say to disable replication.
     """
     caution = (
-        "with ZFS replication, this overwrites what moved guests wrote after their last "
-        "replication. To keep that, read the manual first"
+        f"if guests failed over, this erases their last unreplicated changes on {absent}. "
+        "To keep those, read the manual first"
     )
     return replace(step, caution=caution, manual=manual.BEFORE_REJOIN)
 

@@ -152,7 +152,8 @@ def _describe_inquorate_cluster(cluster: Absent) -> Description:
     start_order = Step(title=f"start {last}"), node_advice.fallback_step(last, others)
     endings = {node.ending for node in cluster.unconnected if node.node in cluster.last}
     has_failed = bool(endings) and endings.isdisjoint({None, DisconnectKind.STOPPED})
-    sentence = f"{OUTAGE_PREFIX}{last} {'stopped responding' if has_failed else 'disconnected'}"
+    # This names no cause, because an alert's body gives the one from the history.
+    sentence = f"{OUTAGE_PREFIX}{last} {'became unreachable' if has_failed else 'disconnected'}"
     if other_nodes:
         known = (node for node in cluster.unconnected if not node.unwitnessed)
         are_off = other_nodes <= {node.node for node in known if node.stopped_cleanly}

@@ -49,10 +49,11 @@ LIST_GUESTS_COMMAND = "systemctl list-units '[0-9]*.scope' 'pve-container*'"
 HA_SERVICE_COMMAND = "systemctl is-active pve-ha-lrm"
 
 # Shown before an administrator confirms that the nodes with the newest copy are off.
-LOST_CHANGES_WARNING = (
+LOST_CHANGES_TEXT = (
     "you lose all changes to the cluster's configuration that were made only on {old}. Replicated "
-    "guests (ZFS) start with their disks from the last replication, which can be weeks old"
+    "guests (ZFS) start with their disks from the last replication"
 )
+LOST_CHANGES_WARNING = f"{LOST_CHANGES_TEXT}, which can be weeks old"
 
 RELEASE_WARNING = "a release cannot be undone"
 TAKEOVER_WARNING = "a takeover cannot be undone"
@@ -259,7 +260,9 @@ def remind_of_replication(cluster: Cluster) -> Steps:
     """Return the step that remains when the nodes have just met again after a takeover, if any."""
     if not cluster.rejoined or cluster.missing or cluster.may_run_twice:
         return ()
-    return advise_on_resuming_replication(cluster, cluster.rejoined)
+    steps = advise_on_resuming_replication(cluster, cluster.rejoined)
+    ignore = "If you have done this, ignore it: the dashboard reminds you for a week regardless"
+    return tuple(replace(step, text=f"{step.text}. {ignore}") for step in steps)
 
 
 def advise_on_resuming_replication(cluster: Cluster, returned: Collection[int]) -> Steps:
@@ -277,7 +280,7 @@ def _add_replication_details(step: Step, cluster: Cluster | Absent, stale: Colle
     """Add where to find the commands for a step, or else how to find out whether it applies."""
     step = replace(step, host=format_surviving_node(cluster, stale), manual=manual.BEFORE_REJOIN)
     if cluster.has_replication:
-        text = "the takeover's log ends with the commands for your guests"
+        text = "the takeover's log has the commands for your guests"
         return replace(step, text=text, command=f"cat {TAKE_OVER_LOG}")
     return replace(
         step,

@@ -124,7 +124,7 @@ PRESENT = {
     "until N is back": lambda truth, node: not is_healthy(truth, node),
     "the nodes cannot reach each other": is_split,
     f"(^|has |have |(?<=^{CLUSTER_NAME}: ))no quorum": has_no_quorum,
-    "((is )?probably down: )?N (stopped responding|disconnected)": (
+    "((is )?probably down: )?N (became unreachable|disconnected)": (
         lambda truth, node: not node.is_quorate or truth.have_contact
     ),
     "probably no quorum|the cluster may be running without the arbitrator's vote": is_disconnected,

@@ -546,7 +546,7 @@ def test_hint_for_unexplained_loss_starts_with_power():
 def test_replication_warning_for_failed_proxmox_node(ha_guests, stopped, is_warned):
     result = assess_cluster(build_degraded_cluster(ha_guests=ha_guests, stopped=stopped))
 
-    warned = [step.title for step in result.steps if "replication" in step.caution]
+    warned = [step.title for step in result.steps if "unreplicated" in step.caution]
     assert [title.startswith("start node 2") for title in warned] == ([True] if is_warned else [])
     assert "disable" not in result.to_do
 
@@ -554,7 +554,7 @@ def test_replication_warning_for_failed_proxmox_node(ha_guests, stopped, is_warn
 def test_cleanly_stopped_node_gets_shutdown_hint():
     result = assess_cluster(build_degraded_cluster(stopped=(2,), names=NAMES))
     assert result.sentence == "pve2 was shut down; pve1 keeps running"
-    assert result.steps[0].command == "thirdvote may-be-off office 2"
+    assert result.steps[0].command == "thirdvote may-be-off office pve2"
     assert result.steps[1].title == "start pve2 when you need it"
 
 

@@ -320,7 +320,7 @@ def test_released_node_stays_off_until_the_vote_has_moved():
 def test_split_hint_depends_on_ha_guests(ha_guests, expected):
     hint = assess_cluster(replace(build_split_cluster(), ha_guests=ha_guests)).to_do
     assert expected in hint
-    assert ("ZFS replication" in hint) is (ha_guests == "possible")
+    assert ("unreplicated changes" in hint) is (ha_guests == "possible")
 
 
 def test_split_hint_warns_before_it_says_to_repair():

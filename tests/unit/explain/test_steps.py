@@ -101,7 +101,7 @@ def test_replication_warning_names_every_failed_node():
     nodes = [build_node(node, [4, 5, 6], configured=range(1, 7)) for node in (4, 5, 6)]
     *_, start = assess(build_cluster(*nodes, stopped=(1,), ha_guests="possible")).steps
     assert start.title.startswith("start node 2 and node 3")
-    assert "ZFS replication" in start.caution
+    assert "unreplicated changes" in start.caution
 
 
 def test_only_the_first_step_may_begin_with_first(steps):

@@ -72,7 +72,7 @@ def test_first_night_has_at_most_60_words_of_steps(admin):
     steps = read_steps(admin.browser.get(PAGE).text)
     text = re.sub(r'(?s)<div class="command">.*?</div>|<.*?>', " ", steps)
 
-    assert "ZFS replication" in text
+    assert "unreplicated changes" in text
     assert len(text.split()) <= 60
 
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from itertools import pairwise
 from math import inf
 
 from starlette.requests import Request
 
 from thirdvote.api.shapes import ClusterView, ManualSection, Step
+from thirdvote.common.system.formatting import format_iso
 from thirdvote.core.model.node_names import authoritative_names, format_node, get_node_confirmation
 from thirdvote.dashboard.context import DashboardContext, get_principal
 from thirdvote.dashboard.state.store_file import DAY_S
@@ -17,12 +19,21 @@ from thirdvote.dashboard.web.pages.timeline import Lane, LaneState
 from thirdvote.errors import UserError
 from thirdvote.explain.cluster_advice import advise_early_release, has_releasable_holder
 from thirdvote.explain.history.incidents import IncidentKind
-from thirdvote.explain.pmxcfs_divergence import advise_on_resuming_replication, is_proxmox
+from thirdvote.explain.plan.plans import format_nodes_of
+from thirdvote.explain.pmxcfs_divergence import (
+    LOST_CHANGES_TEXT,
+    advise_on_resuming_replication,
+    find_awaited_holders,
+    is_newest_copy_unknown,
+    is_proxmox,
+)
 from thirdvote.explain.readiness import Link
 from thirdvote.explain.steps import StepAction, Steps
 
 # How long the page reminds of a takeover after the node's return. The owner may be away for days.
 TAKEOVER_REMINDER_S = 7 * DAY_S
+
+OFFLINE_STATES = (LaneState.SHUT_DOWN, LaneState.DAEMON_STOPPED, LaneState.FAILED, LaneState.DOWN)
 
 # These replace the commands for which the dashboard needs no terminal.
 LINKS_BY_ACTION: dict[str, Link] = {
@@ -62,6 +73,10 @@ class Advice:
     can_release: bool = False
     # These replace the command of the release step.
     forms: tuple[ReleaseForm, ...] = ()
+    # What the last resort loses, and the time before which the disks were replicated, if known.
+    dated_loss: tuple[str, str] | None = None
+    # When the card disappears, if it is a reminder.
+    until: str = ""
 
     def get_link(self, step: Step) -> Link | None:
         return LINKS_BY_ACTION.get(step.action)
@@ -71,9 +86,10 @@ class Advice:
 
 
 async def load_advice(
-    context: DashboardContext, request: Request, view: ClusterView
+    context: DashboardContext, request: Request, history: ClusterHistory
 ) -> Advice | None:
     """Return the card's contents, or None if there is nothing to do."""
+    view = history.view
     may_act = get_principal(request).may_act
     optional: Steps = ()
     if view.cluster is not None and may_act:
@@ -93,7 +109,23 @@ async def load_advice(
         is_optional=bool(optional),
         can_release=can_release,
         forms=await _load_release_forms(context, view) if can_release and may_act else (),
+        dated_loss=_date_loss(history),
     )
+
+
+def _date_loss(history: ClusterHistory) -> tuple[str, str] | None:
+    """Return what a takeover loses, and when the waiting node was seen to go offline."""
+    cluster = history.view.cluster
+    if cluster is None or len(cluster.nodes) != 1 or is_newest_copy_unknown(cluster):
+        return None
+    awaited = [holder.node for holder in find_awaited_holders(cluster)]
+    spans = history.timeline.lanes.get(cluster.nodes[0].node, Lane()).iter_spans(-inf, inf)
+    departures = [after for before, after in pairwise(spans) if before.state is LaneState.ONLINE]
+    # After any other state, the node may have received replications without our knowledge.
+    if not awaited or not departures or departures[-1].state not in OFFLINE_STATES:
+        return None
+    loss = LOST_CHANGES_TEXT.format(old=format_nodes_of(cluster, awaited))
+    return loss, format_iso(departures[-1].since)
 
 
 async def _load_release_forms(
@@ -135,15 +167,16 @@ def build_takeover_reminder(history: ClusterHistory) -> Advice | None:
         return None
     entries = (entry for incident in history.timeline.incidents for entry in incident.timeline)
     releases = (entry for entry in entries if entry.kind is IncidentKind.RELEASED)
-    returned = {
-        node
+    ends_at = {
+        node: _find_return_time(history, node, release.at) + TAKEOVER_REMINDER_S
         for release in releases
         for node in release.nodes
-        if history.now < _find_return_time(history, node, release.at) + TAKEOVER_REMINDER_S
     }
+    returned = [node for node in ends_at if history.now < ends_at[node]]
     if not returned:
         return None
-    return Advice(cluster.name, advise_on_resuming_replication(cluster, returned))
+    steps = advise_on_resuming_replication(cluster, returned)
+    return Advice(cluster.name, steps, until=format_iso(max(ends_at.values())))
 
 
 def _find_return_time(history: ClusterHistory, node: int, released_at: float) -> float:

@@ -120,7 +120,7 @@ class Pages:
             second_line=banner.second_line(view),
             is_long_gone=now - last_seen_at >= REMOVAL_OFFER_DELAY,
             has_targets=bool(targets),
-            advice=await load_advice(self._context, request, view),
+            advice=await load_advice(self._context, request, history),
             takeover_reminder=build_takeover_reminder(history),
             readiness=assess_readiness(view, status, checks),
             failures=failures,

@@ -54,7 +54,7 @@ class LaneState(StrEnum):
     # The node is online during an outage.
     NO_QUORUM = "no-quorum"
     FAILED = "failed"
-    # The node has failed, and the cluster has an outage.
+    # The node has failed, or the arbitrator is stopped, and the cluster has an outage.
     DOWN = "down"
 
 
@@ -181,6 +181,8 @@ def _draw_lanes(record: Record) -> dict[int | None, Lane]:
 
 def _choose_colour(state: State, node: int | None, *, is_outage: bool) -> LaneState:
     if node is None:
+        if is_outage and state.quorum is Quorum.NO and state.arbitrator is Arbitrator.STOPPED:
+            return LaneState.DOWN
         return _ARBITRATOR_STATES.get(state.arbitrator, LaneState.UNKNOWN)
     value = state.nodes.get(node, Presence.UNKNOWN)
     if value in PLANNED:

@@ -21,6 +21,7 @@ from tests.support.servers.dashboard import FakeHistoryStore, create_dashboard, 
 from thirdvote.api.shapes import Health, RoundTrip
 from thirdvote.arbitrator.history import History
 from thirdvote.common.history.history_file import HistoryFile, HistoryQuery, read_events
+from thirdvote.common.system.formatting import format_iso
 from thirdvote.core.model.event_details import NO_DETAILS, OperatorAction
 from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.core.settings import Limits
@@ -264,6 +265,7 @@ def test_steps_after_takeover_outlast_the_warning(tmp_path, days_back, changes, 
     card = browser.get("/").text.partition('id="takeover"')[2].partition("</section>")[0]
     links = re.findall(r'href="(.*?)#(.*?)"', card)
     assert bool(links) is is_shown
+    assert (f'stays until <time datetime="{format_iso(ago(days_back - 7))}"' in card) is is_shown
     for path, anchor in links:
         assert f'id="{anchor}"' in browser.get(path).text
 
@@ -327,6 +329,16 @@ async def test_boot_without_the_date_adds_no_outage(load):
     script = EventScript(ago(9)).shut_down(ago(3), 2).add(ago(2), "stopped").add(30.0, "started")
     history = await load(script.start(ago(2) + 40, 1).events, NODE_2_AWAY)
     assert history.longest_without_quorum == "41 s"
+
+
+async def test_stop_that_costs_quorum_marks_the_arbitrator(load):
+    script = EventScript(ago(9)).restart_arbitrator(ago(4)).shut_down(ago(3), 2)
+    script.add(ago(2), "stopped").add(ago(2) + 60, "started").start(ago(2) + 61, 1)
+
+    history = await load(script.events, NODE_2_AWAY)
+
+    marks = [span for span in history.lanes[None] if span.state in MARKED_STATES]
+    assert marks == [Span(LaneState.DOWN, ago(2), ago(2) + 60)]
 
 
 async def test_chart_of_a_new_cluster_begins_at_its_start(load):
