@@ -91,7 +91,11 @@ def fill_comment(line: str, width: int, measure: Measure = len) -> str:
 
 def quote_final_command(text: str) -> str:
     """Put backquotes around a command that follows a colon at the end of a text."""
-    return re.sub(rf"(?<=: ){_COMMAND_PATTERN}$", r"`\g<0>`", text)
+    # With `$` in the pattern, a text full of quotes would take exponential time.
+    for command in re.finditer(rf"(?<=: ){_COMMAND_PATTERN}", text):
+        if command.end() == len(text):
+            return f"{text[: command.start()]}`{command[0]}`"
+    return text
 
 
 def strip_styles(text: str) -> str:

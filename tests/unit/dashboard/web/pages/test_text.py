@@ -84,6 +84,11 @@ def test_clause_becomes_a_sentence(clause, html):
     assert sentence(clause) == html
 
 
+def test_quotes_in_a_header_do_not_stall_the_page():
+    """The error about an unknown host name quotes a header, before any login."""
+    assert "<code>" not in sentence("unknown: rm " + '""' * 2_000 + ", sorry")
+
+
 def test_node_name_is_not_capitalized():
     html = sentence("alpha is offline; beta keeps running", names={1: "beta", 2: "alpha"})
     assert html == "alpha is offline; beta keeps running."
