@@ -20,7 +20,7 @@ PROGRAMS = ("corosync-qdevice", "corosync-qdevice-net-certutil", "certutil", "pk
 # This allows for a slow mirror, or for another process holding the package manager's lock.
 INSTALL_TIMEOUT_S = 900.0
 
-# It rejects every node without a subscription, which does not matter: the package is Debian's.
+# This repository rejects nodes without a subscription, which is harmless: the package is Debian's.
 ENTERPRISE_REPOSITORY = "enterprise.proxmox.com"
 
 # apt ends with a summary. A cause such as a full disk or a DNS failure is a few lines above it.

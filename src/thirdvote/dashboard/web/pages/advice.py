@@ -73,7 +73,7 @@ class Advice:
     can_release: bool = False
     # These replace the command of the release step.
     forms: tuple[ReleaseForm, ...] = ()
-    # What the last resort loses, and the time before which the disks were replicated, if known.
+    # What the last resort loses, and when its replication probably ended, if that is known.
     dated_loss: tuple[str, str] | None = None
     # When the card disappears, if it is a reminder.
     until: str = ""
@@ -114,14 +114,16 @@ async def load_advice(
 
 
 def _date_loss(history: ClusterHistory) -> tuple[str, str] | None:
-    """Return what a takeover loses, and when the waiting node was seen to go offline."""
+    """Return what a takeover loses, and when the waiting node was seen to go offline.
+
+    The disks can be newer: the node may have returned unseen, or only its daemon may have failed.
+    """
     cluster = history.view.cluster
     if cluster is None or len(cluster.nodes) != 1 or is_newest_copy_unknown(cluster):
         return None
     awaited = [holder.node for holder in find_awaited_holders(cluster)]
     spans = history.timeline.lanes.get(cluster.nodes[0].node, Lane()).iter_spans(-inf, inf)
     departures = [after for before, after in pairwise(spans) if before.state is LaneState.ONLINE]
-    # After any other state, the node may have received replications without our knowledge.
     if not awaited or not departures or departures[-1].state not in OFFLINE_STATES:
         return None
     loss = LOST_CHANGES_TEXT.format(old=format_nodes_of(cluster, awaited))
