@@ -216,13 +216,18 @@ def _check_memory(needed_mib: int, target: Target) -> list[Finding]:
 
 def _format_findings(findings: Mapping[str, list[Finding]]) -> Iterator[str]:
     """Yield one line for each distinct finding, with the labels of all guests that have it."""
-    labels_by_finding: dict[Finding, list[str]] = {}
+    ages_by_finding: dict[Finding, dict[str, float]] = {}
     for label, own_findings in findings.items():
-        for finding in dict.fromkeys(own_findings):
-            labels_by_finding.setdefault(finding, []).append(label)
-    for finding, labels in labels_by_finding.items():
+        for finding in own_findings:
+            ages_by_finding.setdefault(finding, {})[label] = finding.age_s or 0
+    for finding, ages in ages_by_finding.items():
+        labels = list(ages)
         subject = labels[0] if len(labels) == 1 else f"each of {', '.join(labels)}"
-        yield f"{FINDING_PREFIX}{subject} {finding.verdict} {finding.text}"
+        text = finding.text
+        if finding.age_s is not None:
+            oldest = format_age(max(ages.values()))
+            text = f"{oldest} {text}" if len(labels) == 1 else f"up to {oldest} {text}"
+        yield f"{FINDING_PREFIX}{subject} {finding.verdict} {text}"
 
 
 def keep_findings(report: Report) -> Report:

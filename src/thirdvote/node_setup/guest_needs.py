@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from thirdvote.node_setup.guest_config import (
@@ -65,8 +65,10 @@ _HARMLESS_LINES = (
     r"lxc\.cap\.",
     r"lxc\.cgroup2?\.devices\.",
     r"lxc\.environment",
+    r"lxc\.init\.",
     r"lxc\.mount\.auto",
     r"lxc\.prlimit\.",
+    r"lxc\.signal\.",
 )
 
 _MOUNT_ENTRY_RE = re.compile(r"lxc\.mount\.entry\s*[:=]\s*(/[^\s\\]*)\s.*")
@@ -92,6 +94,7 @@ _LOCAL_STORAGES = ("lvm", "lvmthin", "btrfs")
 
 # What to do about a file whose storage is lost, by its kind of content.
 _FILE_REMEDIES = {
+    "cloudinit": "Recreate its cloud-init drive on another storage that both nodes have",
     "iso": "Eject its ISO image",
     "snippets": "Use a copy of its snippet in the storage local, on both nodes",
 }
@@ -104,6 +107,8 @@ class Finding:
     # `STAYS_DOWN`, `NOT_CHECKED`, or a verb for something that the guest would lose.
     verdict: str
     text: str
+    # The age of a replica, which goes before the text. Guests share a line even if it differs.
+    age_s: float | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,7 +212,7 @@ class GuestNeeds:
         self.memory_mib = self._estimate_memory_mib()
         age_s = self.data_age_s
         if age_s is not None and (age_s > OLD_REPLICA_S or self._advice.is_falling_behind):
-            yield Finding("loses", f"{format_age(age_s)} of data. {self._advice.advise()}")
+            yield Finding("loses", f"of data. {self._advice.advise()}", age_s)
 
     def _estimate_memory_mib(self) -> int:
         settings = self._guest.settings
@@ -216,8 +221,10 @@ class GuestNeeds:
             status = self._target.resources.get(self._guest.resource_id, {})
             return int(status.get("mem", 0)) // MIB
         maximum = int(parse_options(settings.get("memory", "512"), "current")["current"])
-        # A VM with a PCI device cannot give memory back through its balloon.
-        if any(key.startswith("hostpci") for key in settings):
+        node_bytes = self._target.resources.get(f"node/{self._node}", {}).get("maxmem")
+        is_larger_than_node = isinstance(node_bytes, int) and maximum * MIB > node_bytes
+        # The balloon does not help a VM that is too large to start, or that has a PCI device.
+        if is_larger_than_node or any(key.startswith("hostpci") for key in settings):
             return maximum
         return int(settings.get("balloon", 0)) or maximum
 
@@ -249,7 +256,8 @@ class GuestNeeds:
             yield Finding("runs without", f"its device {key}, unless {self._node} has one too")
         elif kind == "hostpci":
             path = f"/sys/bus/pci/devices/{_complete(options.get('host') or options[''])}"
-            yield from self._need(path, f"its device {key}", "Remove it, or use a resource mapping")
+            remedy = "Use a resource mapping, or remove it, which detaches any disks on it"
+            yield from self._need(path, f"its device {key}", remedy)
             yield Finding(NOT_CHECKED, f"{key} may differ on {self._node}. Use a resource mapping")
         elif kind in ("dev", "serial", "parallel", "rng"):
             path = options.get("path") or options.get("source") or options[""]
@@ -351,32 +359,34 @@ class GuestNeeds:
         name, _, path = volume.partition(":")
         storage = self._target.storages.get(name)
         status = self._target.get_status(name, self._node)
-        is_shared = is_true(status.get("shared"))
+        is_shared = is_true(status.get("shared")) or bool(storage and storage.is_on("shared"))
         is_listed = storage and (not storage.get("nodes") or storage.lists_node(self._node))
         # Proxmox VE can move only disks to another storage.
-        file_remedy = _FILE_REMEDIES.get(path.partition("/")[0])
+        content = "cloudinit" if _is_cloud_init(volume) else path.partition("/")[0]
+        file_remedy = _FILE_REMEDIES.get(content)
         source = self._target.lost_storages.find_source(volume)
         # A bare size stands for a pending disk, which the start creates.
         if storage is None or re.fullmatch(r"[\d.]*", path):
             yield Finding(NOT_CHECKED, f"this check does not know where {key} is stored")
         elif storage.is_on("disable") or not is_listed:
             yield self._judge_unavailable_storage(storage, file_remedy)
+        elif storage.kind in _LOCAL_STORAGES and not is_shared and not file_remedy:
+            yield self._judge_local_disk(storage)
         elif status.get("status") != "available":
-            yield Finding(NOT_CHECKED, f"the storage {name} is not active on {self._node}")
+            text = f"the storage {name} is not active on {self._node}. Run `pvesm status` there"
+            yield Finding(NOT_CHECKED, text)
         elif source:
             # If the guest's data is there too, one finding is enough.
             if source not in self._target.find_served_storages(self._guest):
                 remedy = file_remedy or f"Move {key} to another storage"
                 text = f"{self._target.source_name} helps to serve {source}. {remedy}"
                 yield Finding(MAY_STAY_DOWN, text)
-        elif _is_cloud_init(volume):
+        elif content == "cloudinit":
             return  # Proxmox VE creates it again.
         elif storage.kind == "zfspool":
             yield from self._check_replica(storage, path, options)
         elif storage.kind in _FILE_STORAGES or path.startswith(("iso/", "snippets/")):
             yield from self._check_file(key, storage, path, is_shared=is_shared)
-        elif storage.kind in _LOCAL_STORAGES and not is_shared:
-            yield self._judge_local_disk(storage)
         elif storage.kind == "lvm":
             yield from self._check_logical_volume(storage, path)
         elif storage.kind not in _REMOTE_STORAGES or not is_shared:
@@ -392,7 +402,10 @@ class GuestNeeds:
 
     def _judge_local_disk(self, storage: Section) -> Finding:
         if not self._target.has_zfs("images" if self._guest.is_vm else "rootdir"):
-            remedy = "Add ZFS storage for it to both nodes, or shared storage, and check again"
+            remedy = (
+                "Add ZFS storage for it to both nodes and check again, "
+                "or shut it down and move its disks to shared storage"
+            )
             return Finding(STAYS_DOWN, f"{storage.name} is neither shared nor ZFS. {remedy}")
         return Finding(STAYS_DOWN, f"a disk is not on {self._node}. {self._advice.advise()}")
 

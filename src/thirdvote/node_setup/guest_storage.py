@@ -75,4 +75,5 @@ def _list_spellings(server: str) -> set[str]:
     """Return the host in "nas.lan", "10.0.0.5:3260" or "[fd00::5]", and its short name."""
     with_port = re.fullmatch(r"\[(.*)\](?::\d+)?|([^:]*):\d+", server)
     host = (with_port[1] or with_port[2] or "") if with_port else server
-    return {host.lower(), host.lower().partition(".")[0]}
+    short_name = host.partition(".")[0]
+    return {host.lower()} if short_name.isdigit() else {host.lower(), short_name.lower()}

@@ -99,7 +99,10 @@ VM_CASES = [
     ("scsi1: nas:9/base.qcow2/100/a.qcow2", "", CLEAR),
     ("scsi1: nas:9/base.qcow2/100/a.qcow2", "missing /mnt/pve/nas/images/9/base.qcow2",
      lacks("scsi1 on nas", "Mount nas there")),
-    ("scsi1: asleep:100/a.raw", "", "not checked: the storage asleep is not active on pve2"),
+    ("scsi1: asleep:100/a.raw", "",
+     "not checked: the storage asleep is not active on pve2. Run `pvesm status` there"),
+    ("ide0: ssd:100/vm-100-cloudinit.raw,media=cdrom", "", lacks(
+     "the storage ssd", "Recreate its cloud-init drive on another storage that both nodes have")),
     ("scsi1: linstor:pm-1", "", "not checked: this check does not know storages of type drbd"),
     ("scsi1: gone:a", "", "not checked: this check does not know where scsi1 is stored"),
     ("scsi1: /dev/sdb", "missing /dev/sdb",
@@ -156,6 +159,7 @@ VM_CASES = [
     ("memory: 12289", f"cache {2**20}", CLEAR),
     ("memory: 12288", f"cache -{2**30}", CLEAR),
     ("memory: 16384\nballoon: 4096", "", CLEAR),
+    ("memory: 32768\nballoon: 4096", "", SHORTAGE.format(32768)),
     ("memory: 16384\nballoon: 0", "", SHORTAGE.format(16384)),
     ("memory: 16384\nballoon: 4096\nhostpci0: mapping=gpu", "", SHORTAGE.format(16384)),
     ("cpu: EPYC", "", CLEAR),
@@ -176,7 +180,8 @@ VM_CASES = [
       for name in ("other", "variant")),
     ("hostpci0: 01:00", "", "not checked: hostpci0 may differ on pve2. Use a resource mapping"),
     ("hostpci0: 01:00;02:00,pcie=1", "missing /sys/bus/pci/devices/0000:01:00.0",
-     lacks("its device hostpci0", "Remove it, or use a resource mapping")),
+     lacks("its device hostpci0",
+           "Use a resource mapping, or remove it, which detaches any disks on it")),
     *((f"hostpci0: mapping=gpu,{option}=a", "",
        "not checked: pve2 needs the mdev type or ROM file of hostpci0")
       for option in ("mdev", "romfile")),
@@ -215,6 +220,7 @@ CT_CASES = [
     (f"{MOUNT}\nlxc.mount.entry: /srv srv none bind", "missing /dev/dri",
      lacks("/dev/dri", "Mount it there, or detach it by removing its lxc line")),
     (f"{MOUNT},optional", "missing /dev/dri", "runs without /dev/dri, which pve2 lacks"),
+    ("lxc.init.cwd: /\nlxc.signal.halt: SIGTERM", "", CLEAR),
     ("lxc.idmap: u 0 1000 1", "", "not checked: this check does not know its line lxc.idmap:"),
 ]
 # Each row has a disk, the settings of the guest's job, pve2's datasets, and the verdict.
@@ -446,8 +452,30 @@ def test_cluster_without_zfs_takes_one_line():
 
     assert describe(files, resources=resources) == (
         "! each of 100 web, 101 web stays down: thin is neither shared nor ZFS. "
-        "Add ZFS storage for it to both nodes, or shared storage, and check again"
+        "Add ZFS storage for it to both nodes and check again, "
+        "or shut it down and move its disks to shared storage"
     )
+
+
+def test_disk_stays_down_if_the_other_node_has_no_lvm():
+    resources = [entry for entry in make_resources() if entry["id"] != "storage/pve2/thin"]
+    verdict = describe(make_files(vm="scsi1: thin:vm-100-disk-1"), resources=resources)
+    assert verdict == f"{LOCAL} Move scsi1 {TO_ZFS}"
+
+
+def test_replication_that_has_stopped_takes_one_line():
+    files = make_files(vm=DISK)
+    add_guest(files, "pve1", 101, f"{CT_CONF}mp0: tank:subvol-101-disk-0")
+    replicas = [replica("vm-100-disk-1", 27 * 3600), replica("subvol-101-disk-0", 30 * 3600)]
+
+    assert describe(files, pve2=replicas) == (
+        "! each of 100 web, 101 web loses up to 30 h of data. Add a replication job"
+    )
+
+
+def test_guest_that_is_named_after_its_address_serves_no_other_address():
+    files = make_files(vm="name: 10.0.0.20-web\nscsi1: smb:100/a.raw")
+    assert describe(files) == "no obstacle found: 100 10.0.0.20-web"
 
 
 def test_optional_device_that_neither_node_has_is_no_loss():
