@@ -21,7 +21,7 @@ _PROGRAM_PATTERN = (
     r"(?:apt|apt-get|chmod|chown|cp|df|dnf|docker|echo|fuser|getent|ha-manager|journalctl"
     r"|kubectl|ls|mkdir|mv|pcs|pip|podman|pvecm|pvesh|pvesr|rm|sed|sudo|systemctl|zypper"
     r"|(?:certutil|corosync-[a-z-]+|curl|export|sh|ssh|su)(?= [-A-Z]| \w+@)|install(?= -)"
-    r"|openssl(?= pkey| rand)|etcdctl"
+    r"|openssl(?= pkcs12| pkey| rand| x509)|etcdctl"
     r"|thirdvote(?= (?:-|(?:backup|ca|check|clusters|compat|completion|config|dashboard"
     r"|demo|doctor|enroll|group|history|join|may-be-off|name|node|notify|plan|release|remove"
     r"|restore|serve|setup|simulate|status|tune|watch)\b)))"

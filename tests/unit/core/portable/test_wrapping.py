@@ -34,6 +34,8 @@ def test_lines_break_only_between_words_and_commands(text, lines):
         ("run ", "thirdvote enroll open --cluster 'a, on b' --replace", " on the arbitrator"),
         ("run: ", "docker exec -it thirdvote thirdvote ca renew.", " Then wait"),
         ("make a copy: ", "openssl pkey -in a.key -out a.pem", ""),
+        ("convert it: ", "openssl pkcs12 -nodes -in a.pfx -out a.pem", ""),
+        ("convert it: ", "openssl x509 -inform der -in a.der -out a.pem", ""),
         ("end it if it hangs: ", "fuser -v /data/pki", ""),
         ("run: ", "kubectl exec -it pod -- thirdvote status", ""),
         ("run: ", "chown -R coroqnetd: /etc/corosync;", " then wait"),
