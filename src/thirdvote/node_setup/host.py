@@ -75,6 +75,8 @@ _SSH_WRAPPER_SCRIPT = (
 # A shell's exit statuses for a program that it cannot run.
 EXIT_NOT_EXECUTABLE = 126
 EXIT_NOT_FOUND = 127
+# The exit status of timeout(1) if it had to stop the program.
+EXIT_TIMEOUT = 124
 
 # Ctrl-C or a closing terminal can kill a child process before it has started its own session.
 # At that point it has not done anything, so it is safe to run it again.

@@ -13,7 +13,6 @@ from dataclasses import replace
 from thirdvote.cli.doctor.observations import CONNECTED, DaemonFacts, NodeFacts, SystemdUnit
 from thirdvote.cli.doctor.remote import (
     COMMAND_TIMEOUT_S,
-    EXIT_TIMEOUT,
     RemoteHost,
     run_with_timeout,
 )
@@ -24,6 +23,7 @@ from thirdvote.node_setup.cluster import parse_device
 from thirdvote.node_setup.corosync_conf import ConfigMap
 from thirdvote.node_setup.host import (
     EXIT_NOT_FOUND,
+    EXIT_TIMEOUT,
     NODE_DAEMON_UNIT,
     QDEVICE_UNIT,
     SYSTEMD_RUNTIME_DIR,

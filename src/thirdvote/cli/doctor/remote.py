@@ -17,9 +17,6 @@ from thirdvote.node_setup.network_path import is_connection_refused, parse_conne
 # Enough for a program that only queries a daemon.
 COMMAND_TIMEOUT_S = 10
 
-# The exit status of timeout(1) if it had to stop the program.
-EXIT_TIMEOUT = 124
-
 # The limit for a whole relayed connection. Linux retransmits a lost SYN after 1 s and 3 s, and
 # corosync-qdevice gives up after 8 s.
 RELAY_TIMEOUT_S = 6.0

@@ -21,8 +21,8 @@ from thirdvote.cli.doctor.probe import (
     read_certificates,
     summarize_certificate,
 )
-from thirdvote.cli.doctor.remote import EXIT_TIMEOUT
 from thirdvote.errors import UserError
+from thirdvote.node_setup.host import EXIT_TIMEOUT
 from thirdvote.node_setup.node_files import ALL_FILES, TAKE_OVER, UPGRADE_HOOK
 
 SYSTEMCTL_OUTPUT = """\
