@@ -216,18 +216,19 @@ def _check_memory(needed_mib: int, target: Target) -> list[Finding]:
 
 def _format_findings(findings: Mapping[str, list[Finding]]) -> Iterator[str]:
     """Yield one line for each distinct finding, with the labels of all guests that have it."""
-    ages_by_finding: dict[Finding, dict[str, float]] = {}
+    # For each verdict and text, the ages of the replicas by the guests' labels.
+    groups: dict[tuple[str, str], dict[str, float | None]] = {}
     for label, own_findings in findings.items():
         for finding in own_findings:
-            ages_by_finding.setdefault(finding, {})[label] = finding.age_s or 0
-    for finding, ages in ages_by_finding.items():
-        labels = list(ages)
-        subject = labels[0] if len(labels) == 1 else f"each of {', '.join(labels)}"
-        text = finding.text
-        if finding.age_s is not None:
-            oldest = format_age(max(ages.values()))
-            text = f"{oldest} {text}" if len(labels) == 1 else f"up to {oldest} {text}"
-        yield f"{FINDING_PREFIX}{subject} {finding.verdict} {text}"
+            groups.setdefault((finding.verdict, finding.text), {})[label] = finding.age_s
+    for (verdict, text), ages in groups.items():
+        labels = ", ".join(ages)
+        words = [labels, verdict] if len(ages) == 1 else ["each of", labels, verdict]
+        known_ages = [age_s for age_s in ages.values() if age_s is not None]
+        if known_ages:
+            oldest = format_age(max(known_ages))
+            words.append(oldest if len(ages) == 1 else f"up to {oldest}")
+        yield FINDING_PREFIX + " ".join([*words, text])
 
 
 def keep_findings(report: Report) -> Report:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
 from thirdvote.node_setup.guest_config import (
@@ -108,7 +108,7 @@ class Finding:
     verdict: str
     text: str
     # The age of a replica, which goes before the text. Guests share a line even if it differs.
-    age_s: float | None = field(default=None, compare=False)
+    age_s: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
