@@ -21,7 +21,8 @@ membership list) challenges the leading partition so far:
 * With less than half, it never does.
 * With exactly half, it takes the lead if there is no leader yet. Otherwise the first of these
   criteria that differs decides: the higher score (`score_partition`); more connected nodes; being
-  the previous winner, if all nodes enable keep-active-partition; containing the tie-breaker node.
+  the previous winner, and then having no `VotingView.unsteady` node, both only if all nodes enable
+  keep-active-partition; containing the tie-breaker node.
 
 Three quirks of corosync-qnetd are reproduced on purpose:
 
@@ -171,6 +172,7 @@ class _Rule(Enum):
     SCORE = auto()
     CONNECTED = auto()
     KEEP_ACTIVE_PARTITION = auto()
+    STEADY_LINK = auto()
     TIE_BREAKER = auto()
     CAME_FIRST = auto()
 
@@ -238,6 +240,12 @@ class _Election:
         leader_was_active = self._leader_node_id in self._previous_winner
         if self._keep_active and was_active != leader_was_active:
             return was_active, _Rule.KEEP_ACTIVE_PARTITION
+
+        is_steady = partition.node_ids.isdisjoint(self._view.unsteady)
+        leader_is_steady = leader.node_ids.isdisjoint(self._view.unsteady)
+        # Without keep-active-partition, this rule could take away a vote that was already granted.
+        if self._keep_active and is_steady != leader_is_steady:
+            return is_steady, _Rule.STEADY_LINK
 
         if self._tie_breaker_id in partition.node_ids:
             return True, _Rule.TIE_BREAKER
@@ -311,6 +319,8 @@ class _Election:
                 return make_reason(ReasonCode.MORE_CONNECTED_AT_TIE, winner_label, loser_label)
             case _Rule.KEEP_ACTIVE_PARTITION:
                 return make_reason(ReasonCode.KEEPS_ACTIVE, winner_label)
+            case _Rule.STEADY_LINK:
+                return make_reason(ReasonCode.UNSTEADY_LINK, loser_label)
             case _Rule.TIE_BREAKER:
                 return make_reason(ReasonCode.TIE_BREAKER, winner_label, nodes=tie_breaker)
             case _Rule.CAME_FIRST:

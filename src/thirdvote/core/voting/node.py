@@ -37,6 +37,12 @@ PROBE_TIMEOUT_ROUND_TRIPS = 8
 MIN_PROBE_TIMEOUT_S = 0.2
 MAX_PROBE_TIMEOUT_S = 1.0
 
+# A message that is overdue by more than this shows an *outage* of the node's link to us.
+MIN_OUTAGE_S = 1.0
+
+# Corosync recovers later than TCP, so an outage can cause a split some seconds after its end.
+RECENT_OUTAGE_S = 10.0
+
 # How long the result of a check of TCP acknowledgements counts as current.
 TCP_ACK_CHECK_TTL_S = 0.05
 
@@ -124,6 +130,11 @@ class Node:
     unanswered_since: float | None = None
     # The last measured time from a VOTE_INFO to its reply, in seconds.
     round_trip: float | None = None
+    # When its last outage ended. A reconnect counts as one.
+    outage_ended_at: float = -inf
+    # It reported its ring soon after an outage. This does not expire, or the winner of a tie could
+    # change while it waits for the vote.
+    is_ring_after_outage: bool = False
     # Since when other members have reported a newer ring than this node. None if they do not.
     behind_since: float | None = None
     # A `CheckTcpAck` effect has been emitted, and its result has not arrived.
@@ -159,6 +170,8 @@ class Node:
         self.answered_echo_at = self.joined_at
         self.echo_sent_after = self.joined_at
         self.echo_expected_at = self.joined_at
+        if not self.is_first_session:
+            self.outage_ended_at = self.joined_at
 
     def check_invariants(self) -> None:
         """Assert that the fields are consistent with each other."""
@@ -278,6 +291,9 @@ class Node:
         self, nodes: tuple[NodeInfo, ...], ring_id: RingId, heuristics: Heuristics
     ) -> None:
         """Record a new ring, and reset what applied only to the previous one."""
+        now = self.session.last_message_at
+        self._detect_outage(now)
+        self.is_ring_after_outage = now < self.outage_ended_at + RECENT_OUTAGE_S
         self.had_previous_membership = self.membership_list is not None
         self.membership_list = nodes
         self.heuristics_membership = heuristics
@@ -288,6 +304,14 @@ class Node:
         self.quorate_in_ring = None
         self.was_granted_in_ring = False
         self.on_vote_invalidated()
+
+    def _detect_outage(self, now: float) -> None:
+        """Record an outage if the node is heard while an echo or an answer is overdue."""
+        due_at = self.last_echo_at + self.session.echo_interval_s
+        if self.unanswered_since is not None:
+            due_at = min(due_at, self.unanswered_since)
+        if now > due_at + MIN_OUTAGE_S:
+            self.outage_ended_at = now
 
     def on_vote_invalidated(self) -> None:
         """Record that the node must be sent its vote again, even if the verdict is unchanged."""
@@ -314,6 +338,7 @@ class Node:
         self.view = replace(self.view, keep_active_partition=enabled)
 
     def on_echo(self, message: EchoRequest, now: float) -> None:
+        self._detect_outage(now)
         self.pending_echo = message
         self.last_echo_at = now
         # Advance both estimates by one heartbeat, but not beyond the actual arrival.
@@ -369,6 +394,7 @@ class Node:
 
     def on_vote_info_reply(self, sequence_number: int, now: float) -> None:
         """Record the reply to the VOTE_INFO with this number."""
+        self._detect_outage(now)
         if self.unanswered_since is not None:
             if sequence_number == self.vote_info_number:
                 self.round_trip = now - self.unanswered_since

@@ -44,6 +44,8 @@ class VotingView:
 
     members: Mapping[NodeId, NodeView]
     tie_breaker: TieBreaker
+    # The nodes whose own link has probably caused the split. Only ffsplit uses this.
+    unsteady: frozenset[NodeId] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)

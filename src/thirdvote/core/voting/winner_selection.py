@@ -14,6 +14,7 @@ Nothing is sent here. `SafeHandover` decides when the winners get their ACK.
 from __future__ import annotations
 
 from collections.abc import Collection
+from dataclasses import replace
 
 from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.core.voting.ha_guests import HaGuestRules
@@ -75,7 +76,14 @@ class WinnerSelector:
             is_left_behind = node.behind_since is not None and node.is_unresponsive(now)
             if node_id not in exclude and not is_left_behind:
                 members[node_id] = node.view
-        return VotingView(members, self._context.tie_breaker)
+
+        # If a flapping node won a tie, the healthy one would be stale when that link fails again.
+        unsteady = frozenset(
+            node_id
+            for node_id, node in self._context.nodes.items()
+            if node.is_ring_after_outage and self._holders.has_ha_guests
+        )
+        return VotingView(members, self._context.tie_breaker, unsteady)
 
     def _decide_preferring_current(
         self, view: VotingView, requester: NodeId | None
@@ -87,7 +95,7 @@ class WinnerSelector:
             for node_id, member in view.members.items()
             if member.membership_list not in stale_partitions
         }
-        decision = self._run_algorithm(VotingView(current_members, view.tie_breaker), requester)
+        decision = self._run_algorithm(replace(view, members=current_members), requester)
 
         has_winner = any(verdict.vote is Vote.ACK for verdict in decision.verdicts.values())
         if stale_partitions and not has_winner:
