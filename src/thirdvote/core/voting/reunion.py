@@ -30,8 +30,9 @@ from thirdvote.core.voting.liveness import LivenessProber
 from thirdvote.core.voting.release_rules import ReleaseRules
 from thirdvote.core.voting.timing import MAX_DETECTION_TOKENS
 
-# How long pmxcfs needs in a finished ring: 6 s until its next attempt, and an estimated 1 s for
-# the copy.
+# How long pmxcfs needs in a finished ring: up to 6 s until its next attempt, and the copy.
+# Measured with pve-cluster 9.1.6 after a boot: under 3 s, or 5 s with 8 MB of changes. The copy can
+# take another 35 s to reach the disk, which we do not wait for: docs/recovery.md lists that limit.
 PMXCFS_SYNC_S = 7.0
 
 
