@@ -47,8 +47,7 @@ def main() -> None:
     scripts = subprocess.run([shellcheck, *find_scripts()], check=False)
     # A comment in a unit file does not reach ShellCheck, so the exception is made here:
     # SC2010 warns of `ls | grep` on unusual file names, but the guard reads a fixed link's mode.
-    # SC2034 warns of an unused variable, but sh has no counting loop without one.
-    command = [shellcheck, "--shell=sh", "--exclude=SC2010,SC2034", "-"]
+    command = [shellcheck, "--shell=sh", "--exclude=SC2010", "-"]
     guard = subprocess.run(command, input=code, text=True, check=False)
     if guard.returncode:
         sys.exit(f"error: ShellCheck rejects the shell code in {BOOT_GUARD.name}: see above")

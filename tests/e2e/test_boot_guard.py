@@ -138,6 +138,23 @@ def test_guard_waits_after_the_boot_and_without_etc_pve(lab):
 
 
 @on_one_system
+def test_guard_distrusts_a_writable_etc_pve_without_quorum(lab):
+    """The kernel caches the link's mode for a second. Here, the link stays for good."""
+    lab.boot_alone(has_ha=False)
+    node = lab.pve1
+    node.run("systemctl", "kill", "--signal=STOP", "pve-cluster")
+    try:
+        node.run("ln", "-s", "nodes/pve1", "/etc/pve/local")
+        wait_until(
+            lambda: count_guard_checks(node) >= 3 or not is_guard_waiting(node),
+            "the guard has asked Corosync",
+        )
+        assert is_guard_waiting(node)
+    finally:
+        node.run("systemctl", "kill", "--signal=CONT", "pve-cluster")
+
+
+@on_one_system
 def test_leftover_guard_does_not_wait_without_a_device(lab):
     lab.boot_alone()
     node = lab.pve1

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from scripts.check_shell import extract_shell_code
+from tests.compat.archives import export_source
 from tests.support.doc_commands import read_marked_blocks
 from tests.support.fakes.enrolment import FakeEnrolment
 from tests.support.fakes.node_hosts import (
@@ -41,6 +42,7 @@ from thirdvote.node_setup.running_cluster import connect_from_node, inspect_node
 UNIT_FILE = Path(__file__).parents[3] / "packaging" / "systemd" / "thirdvote-node.service"
 
 BOOT_GUARD = BOOT_GUARDS[0]
+RELEASE_WITH_PREVIOUS_GUARD = "36c09323"
 
 # The content and mode of each file on a node that is up to date.
 UP_TO_DATE = {
@@ -224,6 +226,24 @@ def test_outdated_files_are_replaced_atomically(cluster):
 
 
 @pytest.mark.slow
+def test_previous_guard_counts_until_tune_replaces_it(cluster, reports, tmp_path):
+    """With pve-cluster stopped, `tune` sends a report although it installs no guard."""
+    run_join(cluster)
+    source = export_source(RELEASE_WITH_PREVIOUS_GUARD, tmp_path / "release")
+    (previous,) = source.rglob(BOOT_GUARD.name)
+    for guard in BOOT_GUARDS:
+        cluster.hosts[1].path(guard.path).write_bytes(previous.read_bytes())
+
+    report = timeout_report.collect_report(cluster.running_cluster)
+    assert report["boot_guard_version"] == 2
+    assert "files_checksum" not in report
+
+    run_tune(cluster)
+    assert read_installed(cluster.hosts[1]) == UP_TO_DATE
+    assert reports[-1]["files_checksum"] == FILES_CHECKSUM
+
+
+@pytest.mark.slow
 def test_guard_is_reported_only_if_all_nodes_have_it(cluster):
     run_join(cluster)
     assert timeout_report.collect_report(cluster.running_cluster)["boot_guard"] is True
@@ -232,7 +252,10 @@ def test_guard_is_reported_only_if_all_nodes_have_it(cluster):
         path = cluster.hosts[1].path(file.path)
         path.write_text("old")
         assert "boot_guard" not in timeout_report.collect_report(cluster.running_cluster)
+        path.unlink()
+        assert "boot_guard" not in timeout_report.collect_report(cluster.running_cluster)
         path.write_bytes(file.content)
+        path.chmod(file.mode)
 
 
 @pytest.mark.slow
