@@ -89,6 +89,8 @@ class HaModel:
         # Since when each pair of nodes has shared a ring, and the pairs that have synchronised.
         self.met_at = dict.fromkeys(permutations(self.nodes, 2), -inf)
         self.synced_pairs = set(self.met_at)
+        # The nodes whose pmxcfs has lost Corosync, and has not synchronised with any node since.
+        self.restarted = set()
         self._changes = sorted(outcome.changes, key=lambda change: change.at)
         self._confirmations = list(outcome.confirmed)
 
@@ -98,6 +100,8 @@ class HaModel:
             change = self._changes.pop(0)
             self.reports[change.node] = change.report
             self.reported_at[change.node] = self.now
+            if change.report == OFFLINE_REPORT:
+                self.restarted.add(change.node)
         self.running -= self._find_nodes_switched_off()
         self._synchronise()
         for node in self.nodes:
@@ -123,6 +127,7 @@ class HaModel:
             is_due = has_lasted and pair not in self.synced_pairs
             if is_due and have_contact(self.schedule, *pair, at=self.now):
                 self.synced_pairs.add(pair)
+                self.restarted -= set(pair)
 
         for node, other in sorted(self.synced_pairs):
             newer = self.copies[other]
@@ -155,13 +160,15 @@ class HaModel:
         if copy.owner != node:
             return
 
+        unsynced = {other for other in ring - {node} if (node, other) not in self.synced_pairs}
         if node in self.running:
-            takes_lock = now % LOCK_RENEWAL_INTERVAL_S == 0
+            # pmxcfs queues writes while it synchronises (pve-cluster: dfsm.c). Only a pmxcfs that
+            # has yet to reach Corosync again can miss a renewal.
+            takes_lock = now % LOCK_RENEWAL_INTERVAL_S == 0 and unsynced <= self.restarted
         else:
             is_own_lock_expired = now > copy.locks.get(node, -inf) + LOCK_TTL_S
             # A node cannot take a lock behind the back of a node in its own ring.
-            is_synced = all((node, other) in self.synced_pairs for other in ring - {node})
-            takes_lock = is_own_lock_expired and is_synced and quorate_for >= START_DELAY_S
+            takes_lock = is_own_lock_expired and not unsynced and quorate_for >= START_DELAY_S
         if takes_lock:
             self.running.add(node)
             copy.locks[node] = self.watchdog_fed_at[node] = now
