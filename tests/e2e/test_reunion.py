@@ -1,4 +1,4 @@
-"""Tests for a stale node that meets the other node only briefly, and for ACKs in Corosync's queue.
+"""Tests for nodes that meet again only briefly, and for ACKs in Corosync's queue.
 
 Each story has its own cluster with Corosync's default token timeout. They run in parallel, because
 they spend most of their time waiting.
@@ -106,6 +106,23 @@ def second_split(cluster):
     assert cluster.watch.now[2].is_quorate_alone
 
 
+def flapping_tie_breaker(cluster):
+    """Node 1's only link drops out for 4.5 s, works for some seconds, and then fails for good."""
+    start = time.monotonic()
+    cluster.switch.partition(["n1"], ["n2", ARBITRATOR])
+    time.sleep(4.5)
+    # Corosync usually recovers too late to avoid a split. This makes sure of it.
+    cluster.switch.partition(["n1"], ["n2"])
+    wait(cluster, lambda now: now[1].members == {1} and now[2].members == {2}, "a split")
+    cluster.switch.heal()
+    wait(cluster, lambda now: now[2].members == {1, 2}, "a finished ring")
+    time.sleep(3.0)
+    cluster.switch.partition(["n1"], ["n2", ARBITRATOR])
+
+    assert_node_1_gets_no_quorum(cluster, start)
+    assert cluster.watch.now[2].is_quorate_alone
+
+
 def shutdown_at_three_votes(cluster):
     """A script reboots one node after the other, and waits only for three votes."""
     for node, survivor in ((cluster.node(1), 2), (cluster.node(2), 1)):
@@ -141,6 +158,7 @@ STORIES = {
     "vote in a broken reunion": (vote_in_a_broken_reunion, PASTED),
     "second split": (second_split, PASTED),
     "second split after pvecm": (second_split, PVECM),
+    "flapping tie-breaker": (flapping_tie_breaker, PASTED),
     "shutdown at three votes": (shutdown_at_three_votes, PASTED),
     "queued vote in a long wait": (
         queued_vote_in_a_long_wait,
