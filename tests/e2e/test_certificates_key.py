@@ -10,6 +10,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from tests.support.rights import needs_other_users
 from tests.support.samples.certificate_requests import make_csr
 from tests.support.servers.arbitrator_process import ArbitratorProcess
 from thirdvote.certificates import stock
@@ -107,7 +108,7 @@ def test_keys_stay_private_after_every_ca_command(arbitrator, tmp_path):
     assert len(list(arbitrator.data.glob("pki*/ca.key"))) == 2
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to give a folder away")
+@needs_other_users
 def test_root_preserves_the_owner_of_the_data_directory(tmp_path):
     data = tmp_path / "data"
     unused_socket = tmp_path / "s"

@@ -23,6 +23,7 @@ from cryptography import x509
 
 from tests.e2e.lab.debian import shared_root
 from tests.support.ports import free_port
+from tests.support.rights import needs_mount
 from tests.support.samples.certificate_requests import make_csr
 from thirdvote.certificates import nss_read, stock, x509_utils
 from thirdvote.core.protocol.errors import ReplyCode
@@ -40,7 +41,7 @@ missing = [program for program in PROGRAMS if shutil.which(program) is None]
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(os.geteuid() != 0, reason="needs root, for private mounts"),
+    needs_mount,
     pytest.mark.skipif(bool(missing), reason=f"not installed: {', '.join(missing)}"),
 ]
 

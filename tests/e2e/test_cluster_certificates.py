@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.rights import needs_mount
 from thirdvote.certificates import signing, x509_utils
 from thirdvote.node_setup import certificates, journal
 from thirdvote.node_setup.host import CommandResult
@@ -18,7 +19,7 @@ missing = [program for program in PROGRAMS if shutil.which(program) is None]
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(os.geteuid() != 0, reason="needs root, for private mounts"),
+    needs_mount,
     pytest.mark.skipif(bool(missing), reason=f"not installed: {', '.join(missing)}"),
 ]
 

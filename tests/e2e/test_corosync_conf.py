@@ -3,7 +3,6 @@
 We must be able to parse every file that Corosync accepts, and explain every rejection.
 """
 
-import os
 import re
 import shutil
 import subprocess
@@ -11,6 +10,7 @@ from random import Random
 
 import pytest
 
+from tests.support.rights import needs_own_network
 from thirdvote.node_setup.corosync_conf import ConfigDocument
 from thirdvote.node_setup.running_cluster import CONF_TEST_COMMAND, parse_conf_error
 
@@ -19,7 +19,7 @@ missing = [program for program in PROGRAMS if shutil.which(program) is None]
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(os.geteuid() != 0, reason="needs root, for a network of its own"),
+    needs_own_network,
     pytest.mark.skipif(bool(missing), reason=f"not installed: {', '.join(missing)}"),
 ]
 

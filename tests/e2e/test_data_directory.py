@@ -19,15 +19,14 @@ from typing import NamedTuple
 import pytest
 
 from tests.support.ports import free_port
+from tests.support.rights import needs_mount
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S, RawNode, ring
 from thirdvote.certificates import server_certificates
 from thirdvote.types import Vote
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(
-        os.geteuid() != 0 or shutil.which("unshare") is None, reason="needs root, to mount"
-    ),
+    needs_mount,
 ]
 
 USER = 5403

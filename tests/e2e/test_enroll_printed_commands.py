@@ -11,13 +11,14 @@ import pytest
 
 from tests.support.openssh_client import needs_openssh
 from tests.support.ports import free_port
+from tests.support.rights import needs_mount
 from tests.support.servers.enrolment_process import enrolment_process
 from thirdvote.cli.main import main
 
 pytestmark = [
     pytest.mark.slow,
     needs_openssh,
-    pytest.mark.skipif(os.geteuid() != 0, reason="needs root, for a home directory of its own"),
+    needs_mount,
 ]
 
 CA_PATH = "/etc/corosync/qnetd/nssdb/qnetd-cacert.crt"

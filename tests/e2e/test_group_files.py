@@ -21,6 +21,7 @@ from cryptography.x509.oid import NameOID
 
 from tests.e2e.lab.settled_group import wait_until_settled
 from tests.support.ports import free_port
+from tests.support.rights import needs_other_users
 from tests.support.servers.arbitrator_process import (
     arbitrator_process,
     ring,
@@ -311,7 +312,7 @@ def test_unused_arbitrator_can_join_a_group(start, etcd, tmp_path):
         assert not second.has_logged("a ledger of its own")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@needs_other_users
 def test_root_joins_on_behalf_of_the_service_user(start, etcd, tmp_path):
     first = wait_until_leader(start_with_https(start, "a", etcd.url("service")))
     url = create_join_url(first)

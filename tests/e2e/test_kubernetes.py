@@ -14,6 +14,7 @@ import pytest
 import yaml
 
 from tests.style.tree import ROOT
+from tests.support.rights import needs_other_users
 from tests.support.servers.arbitrator_process import ArbitratorProcess
 from thirdvote.certificates import worker_client
 from thirdvote.core.settings.options import GLOBAL_OPTIONS_BY_NAME
@@ -112,7 +113,7 @@ def test_pod_restarts_repeatedly_on_same_volume(tmp_path):
         assert arbitrator.stop() == 0
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can make files of another user")
+@needs_other_users
 def test_doctor_accepts_root_owned_volume(tmp_path):
     volume = tmp_path / "data"
     worker_client.prepare_data(volume)

@@ -12,13 +12,12 @@ import sys
 import pytest
 
 from tests.support import ledger_probe
+from tests.support.rights import needs_mount
 from thirdvote.common.system.inode_version import STABLE_FS_TYPES
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(
-        os.geteuid() != 0 or shutil.which("unshare") is None, reason="needs root, to mount"
-    ),
+    needs_mount,
 ]
 
 # The exit status of a script that cannot mount a file system on this machine.

@@ -5,7 +5,6 @@ The nodes are fakes. `make_record` returns the ledger record in which the given 
 
 from __future__ import annotations
 
-import os
 import random
 import re
 import shutil
@@ -25,6 +24,7 @@ from tests.support.fakes.raw_nodes import (
     receive_until,
     wait_for_vote,
 )
+from tests.support.rights import needs_loop_device
 from tests.support.samples.ledgers import (
     WEB,
     fill_file_system,
@@ -216,10 +216,11 @@ def test_corrupt_ledger_blocks_votes_until_moved_away(tmp_path):
 
 
 @pytest.mark.parametrize("kind", ["ext4", "btrfs"])
+@needs_loop_device
 def test_votes_continue_on_a_full_disk(tmp_path, kind):
     is_supported = kind in Path("/proc/filesystems").read_text(encoding="ascii")
-    if os.geteuid() != 0 or not is_supported or shutil.which(f"mkfs.{kind}") is None:
-        pytest.skip(f"needs root, and {kind} with its tools")
+    if not is_supported or shutil.which(f"mkfs.{kind}") is None:
+        pytest.skip(f"needs {kind} with its tools")
     data = tmp_path / "data"
 
     def fill_disk():

@@ -7,6 +7,7 @@ from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 
+from tests.support.rights import needs_mount
 from tests.support.samples.ledgers import WEB, create_ledger_file, make_record
 from tests.support.servers.arbitrator_process import arbitrator_process
 from thirdvote.arbitrator.ledger_file import LedgerFile
@@ -16,9 +17,7 @@ from thirdvote.explain.arbitrator_health import find_problems
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(
-        os.geteuid() != 0 or shutil.which("mount") is None, reason="needs root, to mount"
-    ),
+    needs_mount,
 ]
 
 

@@ -1,15 +1,15 @@
 """Tests for `apt purge` if the data directory is a mount point, as in some LXC containers."""
 
-import os
 import subprocess
 
 import pytest
 
 from tests.style.tree import ROOT
+from tests.support.rights import needs_mount
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(os.geteuid() != 0, reason="needs root, for a mount namespace"),
+    needs_mount,
 ]
 
 # Creates fake data on private mounts, runs the postrm script "$1", and lists the remaining files.

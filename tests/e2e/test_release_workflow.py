@@ -20,6 +20,7 @@ from scripts.release import image
 from tests.e2e.lab.container import BUILD_TIMEOUT_S, ROOT
 from tests.e2e.lab.registry import PASSWORD, USER, registry
 from tests.e2e.lab.source import commit_version, copy_checkout
+from tests.support.rights import CAN_MOUNT
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_800)]
 
@@ -69,8 +70,8 @@ cp "$@" "$GITHUB_WORKSPACE/github/files/"
 @pytest.fixture(scope="module")
 def artifacts(tmp_path_factory):
     """Return a directory with the artifact of each build job."""
-    if os.geteuid() != 0:
-        pytest.skip("needs root, for buildah")
+    if not CAN_MOUNT:
+        pytest.skip("needs root with the right to mount")
     if missing := [program for program in PROGRAMS if shutil.which(program) is None]:
         pytest.skip(f"not installed: {', '.join(missing)}")
     directory = tmp_path_factory.mktemp("workflow")

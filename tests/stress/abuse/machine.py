@@ -35,6 +35,7 @@ from tests.stress.abuse.harness import (
 from tests.stress.abuse.local import STATUS, await_control_socket, crowd
 from tests.support.fakes.nodes import ArbitratorAddress, FakeNode, FakeNodeError
 from tests.support.ports import free_port
+from tests.support.rights import CAN_MOUNT
 from tests.support.samples.ledgers import mount_tmpfs
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from thirdvote.arbitrator.listener import MEMORY_RESERVE_BYTES
@@ -111,7 +112,7 @@ def with_fault_injection(directory):
     with ExitStack() as stack:
         data = directory / "data"
         data.mkdir()
-        if os.geteuid() == 0:
+        if CAN_MOUNT:
             stack.enter_context(mount_tmpfs(data, DISK_SIZE))
         history = HistoryFile(data / "history.db", HISTORY_EVENTS, HISTORY_EVENTS)
         history.append(

@@ -3,7 +3,6 @@
 `python -m tests.stress.abuse` runs the same faults at full size.
 """
 
-import os
 import shutil
 from functools import partial
 
@@ -17,6 +16,7 @@ from tests.stress.abuse.machine import (
     with_fault_injection,
     with_unread_log,
 )
+from tests.support.rights import CAN_MOUNT
 from tests.support.servers.arbitrator_process import arbitrator_process
 from tests.support.waiting import poll_until
 from thirdvote.core.protocol.messages import InitReply
@@ -52,8 +52,8 @@ def harness(tmp_path_factory):
 
 @pytest.mark.parametrize("name", [*HOST_FAULTS, *local.FAULTS])
 def test_bystanders_survive_host_fault(harness, name):
-    if name == "a disk that is full" and os.geteuid() != 0:
-        pytest.skip("needs root, to mount a small file system")
+    if name == "a disk that is full" and not CAN_MOUNT:
+        pytest.skip("needs root with the right to mount")
     fault = HOST_FAULTS.get(name) or local.FAULTS[name]
     result = harness.run_trial(name, partial(fault, harness, SECONDS))
     print(result.row())

@@ -3,21 +3,21 @@
 `python -m tests.stress.abuse` runs the same faults at full size.
 """
 
-import os
 from functools import partial
 
 import pytest
 
 from tests.stress.abuse.harness import SECONDS
 from tests.stress.abuse.newcomers import FAULTS, with_few_slots, with_own_network
+from tests.support.rights import needs_own_network
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("setup", [with_few_slots, with_own_network])
+@pytest.mark.parametrize(
+    "setup", [with_few_slots, pytest.param(with_own_network, marks=needs_own_network)]
+)
 def test_new_cluster_gets_vote_during_connection_flood(tmp_path, setup):
-    if setup is with_own_network and os.geteuid() != 0:
-        pytest.skip("needs root, for a network of its own")
     faults = {
         name: fault for name, (required_setup, fault) in FAULTS.items() if required_setup is setup
     }

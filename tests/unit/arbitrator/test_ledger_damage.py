@@ -1,7 +1,6 @@
 """Damage a real ledger, start a real arbitrator, and check which node of two gets the vote."""
 
 import os
-import shutil
 import sqlite3
 from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
@@ -10,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.fakes.raw_nodes import BOTH_NODES, connect_fake_nodes, receive_until
+from tests.support.rights import needs_mount
 from tests.support.samples.ledgers import (
     WEB,
     fill_file_system,
@@ -190,10 +190,7 @@ def test_locked_ledger_is_read_with_its_log(settings, path, monkeypatch):
         assert find_when_granted(settings, node_id=2) == AT_ONCE
 
 
-@pytest.mark.skipif(
-    os.geteuid() != 0 or shutil.which("mount") is None,
-    reason="needs root, to mount a small file system",
-)
+@needs_mount
 class TestFullDisk:
     @pytest.fixture
     def filler(self, path):

@@ -20,6 +20,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.support.rights import needs_loop_device, needs_mount
 from tests.support.samples.ledgers import (
     DB,
     WEB,
@@ -47,11 +48,6 @@ from thirdvote.backup.archive import LOST_LEDGER_GENERATION
 from thirdvote.common.system.inode_version import InodeVersion
 from thirdvote.core.voting.interface import ClusterRecord, HolderRecord, RecordedPolicy
 from thirdvote.types import Algorithm, ClusterName, Lease, NodeId
-
-needs_mount = pytest.mark.skipif(
-    os.geteuid() != 0 or shutil.which("mount") is None,
-    reason="needs root, to mount a small file system",
-)
 
 # The value of `PRAGMA synchronous` in FULL mode.
 SYNCHRONOUS_FULL = 2
@@ -579,7 +575,7 @@ def test_full_file_system_is_detected_before_a_write(tmp_path):
         ]
 
 
-@needs_mount
+@needs_loop_device
 @pytest.mark.skipif(shutil.which("mkfs.ext4") is None, reason="needs mkfs.ext4")
 def test_aborted_file_system_is_detected_as_read_only(tmp_path):
     """The kernel still reports such a file system as writable."""

@@ -14,6 +14,7 @@ from random import Random
 
 import pytest
 
+from tests.support.rights import needs_other_users
 from tests.support.samples.certificate_requests import make_csr
 from thirdvote.backup import archive
 from thirdvote.backup.archive import (
@@ -251,7 +252,7 @@ def test_corrupt_backup_changes_nothing(tmp_path, backup):
     assert read_tree(tmp_path) == {"history.db": b"mine"}
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
+@needs_other_users
 def test_permission_error_has_hint(tmp_path):
     (tmp_path / "pki").mkdir()
     tmp_path.chmod(0o700)

@@ -12,6 +12,7 @@ import pytest
 import yaml
 
 from tests.style.tree import ROOT
+from tests.support.rights import needs_other_users
 from thirdvote import __version__
 
 JOBS = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text(encoding="utf-8"))["jobs"]
@@ -40,6 +41,8 @@ def run_step(command, directory, **variables):
 
 @pytest.fixture
 def checkout(tmp_path):
+    if shutil.which("git") is None:
+        pytest.skip("needs git")
     directory = tmp_path / "checkout"
     shutil.copytree(ROOT / "scripts", directory / "scripts")
     subprocess.run(["git", "init", "--quiet", directory], check=True)
@@ -85,7 +88,7 @@ def test_other_tag_fails_the_first_step(tag):
     assert message in result.stderr
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to give the checkout to another user")
+@needs_other_users
 @pytest.mark.parametrize("job", CONTAINER_JOBS)
 def test_git_reads_a_checkout_of_the_runners_user(job, checkout):
     os.chown(checkout, 1001, 1001)

@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import shutil
 import subprocess
 import sys
 
@@ -11,6 +10,7 @@ import pytest
 from tests.support.fakes.control_socket import fake_control_socket
 from tests.support.fakes.tcp_server import fake_tcp_server
 from tests.support.ports import free_port
+from tests.support.rights import needs_own_network
 from tests.support.servers.arbitrator import run_arbitrator
 from thirdvote.cli.doctor import health_check
 from thirdvote.core.protocol.codec import encode
@@ -60,7 +60,7 @@ def test_local_address_reaches_the_listener(listen_host, expected):
     assert health_check.local_address(listen_host) == expected
 
 
-@pytest.mark.skipif(os.geteuid() != 0 or shutil.which("ip") is None, reason="needs root and ip")
+@needs_own_network
 @pytest.mark.parametrize("disabled", [0, 1])
 def test_falls_back_to_ipv4_without_ipv6(disabled):
     """Without IPv6, a program that listens on `[::]` serves only IPv4."""

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.support.rights import needs_other_users
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from thirdvote.arbitrator.ledger_file import Generation, write_generation
 from thirdvote.common.storage import private_file
@@ -22,8 +23,6 @@ from thirdvote.common.storage.private_file import (
 )
 
 USER = 1234
-
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
 
 
 @pytest.fixture
@@ -54,7 +53,7 @@ def describe(path):
     return path.stat().st_uid, path.stat().st_mode & 0o777, path.read_text()
 
 
-@needs_root
+@needs_other_users
 @pytest.mark.parametrize("kind", ["symlink", "hard link", "directory"])
 def test_owner_and_mode_are_not_changed_through_a_link(data, outside, kind):
     path = data / "pki" / "file"
@@ -71,7 +70,7 @@ def test_owner_and_mode_are_not_changed_through_a_link(data, outside, kind):
     assert describe(outside) == (0, 0o640, "kept")
 
 
-@needs_root
+@needs_other_users
 def test_root_does_not_write_through_a_link_of_the_user(data, outside):
     link_as_user(data / "lock", outside)
     link_as_user(data / "dangling", outside.with_name("new"))
@@ -92,14 +91,14 @@ def test_root_does_not_write_through_a_link_of_the_user(data, outside):
     assert describe(data / "names") == (USER, 0o600, "new")
 
 
-@needs_root
+@needs_other_users
 def test_opening_a_hard_link_keeps_its_owner(data, outside):
     (data / "lock").hardlink_to(outside)
     os.close(open_private(data / "lock", os.O_RDWR))
     assert describe(outside) == (0, 0o640, "kept")
 
 
-@needs_root
+@needs_other_users
 @pytest.mark.parametrize("owner", [0, USER])
 def test_link_to_a_file_of_its_owner_is_opened(data, outside, owner):
     (data / "ledger.db").symlink_to("../outside/file")
@@ -139,7 +138,7 @@ def test_new_file_is_closed_before_another_thread_gets_it(tmp_path, monkeypatch)
     assert describe(path) == (os.geteuid(), 0o600, "")
 
 
-@needs_root
+@needs_other_users
 def test_files_created_by_root_inherit_owner(tmp_path):
     os.chown(tmp_path, 1234, 5678)
     os.close(open_private(tmp_path / "lock", os.O_RDWR))

@@ -13,6 +13,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.support.fakes.control_socket import fake_control_socket
+from tests.support.rights import needs_other_users
 from tests.support.samples.groups import FAILED_ARBITRATOR, with_third_arbitrator
 from tests.support.servers.etcd import needs_etcd, run_etcd
 from tests.unit.extras.group.fake_etcd import URL
@@ -144,7 +145,7 @@ def test_check_fails_on_down_member_only_without_majority(tmp_path, capsys):
 
 @pytest.mark.slow
 @needs_etcd
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root to switch users")
+@needs_other_users
 def test_check_reports_unreadable_key_not_foreign_group(tmp_path):
     (tmp_path / "data").mkdir(mode=0o700)
     with run_etcd(tmp_path) as etcd:

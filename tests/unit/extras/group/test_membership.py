@@ -7,6 +7,7 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from tests.support.ports import free_port
+from tests.support.rights import needs_other_users
 from thirdvote.core.settings import GROUP_KEY_FILE
 from thirdvote.errors import UserError
 from thirdvote.extras.group import membership
@@ -50,7 +51,7 @@ def test_standalone_start_works_without_former_etcd(tmp_path, ledger):
     )
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root to switch users")
+@needs_other_users
 def test_root_owned_directory_does_not_prevent_leading():
     """Accidentally running the arbitrator as root may leave such a directory."""
     signed = Contents({b"key": b"vote"}, SignatureStatus.VALID, seal_revision=1, revision=1)

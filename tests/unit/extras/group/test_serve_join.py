@@ -5,6 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.support.rights import needs_other_users
 from thirdvote.cli.main import main
 from thirdvote.common.storage.data_lock import lock_data_directory
 from thirdvote.core.portable.join_url import JoinUrl, Token
@@ -29,7 +30,7 @@ def join(tmp_path):
     return run_join
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root to change a directory's owner")
+@needs_other_users
 def test_root_does_not_serve_from_service_data_directory(tmp_path, join, capsys):
     os.chown(tmp_path, 12_345, 12_346)
     assert not join()

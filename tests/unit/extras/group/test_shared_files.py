@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.loop_clock import wait_until
+from tests.support.rights import needs_other_users
 from tests.support.servers.etcd import needs_etcd, run_etcd
 from thirdvote.certificates import files, revocation_list
 from thirdvote.core.portable.join_url import JoinUrl, Token
@@ -130,7 +131,7 @@ def test_other_members_fetch_files(group):
     assert group.read("b", KEY) == b"key"
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give folders away")
+@needs_other_users
 def test_fetch_as_root_chowns_to_data_directory_owner(group):
     """The service runs as that user, and writes there when it leads."""
     group.write("a", "enroll/etcd-tags-ledger", b"")
