@@ -1,5 +1,6 @@
 """Unpack recorded data and the sources of earlier releases."""
 
+import shutil
 import subprocess
 
 import pytest
@@ -15,6 +16,8 @@ def unpack(archive: bytes, directory):
 
 def export_source(commit, directory):
     """Unpack the source of a release, and return the directory to put on PYTHONPATH."""
+    if shutil.which("git") is None:
+        pytest.skip("needs git")
     result = subprocess.run(
         ["git", "archive", "--format=tgz", commit, "src"], cwd=ROOT, capture_output=True
     )

@@ -131,6 +131,9 @@ class RealDisk(Disk):
 def simulate(tmp_path, monkeypatch):
     directories = (tmp_path / str(number) for number in count())
 
+    # These are faults of a disk. In a tmpfs, which `tmp_path` may be, no move is ever believed.
+    monkeypatch.setattr("thirdvote.arbitrator.ledger_file.detect_memory_storage", lambda _: None)
+
     # A full disk makes the real writer abandon the ledger, so the next start may wait longer.
     damages_ledger = invariants.damages_ledger
     monkeypatch.setattr(
