@@ -25,4 +25,4 @@ jobs:
           persist-credentials: false
           fetch-depth: 0
       - run: scripts/ci-setup test
-      - run: make test-versions
+      - run: make test-versions PYTEST_ARGS=--no-skips

@@ -7,9 +7,12 @@ import pytest
 
 from thirdvote.node_setup import py36_compat
 
-pytestmark = pytest.mark.skipif(
-    sys.version_info >= (3, 14), reason="classes no longer keep their annotations in `__dict__`"
-)
+pytestmark = [
+    pytest.mark.may_skip,
+    pytest.mark.skipif(
+        sys.version_info >= (3, 14), reason="classes no longer keep their annotations in `__dict__`"
+    ),
+]
 
 
 @pytest.fixture(params=[dataclasses, py36_compat], ids=["real", "stand-in"])

@@ -21,6 +21,7 @@ def set_up(venv, *variables):
 
 
 @pytest.mark.slow
+@pytest.mark.may_skip
 def test_interrupted_setup_is_redone_and_python_is_replaced(tmp_path):
     """Ctrl-C can leave a virtual environment that has Python but no pip."""
     venv = tmp_path / "venv"

@@ -64,6 +64,7 @@ def test_duplicate_close_is_not_logged(caplog):
     assert caplog.messages == []
 
 
+@pytest.mark.may_skip
 @pytest.mark.skipif(sys.version_info >= (3, 12), reason="later patch releases may have the fix")
 def test_asyncio_still_closes_a_connection_twice(caplog):
     """This shows that the test above provokes the bug."""
