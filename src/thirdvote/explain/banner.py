@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from thirdvote.api.shapes import Cluster, ClusterView, Health
+from thirdvote.api.shapes import ClusterView, Health
 from thirdvote.explain.failover_estimates import describe_next_failure
 from thirdvote.explain.offline_texts import OUTAGE_PREFIX
 from thirdvote.explain.plan.plans import format_nodes_of
@@ -47,6 +47,9 @@ def headline(view: ClusterView) -> str:
 def second_line(view: ClusterView) -> str:
     """Return what the headline leaves out, or "" if all is well or as planned."""
     condition = view.condition
+    awaited = _describe_awaited_nodes(view)
+    if condition.warning and awaited:
+        return f"{describe_situation(view)}. No guest can start without {awaited}"
     if condition.warning or is_probably_down(view):
         return describe_situation(view)
     if view.cluster is None:
@@ -56,14 +59,18 @@ def second_line(view: ClusterView) -> str:
     has_failure = bool(condition.lost) or len(condition.partitions) > 1
     if not has_failure or is_taking_over(view):
         return condition.sentence
-    return _explain_wait(view, view.cluster) or describe_next_failure(view)
+    if awaited:
+        return f"no guest can start without {awaited}"
+    if view.cluster.waiting:
+        return f"the vote waits {view.cluster.waiting}"
+    return describe_next_failure(view)
 
 
-def _explain_wait(view: ClusterView, cluster: Cluster) -> str:
-    """Say why the vote waits, or return "" if it does not."""
-    awaited = find_awaited_holders(cluster)
+def _describe_awaited_nodes(view: ClusterView) -> str:
+    """Name the lost nodes that the vote waits for, with the arbitrator's reason, or return ""."""
+    awaited = [] if view.cluster is None else find_awaited_holders(view.cluster)
     # If an awaited node is connected, the arbitrator does not know which one had quorum last.
-    if awaited and not any(holder.connected for holder in awaited):
-        nodes = format_nodes_of(view, (holder.node for holder in awaited))
-        return f"no guest can start without {nodes}, which may have a newer configuration"
-    return f"the vote waits {cluster.waiting}" if cluster.waiting else ""
+    if not awaited or any(holder.connected for holder in awaited):
+        return ""
+    nodes = format_nodes_of(view, (holder.node for holder in awaited))
+    return f"{nodes}, which {awaited[0].because}"

@@ -92,6 +92,14 @@ def check_recollections(recording):
                 yield f"false now: {pattern}", f"{at}: {text}"
 
 
+def check_wait_causes(recording):
+    """The stated cause of a wait has really happened."""
+    for at, text in recording.list_statements():
+        for pattern, condition, node in claims.find_claims(claims.WAIT_CAUSES, text):
+            if not condition(recording.truths[:at], node):
+                yield f"false now: {pattern}", f"{at}: {text}"
+
+
 def _list_past_lines(recording):
     """Return all lines of any history, except those that were read within the lag."""
     readings = recording.list_readings()
@@ -312,6 +320,7 @@ CHECKS = (
     check_wording,
     check_present,
     check_recollections,
+    check_wait_causes,
     check_past,
     check_rows,
     *HEDGE_CHECKS,

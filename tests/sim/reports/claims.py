@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import re
 from functools import cache
+from itertools import groupby
 
 from tests.sim.reports.processes import CLUSTER_NAME
 from tests.sim.reports.stories import Kind
@@ -166,6 +167,25 @@ RECOLLECTIONS = {
     "while N (was|were) offline": is_offline,
 }
 
+# A node counts as up to date at most this long after it has regained contact.
+CATCH_UP_S = 30
+
+
+def had_quorum_last(truths, node):
+    return next(truth for truth in reversed(truths) if truth.has_quorum).nodes[node].is_quorate
+
+
+def was_back_briefly(truths, node):
+    runs = groupby(truth.have_contact for truth in reversed(truths))
+    return next(len(list(run)) for have_contact, run in runs if have_contact) <= CATCH_UP_S
+
+
+# Why a node waits. These conditions get the truth of every second so far, and a node ID.
+WAIT_CAUSES = {
+    "N, which had quorum last": had_quorum_last,
+    "N was back too briefly to count as up to date": was_back_briefly,
+}
+
 # Texts that the truth cannot confirm or refute.
 PRESENT_REMARKS = (
     f"^{CLUSTER_NAME}:? ",
@@ -184,8 +204,9 @@ PRESENT_REMARKS = (
     "Then it gets the vote: the other half is not connected",
     # The simulator has no guests.
     "a guest may be running on two nodes|check that no guest runs on two nodes",
-    # These are about an earlier time, and `check_recollections` compares them with that.
+    # These are about an earlier time, and have their own checks.
     *RECOLLECTIONS,
+    *WAIT_CAUSES,
     # Forecasts and settings, which have their own tests.
     "if (N|another node)( or the arbitrator)? fails, the cluster loses quorum",
     "^If (N|another node|the arbitrator) fails: Quorum is lost",
@@ -194,7 +215,7 @@ PRESENT_REMARKS = (
     r"^Votes: \d of 3",
     "^(Node setup|Timeouts|Boot guard|Notifications|Heartbeat|Last failover): (Installed)?$",
     "^Network: $",
-    "no guest can start without N, which may have a newer configuration",
+    "no guest can start without N, which (had quorum last and )?may have a newer configuration",
     "If another arbitrator answers at the same address, both sides can get quorum after a split",
     # Instructions. The title of a step that starts like this states no fact.
     "^(when you need the cluster, )?(start|check|repair|release|wait)( [^.;:]*)?$",

@@ -25,6 +25,10 @@ FIXED_STORIES = {
         (Kind.STOP, ARBITRATOR, 360, 3_940),
         (Kind.SHUTDOWN, 2, 380, 4_060),
     ),
+    "brief return": write_story((Kind.POWER_CUT, 1, 90, 200), (Kind.POWER_CUT, 2, 210, 400)),
+    "unguarded brief return": write_story(
+        (Kind.POWER_CUT, 1, 90, 200), (Kind.POWER_CUT, 2, 210, 400), is_pasted=False
+    ),
     "failover after quiet months": write_story(
         (Kind.POWER_CUT, 2, 300, 450),
         clock_step=ClockStep(100, MONTHS_S),

@@ -83,6 +83,20 @@ def test_story_has_exactly_its_known_failures(record, key):
     assert set(violations) == KNOWN_FAILURES.get(key, set()), violations
 
 
+@pytest.mark.parametrize(
+    ("key", "cause"),
+    [
+        ("brief return", "pve1 was back too briefly"),
+        ("unguarded brief return", "pve1 was back too briefly"),
+        ("winner of a split fails", "pve1, which had quorum last"),
+    ],
+)
+def test_banner_names_the_cause_of_a_wait(record, key, cause):
+    look = next(look for look in record(key).looks if look.at > 300)
+    assert "no guest can start" in look.second_line.lower()
+    assert cause in look.second_line
+
+
 def test_wait_ends_when_the_stale_node_is_shut_down(record):
     assert record("stale node is shut down").looks[-1].longest_without_quorum == "1 h"
 
@@ -183,6 +197,10 @@ def test_checks_notice_a_wrong_row(record, key, changes, name):
     ("changes", "name"),
     [
         ({"headline": "both nodes are online, and all guests run"}, "unknown wording"),
+        (
+            {"second_line": "pve2 was back too briefly to count as up to date"},
+            "false now: N was back too briefly to count as up to date",
+        ),
         ({"node_rows": {1: "Asleep"}}, "unknown wording"),
         ({"mqtt_incident": [(90, "pve2 caught fire")]}, "unknown wording"),
         ({"mqtt_incident": [(90, "pve1 crashed")]}, "false in history: N crashed"),

@@ -7,8 +7,10 @@ import pytest
 from tests.support import cli_fixtures
 from tests.support.samples.clusters import (
     BOOT_GUARD_TIMEOUTS,
+    LAST_QUORATE_HOLDER,
     build_cluster,
     build_degraded_cluster,
+    build_stale_waiting_cluster,
 )
 from thirdvote.api.shapes import NodeName
 from thirdvote.core.model.cluster import KnownNode
@@ -89,3 +91,14 @@ def test_planned_absence_says_to_keep_the_arbitrator_on(show):
     off = KnownNode(node=2, stopped_cleanly=True)
     cluster = build_degraded_cluster(names=NAMES, may_be_off=(2,), unconnected=(off,))
     assert "as planned. Keep the arbitrator running" in show([cluster])
+
+
+@pytest.mark.parametrize("times", [BOOT_GUARD_TIMEOUTS, None], ids=["tuned", "after pvecm"])
+def test_wait_has_the_reason_of_the_arbitrator(show, times):
+    reason = "may have a newer configuration (pve2 was back too briefly to count as up to date)"
+    holder = replace(LAST_QUORATE_HOLDER, because=reason)
+    cluster = replace(build_stale_waiting_cluster(names=NAMES, times=times), holders=(holder,))
+
+    screen = " ".join(show([cluster]).lower().split())
+
+    assert f"no guest can start without pve1, which {reason}" in screen
