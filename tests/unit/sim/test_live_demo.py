@@ -3,7 +3,7 @@
 import re
 import socket
 from urllib.error import HTTPError
-from urllib.parse import urljoin
+from urllib.parse import urlencode, urljoin
 from urllib.request import HTTPCookieProcessor, ProxyHandler, Request, build_opener
 
 import pytest
@@ -81,6 +81,24 @@ def test_visitor_acts_as_the_administrator(fetch, link):
     fetch(link)
     assert "All nodes must be on" in fetch("/act/may-be-off", b"cluster=homelab&node=2")
     poll_until(lambda: "admin asked to record" in fetch("/events"), "the audit event")
+
+
+def test_faults_wait_until_a_node_has_caught_up(fetch):
+    with real_demo("--listen", f"127.0.0.1:{free_port()}") as link:
+
+        def click(subject, label):
+            form = urlencode({"subject": subject, "label": label}).encode()
+            return fetch(urljoin(link, "/demo/act"), form)
+
+        fetch(link)
+        click("pve1", "Shut down")
+        poll_until(lambda: "pve2 got the vote" in fetch(link), "the failover")
+        assert "pve1 is catching up" in click("pve1", "Start")
+        # A stale page still has these buttons.
+        assert "pve1 is catching up" in click("pve2", "Cut power")
+        assert "pve1 is catching up" in click("pve2", "Shut down")
+        assert "pve1 is catching up" in click("Link between them", "Cut")
+        assert "start pve1" in click("pve1", "Cut power")
 
 
 def test_unusable_address_names_the_option():

@@ -133,19 +133,31 @@ class LiveCluster:
             started_at = max(started_at, now - engine.now - MAX_LAG_S)
             engine.run(min(now - started_at, engine.now + MAX_STEP_S))
 
+    def find_node_catching_up(self) -> int | None:
+        """Return the node that is back, but would not get the vote without the other one yet."""
+        # No snapshot shows this, because the real dashboard has no such state.
+        holders = self._server.voting._get_holders(CLUSTER)
+        can_meet = not self._is_split and NAMES.keys() <= self._world.network.powered
+        if holders is None or not can_meet:
+            return None
+        return min(NAMES.keys() - holders.up_to_date, default=None)
+
     def list_actions(self) -> dict[str, dict[str, schedule.Fault | None]]:
         """Return the faults by subject and label, with None for those that are not possible now."""
         now = self._world.engine.now
+        catching_up = self.find_node_catching_up()
         actions: dict[str, dict[str, schedule.Fault | None]] = {}
         for node, name in NAMES.items():
             is_on = node in self._world.network.powered
+            can_stop = is_on and catching_up in (None, node)
             actions[name] = {
-                "Cut power": schedule.PowerCut(now, node) if is_on else None,
-                "Shut down": schedule.Shutdown(now, node) if is_on else None,
+                "Cut power": schedule.PowerCut(now, node) if can_stop else None,
+                "Shut down": schedule.Shutdown(now, node) if can_stop else None,
                 "Start": None if is_on else schedule.PowerOn(now, node),
             }
+        can_split = not self._is_split and catching_up is None
         actions["Link between them"] = {
-            "Cut": None if self._is_split else schedule.Split(now, ((1,), (2,))),
+            "Cut": schedule.Split(now, ((1,), (2,))) if can_split else None,
             "Repair": schedule.Heal(now) if self._is_split else None,
         }
         return actions
@@ -162,6 +174,11 @@ class LiveCluster:
                 if report.quorate and len(report.members) == 1 and NAMES[node] not in off:
                     return f"{NAMES[node]} got the vote, and keeps running. Next, {repair}."
             return f"Watch what the arbitrator decides, then {repair}."
+        if (catching_up := self.find_node_catching_up()) is not None:
+            return (
+                f"{NAMES[catching_up]} is catching up, and cannot take over yet. "
+                "Some buttons are disabled for about 20 s."
+            )
         if schedule.PowerCut not in tried:
             return f"Try this first: cut the power of {NAMES[1]}, and watch {NAMES[2]} take over."
         if schedule.Split not in tried:

@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from thirdvote.api.shapes import Health
+from thirdvote.api.shapes import Event, Health, Level
 from thirdvote.arbitrator.ledger_link import OpenedLedger
 from thirdvote.arbitrator.process import ArbitratorService, run_with_ledger_file
 from thirdvote.arbitrator.resources import Resources, open_resources
@@ -21,6 +21,7 @@ from thirdvote.common.http.http_server import HttpServer
 from thirdvote.common.net.accept_queue import AcceptQueue
 from thirdvote.common.net.tcp import listen_tcp
 from thirdvote.common.system import signals
+from thirdvote.common.system.formatting import format_iso
 from thirdvote.core.settings import CONTROL_SOCKET, OFF, Settings
 from thirdvote.dashboard import heartbeat
 from thirdvote.dashboard.context import DashboardContext
@@ -134,11 +135,22 @@ class DemoService(ArbitratorService):
                 tasks.create_task(notifications.run(context))
                 tasks.create_task(http.run(AcceptQueue(self._endpoint.socket)))
                 await _wait_until_healthy(state)
+                tasks.create_task(_refresh_pages(cluster, state))
                 tasks.create_task(heartbeat.run(context))
                 await app.test_notifications()
                 self._endpoint.print_link()
         finally:
             await store.close()
+
+
+async def _refresh_pages(cluster: LiveCluster, state: LiveState) -> None:
+    """Refresh open pages when the bar changes. A node catches up without causing an event."""
+    while True:
+        suggestion = cluster.suggest_next_step()
+        await asyncio.sleep(TICK_S)
+        if (text := cluster.suggest_next_step()) != suggestion:
+            now = format_iso(time.time())
+            state.publish_event(Event(id=0, time=now, level=Level.INFO, event="demo", text=text))
 
 
 async def _wait_until_healthy(state: LiveState) -> None:
