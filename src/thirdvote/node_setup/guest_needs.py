@@ -223,8 +223,11 @@ class GuestNeeds:
         maximum = int(parse_options(settings.get("memory", "512"), "current")["current"])
         node_bytes = self._target.resources.get(f"node/{self._node}", {}).get("maxmem")
         is_larger_than_node = isinstance(node_bytes, int) and maximum * MIB > node_bytes
+        has_pci_device = any(key.startswith("hostpci") for key in settings)
+        is_windows = settings.get("ostype", "").startswith("w")  # From "wxp" to "win11".
         # The balloon does not help a VM that is too large to start, or that has a PCI device.
-        if is_larger_than_node or any(key.startswith("hostpci") for key in settings):
+        # Windows writes to all its memory at boot, before its balloon driver runs.
+        if is_larger_than_node or has_pci_device or is_windows:
             return maximum
         return int(settings.get("balloon", 0)) or maximum
 

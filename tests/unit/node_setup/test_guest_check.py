@@ -160,6 +160,8 @@ VM_CASES = [
     ("memory: 12288", f"cache -{2**30}", CLEAR),
     ("memory: 16384\nballoon: 4096", "", CLEAR),
     ("memory: 32768\nballoon: 4096", "", SHORTAGE.format(32768)),
+    ("memory: 16384\nballoon: 4096\nostype: win11", "", SHORTAGE.format(16384)),
+    ("memory: 16384\nballoon: 4096\nostype: w2k8", "", SHORTAGE.format(16384)),
     ("memory: 16384\nballoon: 0", "", SHORTAGE.format(16384)),
     ("memory: 16384\nballoon: 4096\nhostpci0: mapping=gpu", "", SHORTAGE.format(16384)),
     ("cpu: EPYC", "", CLEAR),
