@@ -5,6 +5,7 @@ ZFS, nor shared, nor excluded with `replicate=0`. That includes bind mounts, unu
 disks in snapshots (`get_replicatable_volumes` in pve-container and qemu-server). It moves a
 container's volumes and a TPM's state only while the guest is off, and refuses to delete the source
 of a disk that has snapshots. `protection` forbids removing a disk, and changing a mount point.
+Once a guest has a job, a local disk outside ZFS can be attached or changed only with `replicate=0`.
 """
 
 from __future__ import annotations
@@ -71,6 +72,10 @@ class ReplicationAdvice:
         needs_stop = bool(local) and (not guest.is_vm or "tpmstate0" in local)
         # A change of a running container's mount point stays pending until it restarts.
         is_pending = bool(self._find_blockers(guest.active_settings).keys() - blockers.keys())
+        if self._jobs:
+            keep_unused = f"attach {', '.join(unused)} with replicate=0 and check again"
+        else:
+            keep_unused = f"attach and move {', '.join(unused)} to ZFS"
 
         steps = {
             f"unlock it unless its {lock} task is still running": lock != "backup",
@@ -78,11 +83,11 @@ class ReplicationAdvice:
             f"permanently delete its snapshots ({', '.join(snapshots)})": snapshots,
             "shut it down": needs_stop,
             f"set replicate=0 on {', '.join(paths)}": paths,
-            f"include {', '.join(excluded)} in replication": excluded,
-            "restart it": (changes_mounts or is_pending) and not needs_stop,
             f"move {', '.join(own)} to ZFS and delete the source": own,
             f"move {', '.join(foreign)} to ZFS but keep the source for its owner": foreign,
-            f"attach and move {', '.join(unused)} to ZFS or delete that data": unused,
+            f"include {', '.join(excluded)} in replication": excluded,
+            "restart it": (changes_mounts or is_pending) and not needs_stop,
+            f"{keep_unused} or delete that data": unused,
         }
         return [step for step, is_needed in steps.items() if is_needed]
 

@@ -526,10 +526,28 @@ def test_local_disks_share_one_remedy():
     disks = "scsi1: thin:vm-100-disk-1\nscsi2: vg:vm-100-disk-2,replicate=0"
     files = make_files(vm=f"{disks}\n[old]\n{disks}")
 
-    steps = (
-        "Permanently delete its snapshots (old), include scsi2 in replication, move scsi1, scsi2"
+    assert describe(files) == (
+        f"{LOCAL} Permanently delete its snapshots (old), move scsi1, scsi2 to ZFS and delete the "
+        "source, include scsi2 in replication, and add a replication job"
     )
-    assert describe(files) == f"{LOCAL} {steps} {TO_ZFS}"
+
+
+@pytest.mark.parametrize(
+    ("line", "steps"),
+    [
+        (
+            "scsi2: thin:vm-100-disk-2,replicate=0",
+            "Move scsi2 to ZFS and delete the source, include scsi2 in replication",
+        ),
+        (
+            "unused0: thin:vm-100-disk-2",
+            "Attach unused0 with replicate=0 and check again or delete that data",
+        ),
+    ],
+)
+def test_job_gets_no_disk_that_is_outside_zfs(line, steps):
+    files = make_files(vm=f"{DISK}\n{line}") | {"replication.cfg": "local: 100-0\n\ttarget pve2"}
+    assert describe(files) == f"{LOCAL} {steps}, and run its replication job"
 
 
 @pytest.mark.parametrize(
