@@ -21,6 +21,7 @@ from thirdvote.node_setup.console import get_terminal_width
 from thirdvote.node_setup.guest_config import (
     Guest,
     Section,
+    find_volume_users,
     parse_guests,
     parse_options,
     parse_sections,
@@ -61,6 +62,7 @@ class GuestCheck:
     def __init__(self, files: Mapping[str, str]) -> None:
         self.ha = HaManager(files)
         self._guests = parse_guests(files)
+        self._volume_users = find_volume_users(self._guests)
         # Proxmox VE has this storage even if storage.cfg does not list it.
         self._storages = {"local": Section("dir", "local", {"path": ["/var/lib/vz"]})}
         self._storages.update((entry.name, entry) for entry in parse_sections(files, "storage.cfg"))
@@ -133,6 +135,7 @@ class GuestCheck:
             source_name=node,
             lost_storages=LostStorages(self._storages, lost_hosts),
             used_pci_mappings=self._find_pci_mappings(other),
+            volume_users=self._volume_users,
             resources=resources,
             storages=self._storages,
             mappings=self._mappings,

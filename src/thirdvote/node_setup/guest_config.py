@@ -128,6 +128,16 @@ def list_disks(
             yield key, get_volume(options), options
 
 
+def find_volume_users(guests: list[Guest]) -> dict[str, set[int]]:
+    """Return the IDs of the guests that use each volume: now, after a start, or in a snapshot."""
+    users: dict[str, set[int]] = {}
+    for guest in guests:
+        for settings in (guest.active_settings, guest.settings, *guest.snapshots.values()):
+            for _, volume, _ in list_disks(settings):
+                users.setdefault(volume, set()).add(guest.vmid)
+    return users
+
+
 def is_replicated(options: Mapping[str, str]) -> bool:
     """Return whether a disk with these options is part of its guest's replication."""
     return is_true(options.get("replicate", "1"))

@@ -123,7 +123,8 @@ class Target:
     lost_storages: LostStorages
     # The mappings of the PCI devices that its own guests have. "" stands for an unmapped device.
     used_pci_mappings: set[str]
-    # The result of `read_resources`, which covers both nodes.
+    # The results of `find_volume_users` and `read_resources`, which cover both nodes.
+    volume_users: dict[str, set[int]]
     resources: dict[str, Any]
     storages: dict[str, Section]
     # By kind and name, such as "usb/zigbee".
@@ -182,7 +183,7 @@ class GuestNeeds:
         has_failed = str(guest.vmid) in target.source.failed_replications
         zfs = {name for name, storage in target.storages.items() if storage.kind == "zfspool"}
         shared = {name for name, storage in target.storages.items() if target.is_shared(storage)}
-        self._advice = ReplicationAdvice(guest, jobs, zfs, shared, has_failed)
+        self._advice = ReplicationAdvice(guest, jobs, zfs, shared, target.volume_users, has_failed)
         self._target = target
         self._node = target.name
         self._probe = target.probe
@@ -405,7 +406,7 @@ class GuestNeeds:
 
     def _judge_local_disk(self, storage: Section) -> Finding:
         if not self._target.has_zfs("images" if self._guest.is_vm else "rootdir"):
-            remedy = (
+            remedy = self._advice.describe_joint_volume() or (
                 "Add ZFS storage for it to both nodes and check again, "
                 "or shut it down and move its disks to shared storage"
             )

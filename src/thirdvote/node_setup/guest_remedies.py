@@ -22,12 +22,19 @@ class ReplicationAdvice:
     """Advises on one guest. `zfs` and `shared` are the names of the storages of those kinds."""
 
     def __init__(
-        self, guest: Guest, jobs: list[Section], zfs: Set[str], shared: Set[str], has_failed: bool
+        self,
+        guest: Guest,
+        jobs: list[Section],
+        zfs: Set[str],
+        shared: Set[str],
+        volume_users: Mapping[str, Set[int]],
+        has_failed: bool,
     ) -> None:
         self._guest = guest
         self._jobs = [job for job in jobs if not job.get("remove_job")]
         self._zfs = zfs
         self._shared = shared
+        self._volume_users = volume_users
         self._has_failed = has_failed
         self._is_enabled = not all(job.is_on("disable") for job in self._jobs)
 
@@ -36,7 +43,10 @@ class ReplicationAdvice:
         return self._has_failed or not self._is_enabled
 
     def advise(self, *first_steps: str) -> str:
-        """Return a sentence with all steps."""
+        """Return a sentence with all steps, or with the reason why none would be safe."""
+        obstacle = self.describe_joint_volume()
+        if obstacle:
+            return obstacle
         steps = [*first_steps, *self._list_preparations()]
         if not self._jobs:
             steps.append("add a replication job")
@@ -50,6 +60,20 @@ class ReplicationAdvice:
         else:
             return "Run its replication job, and see whether that fails"
         return _join_steps(steps)
+
+    def describe_joint_volume(self) -> str:
+        """Name a volume that would have to move although other guests use it, or return "".
+
+        A move applies to one guest. The others would lose the volume, or no longer share its data.
+        """
+        guest = self._guest
+        disks = {key: volume for key, volume, _ in list_disks(guest.settings)}
+        for key, volume in {**disks, **self._find_blockers(guest.settings)}.items():
+            others = sorted(self._volume_users.get(volume, set()) - {guest.vmid})
+            if others and self._is_local(volume):
+                users = ", ".join(f"guest {vmid}" for vmid in others)
+                return f"Its {key} is not on ZFS, and is unsafe to move while also used by {users}"
+        return ""
 
     def _list_preparations(self) -> list[str]:
         guest = self._guest

@@ -522,6 +522,35 @@ def test_remedy_starts_with_what_proxmox_ve_would_refuse(kind, lines, steps):
     assert describe(files) == f"{LOCAL} {remedy}"
 
 
+JOINT = "Its {} is not on ZFS, and is unsafe to move while also used by guest 7"
+
+
+@pytest.mark.parametrize("section", ["", "[pve:pending]", "[snapshot]"])
+@pytest.mark.parametrize(("key", "owner"), [("mp1", 100), ("mp1", 7), ("unused0", 100)])
+def test_volume_that_another_guest_uses_gets_no_remedy(key, owner, section):
+    volume = f"thin:vm-{owner}-disk-2"
+    files = make_files(ct=f"mp0: tank:subvol-100-disk-1\n{key}: {volume}")
+    files["nodes/pve2/lxc/7.conf"] = f"{section}\nmp5: volume={volume},mp=/data"
+
+    assert describe(files) == f"{LOCAL} {JOINT.format(key)}"
+
+
+def test_joint_volume_is_not_moved_to_shared_storage():
+    mount = "mp1: thin:vm-100-disk-2"
+    files = make_files(ct=mount) | {"nodes/pve2/lxc/7.conf": mount}
+    resources = [entry for entry in make_resources() if entry["id"] != "storage/pve2/tank"]
+
+    assert describe(files, resources=resources).endswith(f"nor ZFS. {JOINT.format('mp1')}")
+
+
+@pytest.mark.parametrize(
+    "line", ["mp1: tank:subvol-100-disk-2", "mp1: /a,replicate=0", "mp1: nas:100/a.raw"]
+)
+def test_joint_volume_that_need_not_move_is_no_obstacle(line):
+    files = make_files(ct=f"mp0: thin:vm-100-disk-1\n{line}") | {"nodes/pve2/lxc/7.conf": line}
+    assert describe(files) == f"{LOCAL} Shut it down, move mp0 {TO_ZFS}"
+
+
 def test_local_disks_share_one_remedy():
     disks = "scsi1: thin:vm-100-disk-1\nscsi2: vg:vm-100-disk-2,replicate=0"
     files = make_files(vm=f"{disks}\n[old]\n{disks}")
