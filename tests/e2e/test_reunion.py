@@ -119,8 +119,8 @@ def flapping_tie_breaker(cluster):
     time.sleep(3.0)
     cluster.switch.partition(["n1"], ["n2", ARBITRATOR])
 
-    assert_node_1_gets_no_quorum(cluster, start)
-    assert cluster.watch.now[2].is_quorate_alone
+    wait(cluster, lambda now: now[2].is_quorate_alone and not now[1].quorate, "a failover")
+    assert cluster.watch.lost_quorum(2, start) == []
 
 
 def shutdown_at_three_votes(cluster):
