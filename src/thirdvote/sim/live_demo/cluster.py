@@ -136,7 +136,7 @@ class LiveCluster:
     def find_node_catching_up(self) -> int | None:
         """Return the node that is back, but would not get the vote without the other one yet."""
         # No snapshot shows this, because the real dashboard has no such state.
-        holders = self._server.voting._get_holders(CLUSTER)
+        holders = self._server.voting.get_holders(CLUSTER)
         can_meet = not self._is_split and NAMES.keys() <= self._world.network.powered
         if holders is None or not can_meet:
             return None

@@ -99,7 +99,7 @@ class TestLastContact:
         assert world.state_machine.get_last_contacts(b"c")[2] == Contact(world.now, True)
 
     def test_other_clusters_daemon_is_no_contact(self, world):
-        holders = world.state_machine._get_holders(b"c")
+        holders = world.state_machine.get_holders(b"c")
         holders.certificates.foreign[b"other"] = None
 
         holders.record_rejected_contact(2, b"other", world.now)

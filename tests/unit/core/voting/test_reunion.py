@@ -292,7 +292,7 @@ class TestShutdown:
         world, node1, node2 = make_reunion()
         node1.leave()
         world.pass_time(20.0, node2)
-        holders = world.state_machine._get_holders(CLUSTER)
+        holders = world.state_machine.get_holders(CLUSTER)
         holders.unsynced = frozenset({2})
         assert holders.up_to_date == {1}
 
