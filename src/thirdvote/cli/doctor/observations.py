@@ -218,6 +218,8 @@ class FileFacts:
     is_secret: bool
     # True if it is reached through a link in the data directory.
     is_linked: bool = False
+    # True if the arbitrator only reads it, and has permission to. Its owner then does not matter.
+    is_readable_input: bool = False
 
 
 @dataclass(frozen=True, slots=True)
