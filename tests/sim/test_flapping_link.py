@@ -1,7 +1,9 @@
-"""Tests that one bad link never leaves a healthy node waiting for a person.
+"""Tests that one bad link leaves no healthy node waiting for a person, after the pasted command.
 
 The simulator's `wait` invariant excuses a node that the arbitrator considers stale. Here, the
 faults alone say who must have quorum in the end: every node that is not cut off.
+
+With the heartbeat that `pvecm` sets, the arbitrator misses some outages. That is a listed limit.
 """
 
 from random import Random

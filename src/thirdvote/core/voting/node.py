@@ -37,7 +37,8 @@ PROBE_TIMEOUT_ROUND_TRIPS = 8
 MIN_PROBE_TIMEOUT_S = 0.2
 MAX_PROBE_TIMEOUT_S = 1.0
 
-# A message that is overdue by more than this shows an *outage* of the node's link to us.
+# A message that is overdue by more than this shows an *outage*. Usually, the node's link has
+# failed, but a pause of the node or of the arbitrator looks the same.
 MIN_OUTAGE_S = 1.0
 
 # Corosync recovers later than TCP, so an outage can cause a split some seconds after its end.
@@ -132,8 +133,8 @@ class Node:
     round_trip: float | None = None
     # When its last outage ended. A reconnect counts as one.
     outage_ended_at: float = -inf
-    # It reported its ring soon after an outage. This does not expire, or the winner of a tie could
-    # change while it waits for the vote.
+    # It first reported its ring's members soon after an outage. If this expired, the node could
+    # take a tie back from a winner that is still waiting for the vote.
     is_ring_after_outage: bool = False
     # Since when other members have reported a newer ring than this node. None if they do not.
     behind_since: float | None = None
@@ -293,11 +294,12 @@ class Node:
         """Record a new ring, and reset what applied only to the previous one."""
         now = self.session.last_message_at
         self._detect_outage(now)
-        self.is_ring_after_outage = now < self.outage_ended_at + RECENT_OUTAGE_S
+        members = frozenset(node.node_id for node in nodes)
+        if members != self.view.membership_list:
+            self.is_ring_after_outage = now < self.outage_ended_at + RECENT_OUTAGE_S
         self.had_previous_membership = self.membership_list is not None
         self.membership_list = nodes
         self.heuristics_membership = heuristics
-        members = frozenset(node.node_id for node in nodes)
         self.view = replace(
             self.view, membership_list=members, ring_id=ring_id, heuristics=heuristics
         )

@@ -44,7 +44,7 @@ class VotingView:
 
     members: Mapping[NodeId, NodeView]
     tie_breaker: TieBreaker
-    # The nodes whose own link has probably caused the split. Only ffsplit uses this.
+    # The nodes whose own link may have caused the split. Only ffsplit uses this.
     unsteady: frozenset[NodeId] = frozenset()
 
 

@@ -89,6 +89,19 @@ def test_winner_does_not_change_while_it_waits():
     assert node2.effective_vote is Vote.ACK
 
 
+def test_loser_does_not_win_with_another_ring_of_its_own():
+    world, _, node2 = make_pair()
+    node1 = reconnect(world, 1)
+    world.pass_time(9.5, node1, node2)
+    node1.membership(ring(1, 14), 1)
+    node2.membership(ring(2, 14), 2)
+    world.pass_time(0.8, node1, node2)
+    node1.membership(ring(1, 18), 1)
+    node1.quorum(1, quorate=False)
+    world.pass_time(4.0, node1, node2)
+    assert world.votes() == NODE_2_WINS
+
+
 @pytest.mark.parametrize("keeps_active", [True, False])
 def test_outage_does_not_take_a_granted_vote_away(keeps_active):
     world, node1, node2 = make_pair()
