@@ -134,8 +134,14 @@ def find_volume_users(guests: list[Guest]) -> dict[str, set[int]]:
     for guest in guests:
         for settings in (guest.active_settings, guest.settings, *guest.snapshots.values()):
             for _, volume, _ in list_disks(settings):
-                users.setdefault(volume, set()).add(guest.vmid)
+                if not is_new_disk(volume):
+                    users.setdefault(volume, set()).add(guest.vmid)
     return users
+
+
+def is_new_disk(volume: str) -> bool:
+    """Return whether this is a bare size, such as "tank:32". The next start creates that disk."""
+    return re.fullmatch(r"[\d.]*", volume.partition(":")[2]) is not None
 
 
 def is_replicated(options: Mapping[str, str]) -> bool:

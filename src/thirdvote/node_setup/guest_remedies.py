@@ -97,7 +97,7 @@ class ReplicationAdvice:
         # A change of a running container's mount point stays pending until it restarts.
         is_pending = bool(self._find_blockers(guest.active_settings).keys() - blockers.keys())
         if self._jobs:
-            keep_unused = f"attach {', '.join(unused)} with replicate=0 and check again"
+            keep_unused = f"either attach {', '.join(unused)} with replicate=0 and check again,"
         else:
             keep_unused = f"attach and move {', '.join(unused)} to ZFS"
 

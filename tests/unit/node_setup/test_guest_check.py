@@ -551,6 +551,12 @@ def test_joint_volume_that_need_not_move_is_no_obstacle(line):
     assert describe(files) == f"{LOCAL} Shut it down, move mp0 {TO_ZFS}"
 
 
+def test_pending_disks_of_the_same_size_are_not_joint():
+    pending = "[pve:pending]\nmp1: thin:32"
+    files = make_files(ct=f"mp0: thin:vm-100-disk-1\n{pending}")
+    assert describe(files | {"nodes/pve2/lxc/7.conf": pending}) == describe(files)
+
+
 def test_local_disks_share_one_remedy():
     disks = "scsi1: thin:vm-100-disk-1\nscsi2: vg:vm-100-disk-2,replicate=0"
     files = make_files(vm=f"{disks}\n[old]\n{disks}")
@@ -570,7 +576,7 @@ def test_local_disks_share_one_remedy():
         ),
         (
             "unused0: thin:vm-100-disk-2",
-            "Attach unused0 with replicate=0 and check again or delete that data",
+            "Either attach unused0 with replicate=0 and check again, or delete that data",
         ),
     ],
 )
