@@ -1,5 +1,7 @@
 """Tests that a login to the dashboard, and the time zone that it stored, survive an upgrade."""
 
+import os
+
 import httpx2
 import pytest
 
@@ -12,6 +14,19 @@ from thirdvote.dashboard.owner_time import load_time_formatter
 
 pytestmark = pytest.mark.slow
 
+# Python runs this at startup, both in the arbitrator and in its dashboard process.
+SET_CLOCK_SCRIPT = """
+import datetime, time
+real_time = time.time
+offset = {now} - real_time()
+time.time = lambda: real_time() + offset
+class ShiftedDatetime(datetime.datetime):
+    @classmethod
+    def now(cls, tz=None):
+        return cls.fromtimestamp(time.time(), tz)
+datetime.datetime = ShiftedDatetime
+"""
+
 
 @pytest.fixture(params=RELEASES_SINCE_0_7)
 def recorded(request, tmp_path):
@@ -20,7 +35,11 @@ def recorded(request, tmp_path):
     return tmp_path
 
 
-def test_login_grants_read_access_after_upgrade(recorded):
+def test_login_grants_read_access_after_upgrade(recorded, monkeypatch):
+    # Logins and certificates expire, so the upgrade takes place an hour after the recording.
+    upgraded_at = (recorded / COOKIE_FILE).stat().st_mtime + 3_600
+    (recorded / "sitecustomize.py").write_text(SET_CLOCK_SCRIPT.format(now=upgraded_at))
+    monkeypatch.setenv("PYTHONPATH", str(recorded), prepend=os.pathsep)
     address = f"127.0.0.1:{free_port()}"
     cookie = (recorded / COOKIE_FILE).read_text()
     with (
