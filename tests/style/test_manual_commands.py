@@ -29,3 +29,12 @@ def test_docker_commands_are_tested_or_exempted():
 def test_every_marked_command_is_used_by_a_test():
     tests = "".join(path.read_text(encoding="utf-8") for path in (ROOT / "tests/e2e").rglob("*.py"))
     assert [name for name in read_marked_blocks() if f'"{name}"' not in tests] == []
+
+
+def test_move_copies_the_backup_before_the_shutdown():
+    (page,) = (page for page in DOC_PAGES if page.name == "backup.md")
+    text = " ".join(page.read_text(encoding="utf-8").split())
+    _, after_backup = text.split("<!-- test: leave-old-host -->")
+    before_shutdown, _ = after_backup.split("shut it down")
+
+    assert "Copy the backup and the saved files" in before_shutdown

@@ -101,10 +101,22 @@ class DockerHost(Machine):
         # The options for the next start of dockerd.
         self.options: tuple[str, ...] = ()
         self._terminal: Terminal | None = None
-        self.home = folder / "root"
-        self.home.mkdir()
+        (folder / "root").mkdir()
+        # Tests reach /root through this link, which a power cut removes until the next start.
+        self.home = folder / "home"
+        self.home.symlink_to("root")
         self.source = self.home / "source"
         self._cgroup_name = f"thirdvote-test-{os.getpid()}-{folder.parent.name}-{folder.name}"
+
+    def power_on(self):
+        if not self.home.is_symlink():
+            self.home.symlink_to("root")
+        super().power_on()
+
+    def power_off(self):
+        """Cut the power. As on a real host, the files in `home` are then out of reach."""
+        super().power_off()
+        self.home.unlink(missing_ok=True)
 
     def _prepare_root(self):
         return [
