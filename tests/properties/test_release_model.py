@@ -75,7 +75,8 @@ def random_loss(rng, heartbeat):
     """Return a loss whose last sign of life is up to one heartbeat after the last echo."""
     kind = rng.choice(list(LossKind))
     echo_at = LAST_ALIVE_AT - rng.choice((0.0, rng.uniform(0.0, heartbeat)))
-    answered_at = echo_at - rng.choice((0.0, 0.0, heartbeat))
+    # If the answered echo was delayed, the next one follows after less than a heartbeat.
+    answered_at = echo_at - rng.choice((0.0, 0.0, heartbeat, heartbeat / 2))
     match kind:
         case LossKind.GAVE_UP:  # Its next echo was due.
             return NodeLoss(

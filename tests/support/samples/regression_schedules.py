@@ -862,4 +862,15 @@ REGRESSION_SCHEDULES = {
         ),
         until=90.0,
     ),
+    "an echo is delayed, the next is unanswered, and then the ring breaks": Schedule(
+        seed=0,
+        setup=Setup(token_ms=3_000),
+        faults=(
+            Split(at=31.5, sides=((2,), (0,))),
+            Split(at=33.2),
+            Split(at=40.6, sides=((2,), (0,))),
+            Split(at=42.6, sides=((2,), (0, 1))),
+        ),
+        until=80.0,
+    ),
 }

@@ -485,6 +485,9 @@ class TestFormulas:
             ({"echo_reply_unconfirmed": True}, 107, 116.2),
             ({"echo_reply_unconfirmed": True}, 111, 118.273),  # 108 + 10.073 + 0.2
             ({"echo_reply_unconfirmed": True}, 117, 126.273),
+            # The answered echo was 3 s late. The next one was not, and times out at 113.
+            ({"last_echo_at": 105}, 112.89, 116.2),
+            ({"last_echo_at": 105}, 114, 123.273),  # 113 + 10.073 + 0.2
             # After a delayed echo, it gives up at any time from 113.
             ({"echo_delay": 3}, 112.95, 116.2),
             ({"echo_delay": 3}, 112.96, 123.333),  # R + 0.1 + 10.073 + 0.2
