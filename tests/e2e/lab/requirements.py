@@ -34,7 +34,7 @@ def get_nodes_skip_reason():
         check=False,
     )
     if probe.returncode != 0:
-        return f"cannot create namespaces: {probe.stderr.strip()}"
+        return f"no namespaces: {probe.stderr.strip()}"
     return ""
 
 
