@@ -161,3 +161,11 @@ def test_package_that_fails_to_unpack_leaves_no_marks(host):
     assert "pre-installation" in host.run_unchecked("/packages", "fake-dependency").stderr
 
     assert host.run("find", "/etc", "/var/lib/systemd", "-name", "*fake-*") == ""
+
+
+def test_interrupted_installation_leaves_no_marks(host):
+    host.shell("echo 'pkill -TERM -x packages; exit 1' >/preinst")
+
+    assert host.run_unchecked("/packages", "fake-dependency").returncode == 1
+
+    assert host.run("find", "/etc", "/var/lib/systemd", "-name", "*fake-*") == ""
