@@ -7,7 +7,7 @@ import sys
 from tests.style.tree import ROOT
 
 PRINT_VARIABLES_SCRIPT = (
-    "import os, tests.conftest; "
+    "import os, tests.conftest; tests.conftest.pytest_sessionstart(); "
     "print(sorted(name for name in os.environ if name.startswith('THIRDVOTE_')))"
 )
 

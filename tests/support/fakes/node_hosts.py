@@ -104,6 +104,7 @@ base=$ROOT/etc/corosync/qdevice/net/nssdb/cert9.db
 case $* in *QNet*) grep -v taken $base ;; *) grep -q taken $base && cat $base ;; esac
 """,
     "pk12util": "exit 0",
+    "ip": "exit 0",
     "openssl": "cat; case $* in pkcs12*) echo key ;; esac",
     "systemctl": """
 echo "$*" >> "$ROOT/systemctl"

@@ -5,13 +5,14 @@ import pwd
 
 import pytest
 
+from tests.support.rights import needs_other_users
 from tests.support.samples.doctor_facts import FakeRootHost
 from thirdvote.cli.doctor.check_arbitrator import check
 from thirdvote.cli.doctor.collect_arbitrator import collect
 from thirdvote.core.settings import Settings
 from thirdvote.explain.findings import FindingKind
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+pytestmark = needs_other_users
 
 ARBITRATOR_USER = pwd.getpwnam("nobody")
 
