@@ -141,7 +141,7 @@ def find_volume_users(guests: list[Guest]) -> dict[str, set[int]]:
 
 def is_new_disk(volume: str) -> bool:
     """Return whether this is a bare size, such as "tank:32". The next start creates that disk."""
-    return re.fullmatch(r"[\d.]*", volume.partition(":")[2]) is not None
+    return re.fullmatch(r"[\w.-]+:[\d.]+", volume) is not None
 
 
 def is_replicated(options: Mapping[str, str]) -> bool:

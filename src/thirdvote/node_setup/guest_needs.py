@@ -370,7 +370,7 @@ class GuestNeeds:
         content = "cloudinit" if _is_cloud_init(volume) else path.partition("/")[0]
         file_remedy = _FILE_REMEDIES.get(content)
         source = self._target.lost_storages.find_source(volume)
-        if storage is None or is_new_disk(volume):
+        if storage is None or not path or is_new_disk(volume):
             yield Finding(NOT_CHECKED, f"this check does not know where {key} is stored")
         elif storage.is_on("disable") or not is_listed:
             yield self._judge_unavailable_storage(storage, file_remedy)
