@@ -15,6 +15,7 @@ from thirdvote.sim.schedule import (
     OneWayLoss,
     Schedule,
     Setup,
+    Split,
 )
 
 OTHER_SEEDS = range(scale_examples(5))
@@ -42,3 +43,16 @@ def test_killed_daemon_that_could_only_send_is_awaited():
 
     assert outcome.failure is None
     assert outcome.measures.excused_overlap_s == 0
+
+
+def test_whole_delay_of_the_last_echo_is_allowed_for():
+    """Node 2's last echo is 1.4 s late, and its daemon gives up 0.02 s before its ring changes."""
+    faults = (
+        Split(at=31.5, sides=((2,), (0,))),
+        Split(at=33.2),
+        Split(at=39.7, sides=((2,), (0,))),
+        Split(at=41.7, sides=((2,), (0, 1))),
+    )
+    schedule = Schedule(281857, Setup(token_ms=3_000, extreme=True), faults, until=80.0)
+
+    assert run(schedule).failure is None

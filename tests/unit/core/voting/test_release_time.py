@@ -695,7 +695,7 @@ class TestClassification:
         loss = classify_disconnect(self.make_node(), end, is_acknowledged=False, now=102)
         assert loss == NodeLoss(kind, 102, 88, 100, last_alive_at=102, behind_since=99)
 
-    silent = NodeLoss(LossKind.SILENT, 101, 88, 100, last_alive_at=101, echo_delay=4)
+    silent = NodeLoss(LossKind.SILENT, 101, 88, 100, last_alive_at=101, echo_delay=4.08)
 
     @pytest.mark.parametrize(
         "state", [{"unanswered_since": 101}, {"is_tcp_acknowledged": True}, {"through_proxy": True}]
@@ -731,7 +731,7 @@ class TestClassification:
         assert classify_silence(node).echo_reply_unconfirmed is is_unconfirmed
 
     def test_round_trip_counts_as_echo_delay(self):
-        assert classify_silence(self.make_node(round_trip=1.5)).echo_delay == 4 + 1.5
+        assert classify_silence(self.make_node(round_trip=1.5)).echo_delay == 4.08 + 1.5
 
     def test_timer_drift_does_not_accumulate_as_echo_delay(self):
         node = connected(1)
