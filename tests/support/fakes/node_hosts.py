@@ -105,6 +105,7 @@ case $* in *QNet*) grep -v taken $base ;; *) grep -q taken $base && cat $base ;;
 """,
     "pk12util": "exit 0",
     "ip": "exit 0",
+    "ss": "exit 0",
     "openssl": "cat; case $* in pkcs12*) echo key ;; esac",
     "systemctl": """
 echo "$*" >> "$ROOT/systemctl"
