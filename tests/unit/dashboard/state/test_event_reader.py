@@ -25,6 +25,7 @@ from thirdvote.api.shapes import Event
 from thirdvote.common.history.history_file import DASHBOARD_FILE
 from thirdvote.common.storage import database
 from thirdvote.common.system.formatting import format_iso_ms
+from thirdvote.control_client import ControlClient
 from thirdvote.dashboard.state import event_reader
 from thirdvote.dashboard.state.event_reader import (
     HISTORY_RESET_TEXT,
@@ -227,6 +228,9 @@ def test_killing_both_processes_keeps_events_intact(tmp_path):
     """No event is lost or duplicated, even though the subscription queue also overflows."""
 
     def dashboard_has_caught_up():
+        # A query writes the queued events first. Without it, both files can lack the last ones.
+        with ControlClient(arbitrator.control_path) as client:
+            client.request({"command": "history", "limit": 1})
         last_written = read_event_rows(tmp_path, "history.db")[-1:]
         return last_written == read_event_rows(tmp_path, "dashboard.db")[-1:]
 
@@ -264,8 +268,9 @@ def test_killing_both_processes_keeps_events_intact(tmp_path):
     dashboard_rows = read_event_rows(tmp_path, "dashboard.db")
     assert len(arbitrator_rows) > 50
     assert dashboard_rows == arbitrator_rows[: len(dashboard_rows)]
-    # The arbitrator's last events are read only after its next start.
-    assert len(arbitrator_rows) - len(dashboard_rows) < 20
+    # What the arbitrator records while it stops is read only after its next start.
+    unread_kinds = {kind for _, kind, *_ in arbitrator_rows[len(dashboard_rows) :]}
+    assert not unread_kinds & {"joined", "left"}
 
 
 def churn_connections(arbitrator, stop_churn):
