@@ -234,6 +234,9 @@ class BootLab:
         if delayed_service:
             self.delay(delayed_service)
         self._boot_until_waiting(has_guard=has_guard)
+        # `thirdvote node` first waits for pve2, about as long as pve2 takes to boot. If pve2 joins
+        # just as the device is registered, its Corosync fails an assertion.
+        wait_until(lambda: self.pve1.quorum.device_votes is not None, "the device is registered")
 
     def move_guest(self, node):
         """Give the guest to a node, in that node's copy of the configuration."""
