@@ -177,7 +177,7 @@ class Cluster(Generic[ArbitratorT]):
     def wait_all_votes(self):
         """Wait until every node has all votes, and return the time as `Watch.wait` does.
 
-        From then on, the CPU time of each Corosync is limited.
+        From then on, the CPU time of each Corosync is limited, until `configure` reloads it.
         """
         deadline = time.monotonic() + ALL_VOTES_TIMEOUT_S
         while True:
@@ -217,6 +217,10 @@ class Cluster(Generic[ArbitratorT]):
         for node in self.nodes:
             node.configure(text, self._authkey)
         if running_nodes := [node for node in self.nodes if node.is_corosync_running]:
+            # On a tenth of a CPU, a reload can outlast a lease's device timeout of 0.5 s. That
+            # costs a node its quorum if it needs the device's vote, as when a node is removed.
+            for node in running_nodes:
+                node.corosync.lift_cpu_limit()
             running_nodes[0].reload()
 
     def enroll(self):

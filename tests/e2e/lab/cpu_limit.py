@@ -2,7 +2,7 @@
 
 While Corosync waits for a quorum device, it passes its token as fast as it can. In a ring of one
 node, that wastes a third of a CPU or more, so parallel clusters would slow each other down. A tenth
-of a CPU is plenty once a cluster has started.
+of a CPU is plenty once a cluster has started, except to reload the configuration.
 
 This needs permission to use the `cpu` controller of cgroup v1 or v2. Without it, there is no limit.
 """
@@ -29,6 +29,12 @@ _SETTINGS_BY_ROOT: dict[Path, dict[str, int | str]] = {
     Path("/sys/fs/cgroup"): {"cpu.max": f"{QUOTA_US} {PERIOD_US}"},
 }
 
+# The file and the value that lift the limit, by the root of the hierarchy.
+_NO_LIMIT_BY_ROOT = {
+    Path("/sys/fs/cgroup/cpu"): ("cpu.cfs_quota_us", "-1"),
+    Path("/sys/fs/cgroup"): ("cpu.max", "max"),
+}
+
 _cgroup_ids = itertools.count()
 
 
@@ -39,6 +45,12 @@ class CpuLimit:
         self._cgroup = _create_cgroup()
         if self._cgroup is not None:
             (self._cgroup / "cgroup.procs").write_text(str(pid), encoding="ascii")
+
+    def lift(self):
+        """Let the process use a whole CPU again."""
+        if self._cgroup is not None:
+            setting, value = _NO_LIMIT_BY_ROOT[self._cgroup.parent]
+            (self._cgroup / setting).write_text(value, encoding="ascii")
 
     def remove(self):
         cgroup = self._cgroup

@@ -67,6 +67,11 @@ class Program:
         if self._cpu_limit is None and self._pid is not None and self.running:
             self._cpu_limit = CpuLimit(self._pid)
 
+    def lift_cpu_limit(self):
+        """Lift the limit, if there is one. `limit_cpu` does not bring it back."""
+        if self._cpu_limit is not None:
+            self._cpu_limit.lift()
+
     def signal(self, number):
         """Send a signal to the daemon, unless it has exited."""
         if not self.running:
