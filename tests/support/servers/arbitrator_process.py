@@ -131,6 +131,10 @@ class ArbitratorProcess(RunningArbitrator):
         assert self._process is not None
         return self._process.pid
 
+    @property
+    def is_running(self):
+        return self._process is not None and self._process.poll() is None
+
     def start(self):
         """Start the process and wait until it is ready. Raise AssertionError if it exits."""
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify_socket:
