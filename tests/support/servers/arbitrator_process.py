@@ -146,7 +146,7 @@ class ArbitratorProcess(RunningArbitrator):
             self._reader = threading.Thread(target=self._read_log, args=(self._process,))
             self._reader.start()
             while "READY=1" not in self.notified:
-                assert self._process.poll() is None, f"it ended: {self.log()}"
+                assert self.is_running, f"it ended: {self.log()}"
                 try:
                     self.notified += notify_socket.recv(4_096).decode().splitlines()
                 except TimeoutError:
@@ -184,7 +184,7 @@ class ArbitratorProcess(RunningArbitrator):
     def stop(self, signum=signal.SIGTERM):
         """Signal the process if it is still running, and return its exit status."""
         assert self._process is not None
-        if self._process.poll() is None:
+        if self.is_running:
             self.kill(signum)
         return self.wait()
 
