@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from tests.e2e.lab.echo_timing import next_echo_time, sleep_until
+from tests.e2e.lab.echo_timing import sleep_until_between_echoes
 from tests.e2e.lab.scene import Scene
 from tests.e2e.lab.settings import QUICK_TOKEN_MS, Settings
 from tests.support.waiting import poll_until
@@ -54,7 +54,7 @@ def assert_no_stall(cluster, members, start):
 def shut_down(cluster, node_id, remaining):
     node = cluster.node(node_id)
     # A daemon that stops just before its next echo looks like one that has given up.
-    sleep_until(next_echo_time(Scene(cluster, Random(0)), node_id) + 0.2)
+    sleep_until_between_echoes(Scene(cluster, Random(0)), node_id)
     node.stop_qdevice()
     node.corosync.stop()
     cluster.cut_power(node)
