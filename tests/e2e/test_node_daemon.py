@@ -356,7 +356,7 @@ def test_updated_library_is_loaded_after_corosync_restart(cluster, tmp_path):
     shutil.copyfile(find_shared_library(library.name), library)
     assert node.stop_qdevice() == 0
     node.qdevice = node.start(
-        "qdevice", "env", f"LD_LIBRARY_PATH={libraries}", node.python, "-m", "thirdvote", "node"
+        "qdevice", "env", f"LD_LIBRARY_PATH={libraries}", *node.own_daemon_command
     )
     cluster.wait_all_votes()
 

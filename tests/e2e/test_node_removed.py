@@ -62,9 +62,7 @@ def start_as_unit(node):
     (programs / "systemctl").chmod(0o755)
     node.extra_path[:] = [str(programs)]
     assert node.stop_qdevice() == 0
-    node.qdevice = node.start(
-        "qdevice", "env", f"QDEVICE_UNIT={UNIT}", node.python, "-m", "thirdvote", "node"
-    )
+    node.qdevice = node.start("qdevice", "env", f"QDEVICE_UNIT={UNIT}", *node.own_daemon_command)
 
 
 def start_under_stock_name(node):
@@ -188,7 +186,7 @@ def test_daemon_does_not_start_without_device(cluster):
     assert node.qdevice is not None
     assert node.qdevice.wait() == 0
 
-    restarted = node.start("again", node.python, "-m", "thirdvote", "node")
+    restarted = node.start("again", *node.own_daemon_command)
     assert restarted.wait() == EXIT_NOT_CONFIGURED
     output = (node.logs / "again.log").read_text(encoding="utf-8")
     assert "error: Corosync on this node has no quorum device\n" in output
@@ -202,7 +200,7 @@ def test_only_one_daemon_runs(cluster):
     assert stock_daemon.wait() == 1
     assert "Another instance is running" in stock_daemon.log.read_text(encoding="utf-8")
 
-    our_daemon = node.start("third", node.python, "-m", "thirdvote", "node")
+    our_daemon = node.start("third", *node.own_daemon_command)
     assert our_daemon.wait() == 1
     assert "Another instance is running" in our_daemon.log.read_text(encoding="utf-8")
 

@@ -47,6 +47,15 @@ class Node(Machine):
     def is_corosync_running(self):
         return self.corosync is not None and self.corosync.running
 
+    @property
+    def own_daemon_command(self):
+        """The command that runs `thirdvote node` with an ordinary priority.
+
+        At real-time priority, two daemons that start or exit together take both CPUs of a small
+        host. All clusters then pause for up to 0.5 s, which is the device timeout of a lease.
+        """
+        return (self.python, "-m", "thirdvote", "node", "--no-real-time")
+
     def configure(self, text, authkey):
         """Write corosync.conf and Corosync's shared key."""
         (self.etc / "corosync.conf").write_text(text, encoding="utf-8")
@@ -61,7 +70,7 @@ class Node(Machine):
 
     def start_qdevice(self):
         if self.has_own_daemon:
-            command = (self.python, "-m", "thirdvote", "node", "--log-level", "debug")
+            command = (*self.own_daemon_command, "--log-level", "debug")
         else:
             command = ("corosync-qdevice", "-f", "-d")
         self.qdevice = self.start("qdevice", *command)

@@ -190,6 +190,8 @@ class ProxmoxNode(DebianHost):
         unit = (ROOT / "packaging/systemd/thirdvote-node.service").read_text(encoding="utf-8")
         # PrivateTmp= would hide a checkout in /tmp.
         unit += f"[Service]\nBindReadOnlyPaths={ROOT}\n"
+        # A real-time priority would pause other clusters. See `Node.own_daemon_command`.
+        unit += "RestrictRealtime=yes\n"
         self.run("sh", "-c", "cat > /etc/systemd/system/thirdvote-node.service", text=unit)
         self.run("systemctl", "daemon-reload")
         self.shell(
