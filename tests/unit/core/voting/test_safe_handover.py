@@ -64,6 +64,36 @@ def restart_with(record, settings=SAFE_SETTINGS):
     return VotingWorld(settings, RecoveredState(STARTED_AT, {CLUSTER: record}))
 
 
+class TestTwoQueuedVotes:
+    @staticmethod
+    def split_between_votes():
+        """Split just after a grant. One queued ACK has come and gone, and another may follow."""
+        world, node1, node2 = make_connected_pair(SAFE_SETTINGS)
+        node2.auto_reply = False
+        node2.membership(ring(2, 14), 2)
+        node1.membership(ring(1, 14), 1)
+        messages = node2.drain()
+        for quorate in (False, True, False):
+            messages += node2.quorum(2, quorate=quorate)
+        votes = [message for message in messages if isinstance(message, VoteInfo)]
+        return world, node1, node2, votes
+
+    def test_only_the_answer_to_the_second_nack_releases(self):
+        world, _, node2, (first_nack, second_nack) = self.split_between_votes()
+        assert world.votes()[1] is not ACK
+
+        node2.reply_to(first_nack)
+        assert world.votes()[1] is not ACK
+
+        node2.reply_to(second_nack)
+        assert world.votes()[1] is ACK
+
+    def test_missing_answer_does_not_block_the_failover(self):
+        world, node1, _, _ = self.split_between_votes()
+        world.pass_time(1.1, node1)
+        assert world.votes()[1] is ACK
+
+
 class TestConnectedLoser:
     @pytest.mark.differs("L6", "L7")
     def test_released_after_nack_reply_and_quorum_report(self):
