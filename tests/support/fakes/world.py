@@ -287,12 +287,13 @@ class VotingWorld:
         algorithm=Algorithm.FFSPLIT,
         tie_breaker=LOWEST,
         messages_before=0,
+        lease=None,
     ):
         """Return a client that has completed INIT, and has sent `config` if it is not empty."""
         client = self.connect(cluster)
         client.number = messages_before
         client.preinit()
-        client.init(node_id, algorithm, tie_breaker)
+        client.init(node_id, algorithm, tie_breaker, lease=lease)
         if config:
             client.config(*config)
         return client

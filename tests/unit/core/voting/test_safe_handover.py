@@ -88,6 +88,17 @@ class TestTwoQueuedVotes:
         node2.reply_to(second_nack)
         assert world.votes()[1] is ACK
 
+    def test_second_queued_vote_is_revoked_too(self):
+        world, _, node2, nacks = self.split_between_votes()
+        messages = node2.quorum(2, quorate=True)
+        nacks += [message for message in messages if isinstance(message, VoteInfo)]
+        for nack in nacks:
+            node2.reply_to(nack)
+        assert world.votes()[1] is not ACK
+
+        node2.quorum(2, quorate=False)
+        assert world.votes()[1] is ACK
+
     def test_missing_answer_does_not_block_the_failover(self):
         world, node1, _, _ = self.split_between_votes()
         world.pass_time(1.1, node1)

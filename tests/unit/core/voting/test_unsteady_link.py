@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.fakes.world import format_plain_reason, make_settled_pair, ring
 from tests.support.samples.ha_pairs import LONG_WAIT_S, settings_with_ha_guests
-from thirdvote.types import Vote
+from thirdvote.types import Lease, Vote
 
 NODE_1_WINS = {1: Vote.ACK, 2: Vote.NACK}
 NODE_2_WINS = {1: Vote.NACK, 2: Vote.ACK}
@@ -20,9 +20,9 @@ def make_pair(ha_guests=True):
     return world, node1, node2
 
 
-def reconnect(world, node_id, messages_before=50):
+def reconnect(world, node_id, messages_before=50, lease=None):
     world.clients[node_id].leave()
-    node = world.join(node_id, 1, 2, messages_before=messages_before)
+    node = world.join(node_id, 1, 2, messages_before=messages_before, lease=lease)
     node.keep_active_partition(True)
     node.membership(ring(1, 10), 1, 2)
     return node
@@ -51,6 +51,16 @@ def test_reconnect_counts_for_ten_seconds(seconds, votes):
 @pytest.mark.parametrize(("seconds", "votes"), [(8.9, NODE_1_WINS), (9.1, NODE_2_WINS)])
 def test_late_echo_counts(seconds, votes):
     world, node1, node2 = make_pair()
+    world.pass_time(seconds, node2)
+    node1.echo()
+    assert split(world, node1, node2) == votes
+
+
+@pytest.mark.parametrize(("seconds", "votes"), [(5.9, NODE_1_WINS), (6.1, NODE_2_WINS)])
+def test_echo_of_a_lease_is_due_after_a_third_of_it(seconds, votes):
+    world, _, node2 = make_pair()
+    lease = Lease(15_000, timeout_ms=500, sync_timeout_ms=1000, token_ms=3000)
+    node1 = reconnect(world, 1, messages_before=0, lease=lease)
     world.pass_time(seconds, node2)
     node1.echo()
     assert split(world, node1, node2) == votes
