@@ -7,11 +7,12 @@ import pytest
 from scripts.check_shell import extract_shell_code
 from thirdvote.node_setup.node_files import BOOT_GUARDS
 
-# A state has the mode of /etc/pve/local, and corosync-quorumtool's node count and exit status.
-# Only this node has joined /etc/pve.
+# A state has the mode of /etc/pve/local, and corosync-quorumtool's node count, exit status and
+# remark on the quorum. Only this node has joined /etc/pve.
 QUORATE_ALONE = "lrwx 1 0"
 PEER_NOT_JOINED = "lrwx 2 0"
 QUORUM_JUST_LOST = "lrwx 1 2"
+QUORUM_LOST_DURING_QUERY = "lrwx 1 0 Activity blocked"
 NO_QUORUM = "lr-x 1 2"
 COROSYNC_DOWN = "lrwx - 1"
 COROSYNC_HANGS = "lrwx - 124"
@@ -20,9 +21,9 @@ STILL_WAITING = 99
 
 # Each sleep moves on to the next state.
 FAKES_SCRIPT = f"""
-sleep() {{ read -r fake_mode fake_nodes fake_status || exit {STILL_WAITING}; }}
+sleep() {{ read -r fake_mode fake_nodes fake_status fake_remark || exit {STILL_WAITING}; }}
 ls() {{ echo "$fake_mode"; }}
-timeout() {{ echo "Nodes:   $fake_nodes"; return "$fake_status"; }}
+timeout() {{ echo "Nodes:   $fake_nodes"; echo "Quorum:  2 $fake_remark"; return "$fake_status"; }}
 sleep
 """
 
@@ -47,6 +48,7 @@ def run_guard(pve, states):
 def test_guard_ends_only_if_corosync_has_quorum(pve):
     assert run_guard(pve, [QUORATE_ALONE]) == 0
     assert run_guard(pve, [QUORUM_JUST_LOST] * 31) == STILL_WAITING
+    assert run_guard(pve, [QUORUM_LOST_DURING_QUERY] * 31) == STILL_WAITING
 
 
 @pytest.mark.parametrize("state", [QUORUM_JUST_LOST, COROSYNC_DOWN, COROSYNC_HANGS])

@@ -1,6 +1,7 @@
 """Tests for the systemd drop-ins and the script that thirdvote installs on Proxmox VE nodes."""
 
 import subprocess
+from binascii import crc32
 from dataclasses import replace
 from pathlib import Path
 
@@ -8,6 +9,7 @@ import pytest
 
 from scripts.check_shell import extract_shell_code
 from tests.compat.archives import export_source
+from tests.compat.releases import RELEASES_SINCE_0_10
 from tests.support.doc_commands import read_marked_blocks
 from tests.support.fakes.enrolment import FakeEnrolment
 from tests.support.fakes.node_hosts import (
@@ -42,7 +44,6 @@ from thirdvote.node_setup.running_cluster import connect_from_node, inspect_node
 UNIT_FILE = Path(__file__).parents[3] / "packaging" / "systemd" / "thirdvote-node.service"
 
 BOOT_GUARD = BOOT_GUARDS[0]
-RELEASE_WITH_PREVIOUS_GUARD = "36c09323"
 
 # The content and mode of each file on a node that is up to date.
 UP_TO_DATE = {
@@ -225,18 +226,30 @@ def test_outdated_files_are_replaced_atomically(cluster):
     assert [read_installed(first), read_installed(second)] == [UP_TO_DATE, UP_TO_DATE]
 
 
+def test_changed_guard_lists_its_predecessor():
+    """When the guard changes, append its checksum here. Only a new version resets this list.
+
+    Owners of a guard that is missing from `PREVIOUS_GUARD_CRCS` would count as unguarded.
+    """
+    *previous, current = (0xF1F2D7C5, 0x1CD11841, 0x511E53D2)
+    assert crc32(BOOT_GUARD.content) == current
+    assert list(node_files.PREVIOUS_GUARD_CRCS) == previous
+
+
 @pytest.mark.slow
-def test_previous_guard_counts_until_tune_replaces_it(cluster, reports, tmp_path):
+@pytest.mark.parametrize("release", RELEASES_SINCE_0_10)
+def test_previous_guard_counts_until_tune_replaces_it(cluster, reports, tmp_path, release):
     """With pve-cluster stopped, `tune` sends a report although it installs no guard."""
     run_join(cluster)
-    source = export_source(RELEASE_WITH_PREVIOUS_GUARD, tmp_path / "release")
-    (previous,) = source.rglob(BOOT_GUARD.name)
-    for guard in BOOT_GUARDS:
-        cluster.hosts[1].path(guard.path).write_bytes(previous.read_bytes())
+    source = export_source(release.partition("-")[2], tmp_path / "release")
+    for file in node_files.GUARD_FILES:
+        (previous,) = source.rglob(file.name)
+        cluster.hosts[1].path(file.path).write_bytes(previous.read_bytes())
 
     report = timeout_report.collect_report(cluster.running_cluster)
     assert report["boot_guard_version"] == 2
-    assert "files_checksum" not in report
+    is_up_to_date = read_installed(cluster.hosts[1]) == UP_TO_DATE
+    assert ("files_checksum" in report) is is_up_to_date
 
     run_tune(cluster)
     assert read_installed(cluster.hosts[1]) == UP_TO_DATE
