@@ -169,3 +169,13 @@ def test_interrupted_installation_leaves_no_marks(host):
     assert host.run_unchecked("/packages", "fake-dependency").returncode == 1
 
     assert host.run("find", "/etc", "/var/lib/systemd", "-name", "*fake-*") == ""
+
+
+def test_signal_does_not_end_the_cleanup(host):
+    host.shell("echo 'touch /failed; exit 1' >/preinst")
+    rm_script = '#!/bin/sh\n[ ! -e /failed ] || kill -TERM $PPID\nexec /bin/rm "$@"\n'
+    Path(f"/proc/{host.pid}/root/srv/rm").write_text(rm_script)
+
+    host.shell("chmod +x /srv/rm; ! PATH=/srv:$PATH /packages fake-dependency; test -e /failed")
+
+    assert host.run("find", "/etc", "/var/lib/systemd", "-name", "*fake-*") == ""
