@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import re
 from functools import cache
 from pathlib import Path
 
-PYENV_DIRECTORY = Path.home() / ".pyenv" / "versions"
+PYENV_DIRECTORY = Path(os.environ.get("PYENV_ROOT", "~/.pyenv")).expanduser() / "versions"
 SYSTEM_DIRECTORY = Path("/usr/bin")
 # `scripts/test-programs versions` installs the newest Python here.
 DOWNLOAD_DIRECTORY = Path(__file__).parents[2] / "build" / "pythons"
