@@ -1,5 +1,6 @@
 """Find out what the tests may do, by trying it. In a container, even root lacks most rights."""
 
+import socket
 import subprocess
 import tempfile
 
@@ -13,12 +14,21 @@ def can_run(script):
     return result.returncode == 0
 
 
+def has_ipv6_loopback():
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        return False
+    return True
+
+
 CAN_MOUNT = can_run("unshare --mount mount -t tmpfs tmpfs .")
 
+needs_ipv6 = pytest.mark.skipif(not has_ipv6_loopback(), reason="needs the address ::1")
 needs_mount = pytest.mark.skipif(not CAN_MOUNT, reason="needs root with the right to mount")
 needs_loop_device = pytest.mark.skipif(
-    not (CAN_MOUNT and can_run('head -c 1 "$(losetup --find)"')),
-    reason="needs root with the right to mount a loop device",
+    not can_run("mkdir disk; mkfs.ext4 image 1M; unshare --mount mount -o loop image disk"),
+    reason="needs mkfs.ext4, and root with the right to mount a loop device",
 )
 needs_own_network = pytest.mark.skipif(
     not can_run("unshare --net sh -ec 'ip link set lo up; echo 0 >/proc/sys/net/ipv4/ip_forward'"),

@@ -153,9 +153,11 @@ class EtcdCluster:
         client.close()
 
     def end(self):
-        for process in self.processes:
+        for index, process in enumerate(self.processes):
             process.kill()
             process.wait()
+            # Each member reserves 128 MB, and the temporary directory may be in memory.
+            shutil.rmtree(self._directory / f"etcd-{index}", ignore_errors=True)
 
 
 @contextmanager

@@ -576,7 +576,6 @@ def test_full_file_system_is_detected_before_a_write(tmp_path):
 
 
 @needs_loop_device
-@pytest.mark.skipif(shutil.which("mkfs.ext4") is None, reason="needs mkfs.ext4")
 def test_aborted_file_system_is_detected_as_read_only(tmp_path):
     """The kernel still reports such a file system as writable."""
     directory = tmp_path / "disk"

@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.fakes.systemd import FakeSystemd
 from tests.support.ports import free_port
+from tests.support.rights import needs_ipv6
 from thirdvote.arbitrator.listener import (
     EVICTION_GRACE_S,
     RESERVED_FDS,
@@ -57,6 +58,7 @@ def can_connect(host, port):
     return True
 
 
+@needs_ipv6
 @pytest.mark.parametrize(
     ("ip_version", "reachable"), [(ANY_IP, ["127.0.0.1", "::1"]), (4, ["127.0.0.1"]), (6, ["::1"])]
 )
@@ -80,7 +82,7 @@ def test_falls_back_to_ipv4_without_ipv6(monkeypatch):
         assert listening.family == socket.AF_INET
 
 
-@pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
+@pytest.mark.parametrize("host", ["127.0.0.1", pytest.param("::1", marks=needs_ipv6)])
 def test_segment_size_fits_through_tunnels(host):
     with (
         listen(host) as listening,
@@ -193,7 +195,7 @@ def listen_after_restart(host="127.0.0.1", ip_version=ANY_IP, port=0):
     [
         (None, ANY_IP, None, ANY_IP, True),
         ("127.0.0.1", 4, "127.0.0.1", ANY_IP, True),
-        ("::1", 6, "::1", 6, True),
+        pytest.param("::1", 6, "::1", 6, True, marks=needs_ipv6),
         (None, 4, None, 4, True),
         (None, ANY_IP, "127.0.0.1", ANY_IP, False),
         (None, ANY_IP, None, 6, False),

@@ -10,7 +10,7 @@ import pytest
 from tests.support.fakes.control_socket import fake_control_socket
 from tests.support.fakes.tcp_server import fake_tcp_server
 from tests.support.ports import free_port
-from tests.support.rights import needs_own_network
+from tests.support.rights import needs_ipv6, needs_own_network
 from tests.support.servers.arbitrator import run_arbitrator
 from thirdvote.cli.doctor import health_check
 from thirdvote.core.protocol.codec import encode
@@ -54,12 +54,18 @@ def test_closed_port_fails_despite_control_socket(tmp_path):
 
 @pytest.mark.parametrize(
     ("listen_host", "expected"),
-    [(None, "127.0.0.1"), ("0.0.0.0", "127.0.0.1"), ("::", "::1"), ("192.0.2.20", "192.0.2.20")],
+    [
+        (None, "127.0.0.1"),
+        ("0.0.0.0", "127.0.0.1"),
+        pytest.param("::", "::1", marks=needs_ipv6),
+        ("192.0.2.20", "192.0.2.20"),
+    ],
 )
 def test_local_address_reaches_the_listener(listen_host, expected):
     assert health_check.local_address(listen_host) == expected
 
 
+@needs_ipv6
 @needs_own_network
 @pytest.mark.parametrize("disabled", [0, 1])
 def test_falls_back_to_ipv4_without_ipv6(disabled):

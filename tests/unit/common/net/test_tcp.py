@@ -7,10 +7,12 @@ from traceback import extract_tb
 
 import pytest
 
+from tests.support.rights import needs_ipv6
 from thirdvote.common.net.accept_queue import AcceptQueue
 from thirdvote.common.net.tcp import listen_tcp, suppress_duplicate_close_errors
 
 
+@needs_ipv6
 async def test_ipv4_and_ipv6_clients_have_native_addresses():
     with listen_tcp(host=None, port=0, ip_version=0, backlog=10) as listener:
         queue = AcceptQueue(listener)

@@ -2,6 +2,7 @@
 
 import re
 import shlex
+import shutil
 import socket
 from random import Random
 
@@ -89,6 +90,7 @@ def test_scripts_behave_as_in_bash(script, tmp_path):
     assert run_in_interpreter(script, b"sent\n") == expected
 
 
+@pytest.mark.skipif(shutil.which("dash") is None, reason="needs dash")
 def test_commands_are_traced_as_in_dash(tmp_path):
     script = (
         "{ set -ex; x='a b'; y=1 z=2 true; echo \"$x\" `echo in` >f; set +x; echo end; "
