@@ -22,6 +22,8 @@ from thirdvote.node_setup.guest_config import (
     Guest,
     Section,
     find_volume_users,
+    is_true,
+    list_disks,
     parse_guests,
     parse_options,
     parse_sections,
@@ -37,6 +39,7 @@ from thirdvote.node_setup.guest_needs import (
     Target,
     format_age,
 )
+from thirdvote.node_setup.guest_remedies import KEEP_TOGETHER_HINT, find_owner
 from thirdvote.node_setup.guest_storage import LostStorages, find_host_names
 
 WIDTH = 80
@@ -62,6 +65,7 @@ class GuestCheck:
     def __init__(self, files: Mapping[str, str]) -> None:
         self.ha = HaManager(files)
         self._guests = parse_guests(files)
+        self._guests_by_id = {guest.vmid: guest for guest in self._guests}
         self._volume_users = find_volume_users(self._guests)
         # Proxmox VE has this storage even if storage.cfg does not list it.
         self._storages = {"local": Section("dir", "local", {"path": ["/var/lib/vz"]})}
@@ -153,6 +157,30 @@ class GuestCheck:
     def _compare(self, guest: Guest, target: Target) -> GuestNeeds:
         return GuestNeeds(guest, self._jobs.get(str(guest.vmid), []), target)
 
+    def _check_borrowed(self, guest: Guest, target: Target) -> Iterator[Finding]:
+        """Yield a finding if the guest could end up writing to the replica of another's disk.
+
+        Only the owner's job replicates a disk. It runs on the owner's node, and discards all
+        changes of the other node's copy (`job_status` and `volume_import` in Proxmox VE).
+        """
+        for _, volume, options in list_disks(guest.settings):
+            name, _, path = volume.partition(":")
+            owner = self._guests_by_id.get(find_owner(volume) or guest.vmid)
+            if owner is None or owner is guest or name not in self._storages:
+                continue
+            is_written = not is_true(options.get("ro"))
+            has_replica = target.get_replication_time(self._storages[name], path)
+            if is_written and has_replica and self._would_separate(guest, owner, target.name):
+                text = f"new data on a disk that guest {owner.vmid}'s replication would overwrite"
+                yield Finding("may lose", f"{text}. {KEEP_TOGETHER_HINT}")
+
+    def _would_separate(self, guest: Guest, owner: Guest, survivor: str) -> bool:
+        owner_moves = self.ha.would_move(owner.service, survivor)
+        if guest.node != owner.node or self.ha.would_move(guest.service, survivor) != owner_moves:
+            return True
+        # The guest cannot follow, because Proxmox VE refuses to migrate another guest's disk.
+        return owner_moves and self.ha.would_move_back(owner.service, survivor)
+
     def _describe(self, node: str, target: Target) -> Iterator[str]:
         """Yield what happens to the node's guests, and to those that depend on it."""
         obstacle = self.ha.find_general_obstacle(target)
@@ -177,6 +205,9 @@ class GuestCheck:
         shortage = _check_memory(sum(needs.memory_mib for needs in starting.values()), target)
         for label in starting:
             findings[label] += shortage
+        for guest in self._guests:
+            if guest.node == node:
+                findings.setdefault(guest.label, []).extend(self._check_borrowed(guest, target))
         for guest in self._find_running_guests(target.name, target.resources):
             findings[f"{guest.label} on {target.name}"] = target.check_served_data(guest)
         yield from _format_findings(findings)

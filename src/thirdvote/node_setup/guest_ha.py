@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator, Mapping
 
 from thirdvote.errors import UserError
-from thirdvote.node_setup.guest_config import Section, parse_sections
+from thirdvote.node_setup.guest_config import Section, is_true, parse_sections
 from thirdvote.node_setup.guest_needs import NOT_CHECKED, STAYS_DOWN, Finding, Target
 
 _RESOURCE_KEY_RE = re.compile(r"state|group|comment|max_re(start|locate)|failback|auto-rebalance")
@@ -92,6 +92,21 @@ class HaManager:
             self._judge_rules(service, node)
         yield from self._rule_findings[service, node].values()
 
+    def would_move(self, service: str, node: str) -> bool:
+        """Return whether HA would move the guest to the node. It also moves a stopped guest."""
+        if service not in self.resources or self.get_requested_state(service) == "disabled":
+            return False
+        return all(finding.verdict != STAYS_DOWN for finding in self.check(service, node))
+
+    def would_move_back(self, service: str, node: str) -> bool:
+        """Return whether an HA guest's own rule or group would move it off the node again."""
+        resource = self.resources[service]
+        group = self._groups.get(resource.get("group"), Section("group", "", {}))
+        if group.is_on("nofailback") or not is_true(resource.get("failback", "1")):
+            return False
+        rules = [rule for rule, _ in self._rules.get(service, [])]
+        return any(_prefers_other_node(section, node) for section in (group, *rules))
+
     def _judge_rules(self, service: str, node: str) -> None:
         """Keep the first finding of each verdict for a guest, and those that must stay with it.
 
@@ -111,6 +126,15 @@ class HaManager:
                 if binds and id(rule) not in expanded_ids:
                     expanded_ids.add(id(rule))
                     members += rule.get_list("resources")
+
+
+def _prefers_other_node(section: Section, node: str) -> bool:
+    """Return whether a rule or group ranks another node higher, as "pve1:2,pve2:1" does pve1."""
+    if section.get("affinity") == "negative":
+        return section.lists_node(node)
+    entries = re.findall(r"([\w.-]+)(?::(\d{1,9}))?", section.get("nodes"))
+    priorities = {name: int(priority or 0) for name, priority in entries}
+    return any(priority > priorities.get(node, -1) for priority in priorities.values())
 
 
 def _check_rule(rule: Section, node: str, has_other_guest: bool) -> Iterator[Finding]:

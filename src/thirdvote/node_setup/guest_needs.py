@@ -23,7 +23,12 @@ from thirdvote.node_setup.guest_config import (
     parse_options,
 )
 from thirdvote.node_setup.guest_facts import NodeProbe
-from thirdvote.node_setup.guest_remedies import UNPROTECT_STEP, ReplicationAdvice, find_owner
+from thirdvote.node_setup.guest_remedies import (
+    KEEP_TOGETHER_HINT,
+    UNPROTECT_STEP,
+    ReplicationAdvice,
+    find_owner,
+)
 from thirdvote.node_setup.guest_storage import LostStorages, get_root
 
 STAYS_DOWN = "stays down:"
@@ -149,6 +154,9 @@ class Target:
     def get_status(self, storage: str, node: str) -> dict[str, Any]:
         status: dict[str, Any] = self.resources.get(f"storage/{node}/{storage}", {})
         return status
+
+    def get_replication_time(self, storage: Section, path: str) -> float | None:
+        return self.probe.replicated_at.get(f"{storage.get('pool')}/{path.rpartition('/')[2]}")
 
     def list_mapping_entries(self, kind: str, name: str) -> list[dict[str, str]]:
         """Return this node's entries in a resource mapping."""
@@ -460,11 +468,11 @@ class GuestNeeds:
     ) -> Iterator[Finding]:
         # A linked clone names its base first: "base-100-disk-0/vm-101-disk-0".
         base, _, disk = path.rpartition("/")
-        replicated_at = self._probe.replicated_at.get(f"{storage.get('pool')}/{disk}")
+        replicated_at = self._target.get_replication_time(storage, path)
         is_excluded = not is_replicated(options)
         owner = find_owner(disk)
         if owner not in (None, self._guest.vmid):
-            remedy = f"Replicate guest {owner}, which owns that disk"
+            remedy = f"Replicate guest {owner}, which owns that disk. {KEEP_TOGETHER_HINT}"
         elif base and replicated_at is None:
             remedy = self._advice.advise("replicate its template")
         else:

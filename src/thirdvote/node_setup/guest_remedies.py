@@ -16,6 +16,7 @@ from collections.abc import Mapping, Set
 from thirdvote.node_setup.guest_config import Guest, Section, is_replicated, list_disks
 
 UNPROTECT_STEP = "turn its protection off"
+KEEP_TOGETHER_HINT = "Keep both guests on one node and enabled in HA, without HA rules or groups"
 
 
 class ReplicationAdvice:

@@ -42,6 +42,10 @@ SHORTAGE = (
 )
 RUN_JOB = "Run its replication job, and see whether that fails"
 INCLUDE = "Include scsi1 in replication, and run its replication job"
+KEEP_TOGETHER = "Keep both guests on one node and enabled in HA, without HA rules or groups"
+OVERWRITTEN = (
+    f"may lose new data on a disk that guest 7's replication would overwrite. {KEEP_TOGETHER}"
+)
 ENABLE_JOB = "Enable its replication, once you have saved any disks that you need"
 
 DISK = "scsi1: tank:vm-100-disk-1,size=8G"
@@ -242,7 +246,7 @@ REPLICA_CASES = [
      f"gets an old copy of a disk on pve2. {RUN_JOB}"),
     (f"{DISK},replicate=0", [], [], f"stays down: a disk is not on pve2. {INCLUDE}"),
     ("scsi1: tank:vm-7-disk-0", None, [],
-     "stays down: a disk is not on pve2. Replicate guest 7, which owns that disk"),
+     f"{LOCAL} Replicate guest 7, which owns that disk. {KEEP_TOGETHER}"),
     (f"{DISK},replicate=0", [], [FRESH],
      f"gets an old copy of a disk on pve2. {INCLUDE}"),
     ("scsi1: tank:base-9-disk-0/vm-100-disk-1", [], [FRESH], f"{CLEAR} (data 11 min old)"),
@@ -355,6 +359,60 @@ def test_zfs_disk_is_judged_by_its_replica(disk, job, datasets, verdict):
 def test_failing_job_is_reported_before_its_replica_is_old(state, verdict):
     files = make_files(vm=DISK) | {"replication.cfg": section("local: 100-0")}
     assert describe(files, pve1=[f"jobs {state}"], pve2=[FRESH]).startswith(verdict)
+
+
+def describe_borrower(resources, rule=(), owner_node="pve1", options=""):
+    """Describe a cluster in which guest 100 uses a replicated disk of guest 7."""
+    disk = "scsi1: tank:vm-7-disk-0"
+    files = make_files(vm=disk + options)
+    files[f"nodes/{owner_node}/qemu-server/7.conf"] = VM_CONF + disk
+    files["replication.cfg"] = section("local: 7-0") + section("local: 100-0")
+    files["ha/resources.cfg"] = resources
+    files["ha/rules.cfg"] = section("node-affinity: r", "resources vm:7", *rule) if rule else ""
+    files["ha/groups.cfg"] = (
+        section("group: only", "nodes pve1", "restricted 1", "nofailback 1")
+        + section("group: returns", "nodes pve1")
+        + section("group: stays", "nodes pve1", "nofailback 1")
+    )
+    return describe(files, pve2=[replica("vm-7-disk-0", 600)]).splitlines()
+
+
+@pytest.mark.parametrize(
+    ("owner_settings", "rule", "warns"),
+    [
+        ([], [], False),
+        (["state stopped"], [], False),
+        (["state disabled"], [], True),
+        (["state ignored"], [], True),
+        (["group only"], [], True),
+        (["group returns"], [], True),
+        (["group stays"], [], False),
+        (["failback 0"], ["nodes pve1", "strict 1"], True),
+        (["failback 0"], ["nodes pve1"], False),
+        ([], ["nodes pve1"], True),
+        ([], ["nodes pve1:10,pve2:9"], True),
+        ([], ["nodes pve2", "affinity negative"], True),
+        ([], ["nodes pve1,pve2", "strict 1"], False),
+    ],
+)
+def test_owner_of_a_borrowed_disk_must_follow_and_stay(owner_settings, rule, warns):
+    resources = section("vm: 100") + section("vm: 7", *owner_settings)
+    assert (OVERWRITTEN in describe_borrower(resources, rule)) is warns
+
+
+@pytest.mark.parametrize(
+    ("ha_guests", "facts", "warns"),
+    [
+        ([100], {}, True),
+        ([7], {}, True),
+        ([], {}, False),
+        ([7, 100], {"owner_node": "pve2"}, True),
+        ([100], {"options": ",ro=1"}, False),
+    ],
+)
+def test_borrowed_disk_is_written_only_beside_its_owner(ha_guests, facts, warns):
+    resources = "".join(section(f"vm: {vmid}") for vmid in ha_guests)
+    assert (OVERWRITTEN in describe_borrower(resources, **facts)) is warns
 
 
 @pytest.mark.parametrize(("rules", "verdict"), RULE_CASES)
