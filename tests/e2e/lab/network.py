@@ -76,6 +76,12 @@ class Switch:
         ]
         self._replace_rules("\n".join(rules))
 
+    def lose_packets(self, port, percent):
+        """Drop a random share of the port's packets each way, replacing any earlier rules."""
+        self._blocked = []
+        rule = f'"{port}" numgen random mod 100 < {percent} drop'
+        self._replace_rules(f"iifname {rule}\noifname {rule}")
+
     def connects(self, port, peer):
         """Return whether packets pass between two ports in both directions."""
         if not self._unplugged_ports.isdisjoint((port, peer)):

@@ -1,0 +1,31 @@
+"""Adds a second Corosync link to a running cluster, as docs/high-availability.md recommends."""
+
+from tests.e2e.lab.corosync_conf import config_version, with_version
+from tests.e2e.lab.namespaces import run
+from tests.support.waiting import poll_until
+
+INTERFACE_TEXT = "  interface {\n    linknumber: 1\n  }\n"
+
+
+def add_second_link(first, second):
+    """Connect two nodes with a direct cable, which lasts until one of them loses power."""
+    peer = ["peer", "name", "direct", "netns", str(second.pid)]
+    run(["ip", "link", "add", "direct", "netns", str(first.pid), "type", "veth", *peer])
+
+    text = (first.etc / "corosync.conf").read_text()
+    text = with_version(text, config_version(text) + 1)
+    text = text.replace("totem {\n", f"totem {{\n{INTERFACE_TEXT}")
+    for node in (first, second):
+        address = f"10.92.0.{node.number}"
+        node.run("ip", "address", "add", f"{address}/24", "dev", "direct")
+        node.run("ip", "link", "set", "direct", "up")
+        lan_line = f"ring0_addr: {node.address}\n"
+        text = text.replace(lan_line, f"{lan_line}    ring1_addr: {address}\n")
+    for node in (first, second):
+        (node.etc / "corosync.conf").write_text(text)
+    first.reload()
+    poll_until(lambda: _count_links(first) == _count_links(second) == 2, "both links are up")
+
+
+def _count_links(node):
+    return node.run("corosync-cfgtool", "-s", check=False).split().count("connected")
