@@ -39,7 +39,7 @@ from thirdvote.node_setup.guest_needs import (
     Target,
     format_age,
 )
-from thirdvote.node_setup.guest_remedies import KEEP_TOGETHER_HINT, find_owner
+from thirdvote.node_setup.guest_remedies import TOGETHER_STEP, find_owner
 from thirdvote.node_setup.guest_storage import LostStorages, find_host_names
 
 WIDTH = 80
@@ -172,7 +172,7 @@ class GuestCheck:
             has_replica = target.get_replication_time(self._storages[name], path)
             if is_written and has_replica and self._would_separate(guest, owner, target.name):
                 text = f"new data on a disk that guest {owner.vmid}'s replication would overwrite"
-                yield Finding("may lose", f"{text}. {KEEP_TOGETHER_HINT}")
+                yield Finding("may lose", f"{text}. Use separate disks, or {TOGETHER_STEP}")
 
     def _would_separate(self, guest: Guest, owner: Guest, survivor: str) -> bool:
         owner_moves = self.ha.would_move(owner.service, survivor)

@@ -36,6 +36,7 @@ class HaManager:
             for service in () if rule.is_on("disable") else listed:
                 self._rules.setdefault(service, []).append((rule, running))
         self._rule_findings: dict[tuple[str, str], dict[str, Finding]] = {}
+        self._bound_guests: dict[str, list[str]] = {}  # `_judge_rules` fills this.
         try:
             status = json.loads(files.get("ha/manager_status") or "{}")
             self._is_disarmed = bool(status.get("disarm"))
@@ -99,12 +100,13 @@ class HaManager:
         return all(finding.verdict != STAYS_DOWN for finding in self.check(service, node))
 
     def would_move_back(self, service: str, node: str) -> bool:
-        """Return whether an HA guest's own rule or group would move it off the node again."""
+        """Return whether HA would move the guest back. `would_move` must have returned True."""
         resource = self.resources[service]
         group = self._groups.get(resource.get("group"), Section("group", "", {}))
         if group.is_on("nofailback") or not is_true(resource.get("failback", "1")):
             return False
-        rules = [rule for rule, _ in self._rules.get(service, [])]
+        members = set(self._bound_guests[service])
+        rules = [rule for member in members for rule, _ in self._rules.get(member, [])]
         return any(_prefers_other_node(section, node) for section in (group, *rules))
 
     def _judge_rules(self, service: str, node: str) -> None:
@@ -119,6 +121,7 @@ class HaManager:
             if self._rule_findings.get((member, node)) is findings:
                 continue
             self._rule_findings[member, node] = findings
+            self._bound_guests[member] = members
             for rule, running in self._rules.get(member, []):
                 for finding in _check_rule(rule, node, len(running) > (member in running)):
                     findings.setdefault(finding.verdict, finding)

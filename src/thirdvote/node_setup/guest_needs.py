@@ -24,7 +24,7 @@ from thirdvote.node_setup.guest_config import (
 )
 from thirdvote.node_setup.guest_facts import NodeProbe
 from thirdvote.node_setup.guest_remedies import (
-    KEEP_TOGETHER_HINT,
+    TOGETHER_STEP,
     UNPROTECT_STEP,
     ReplicationAdvice,
     find_owner,
@@ -472,7 +472,7 @@ class GuestNeeds:
         is_excluded = not is_replicated(options)
         owner = find_owner(disk)
         if owner not in (None, self._guest.vmid):
-            remedy = f"Replicate guest {owner}, which owns that disk. {KEEP_TOGETHER_HINT}"
+            remedy = f"Replicate guest {owner}, which owns that disk. Also {TOGETHER_STEP}"
         elif base and replicated_at is None:
             remedy = self._advice.advise("replicate its template")
         else:

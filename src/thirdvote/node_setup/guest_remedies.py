@@ -16,7 +16,7 @@ from collections.abc import Mapping, Set
 from thirdvote.node_setup.guest_config import Guest, Section, is_replicated, list_disks
 
 UNPROTECT_STEP = "turn its protection off"
-KEEP_TOGETHER_HINT = "Keep both guests on one node and enabled in HA, without HA rules or groups"
+TOGETHER_STEP = "run both guests under HA on one node, with no HA rule, group or migration"
 
 
 class ReplicationAdvice:

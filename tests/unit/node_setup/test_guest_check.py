@@ -42,9 +42,10 @@ SHORTAGE = (
 )
 RUN_JOB = "Run its replication job, and see whether that fails"
 INCLUDE = "Include scsi1 in replication, and run its replication job"
-KEEP_TOGETHER = "Keep both guests on one node and enabled in HA, without HA rules or groups"
+KEEP_TOGETHER = "run both guests under HA on one node, with no HA rule, group or migration"
 OVERWRITTEN = (
-    f"may lose new data on a disk that guest 7's replication would overwrite. {KEEP_TOGETHER}"
+    "may lose new data on a disk that guest 7's replication would overwrite. "
+    f"Use separate disks, or {KEEP_TOGETHER}"
 )
 ENABLE_JOB = "Enable its replication, once you have saved any disks that you need"
 
@@ -246,7 +247,7 @@ REPLICA_CASES = [
      f"gets an old copy of a disk on pve2. {RUN_JOB}"),
     (f"{DISK},replicate=0", [], [], f"stays down: a disk is not on pve2. {INCLUDE}"),
     ("scsi1: tank:vm-7-disk-0", None, [],
-     f"{LOCAL} Replicate guest 7, which owns that disk. {KEEP_TOGETHER}"),
+     f"{LOCAL} Replicate guest 7, which owns that disk. Also {KEEP_TOGETHER}"),
     (f"{DISK},replicate=0", [], [FRESH],
      f"gets an old copy of a disk on pve2. {INCLUDE}"),
     ("scsi1: tank:base-9-disk-0/vm-100-disk-1", [], [FRESH], f"{CLEAR} (data 11 min old)"),
@@ -361,14 +362,14 @@ def test_failing_job_is_reported_before_its_replica_is_old(state, verdict):
     assert describe(files, pve1=[f"jobs {state}"], pve2=[FRESH]).startswith(verdict)
 
 
-def describe_borrower(resources, rule=(), owner_node="pve1", options=""):
+def describe_borrower(resources, rules="", owner_node="pve1", options=""):
     """Describe a cluster in which guest 100 uses a replicated disk of guest 7."""
     disk = "scsi1: tank:vm-7-disk-0"
     files = make_files(vm=disk + options)
     files[f"nodes/{owner_node}/qemu-server/7.conf"] = VM_CONF + disk
     files["replication.cfg"] = section("local: 7-0") + section("local: 100-0")
     files["ha/resources.cfg"] = resources
-    files["ha/rules.cfg"] = section("node-affinity: r", "resources vm:7", *rule) if rule else ""
+    files["ha/rules.cfg"] = rules
     files["ha/groups.cfg"] = (
         section("group: only", "nodes pve1", "restricted 1", "nofailback 1")
         + section("group: returns", "nodes pve1")
@@ -397,7 +398,17 @@ def describe_borrower(resources, rule=(), owner_node="pve1", options=""):
 )
 def test_owner_of_a_borrowed_disk_must_follow_and_stay(owner_settings, rule, warns):
     resources = section("vm: 100") + section("vm: 7", *owner_settings)
-    assert (OVERWRITTEN in describe_borrower(resources, rule)) is warns
+    rules = section("node-affinity: r", "resources vm:7", *rule) if rule else ""
+    assert (OVERWRITTEN in describe_borrower(resources, rules)) is warns
+
+
+def test_owner_of_a_borrowed_disk_inherits_a_failback():
+    resources = section("vm: 100") + section("vm: 7") + section("vm: 8")
+    rules = section(*TOGETHER, "resources vm:7,vm:8")
+    assert OVERWRITTEN not in describe_borrower(resources, rules)
+
+    rules += section("node-affinity: r", "resources vm:8", "nodes pve1")
+    assert OVERWRITTEN in describe_borrower(resources, rules)
 
 
 @pytest.mark.parametrize(
