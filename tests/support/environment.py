@@ -50,7 +50,7 @@ def isolate_from_machine(empty_home, *, may_download):
     else:
         _keep_variables(INHERITED_PATTERNS)
         os.environ["HOME"] = empty_home
-        # The developer's own wrappers, such as a version manager's, may need the real home.
+        # Prefer the system's programs, because a version manager's wrappers need the real home.
         os.environ["PATH"] = os.pathsep.join(["/usr/bin", *os.get_exec_path()])
     os.environ.update(FIXED_VARIABLES)
     time.tzset()
