@@ -43,6 +43,7 @@ ABUSE_PATH = RESULTS_DIRECTORY / "abuse.json"
 APART_PATH = RESULTS_DIRECTORY / "apart.json"
 HANDOVER_PATH = RESULTS_DIRECTORY / "handover.json"
 LOOP_TURNS_PATH = RESULTS_DIRECTORY / "loop_turns.json"
+PACKET_LOSS_PATH = RESULTS_DIRECTORY / "packet_loss.json"
 PAUSES_PATH = RESULTS_DIRECTORY / "pauses.json"
 PERFORMANCE_PATH = RESULTS_DIRECTORY / "performance.json"
 SOAK_PATH = RESULTS_DIRECTORY / "soak.json"
@@ -246,9 +247,9 @@ def _format_pauses() -> str:
     return format_table(header, rows) + f"\n\n{stored['run']}"
 
 
-def _format_apart() -> str:
-    """Format how often the vote moves when the arbitrator restarts during a split."""
-    stored = _load_json(APART_PATH)
+def _format_servers(path: Path) -> str:
+    """Format stored results with a column for each server, and a row for each metric."""
+    stored = _load_json(path)
     servers = stored["servers"]
     rows = []
     for metric in next(iter(servers.values())):
@@ -296,7 +297,8 @@ PARTS: dict[str, Callable[[], str]] = {
     "steps": _format_steps,
     "handover-targets": _format_handover_targets,
     "pauses": _format_pauses,
-    "apart": _format_apart,
+    "apart": partial(_format_servers, APART_PATH),
+    "packet-loss": partial(_format_servers, PACKET_LOSS_PATH),
     "loop-turns": _format_loop_turns,
     "soak": _format_soak,
     "abuse-summary": _format_abuse_summary,
