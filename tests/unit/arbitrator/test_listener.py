@@ -198,8 +198,8 @@ def listen_after_restart(host="127.0.0.1", ip_version=ANY_IP, port=0):
         pytest.param("::1", 6, "::1", 6, True, marks=needs_ipv6),
         (None, 4, None, 4, True),
         (None, ANY_IP, "127.0.0.1", ANY_IP, False),
-        (None, ANY_IP, None, 6, False),
-        (None, ANY_IP, None, 4, False),
+        pytest.param(None, ANY_IP, None, 6, False, marks=needs_ipv6),
+        pytest.param(None, ANY_IP, None, 4, False, marks=needs_ipv6),
         ("127.0.0.1", ANY_IP, "127.0.0.2", ANY_IP, False),
     ],
 )
