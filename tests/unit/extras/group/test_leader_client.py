@@ -23,7 +23,7 @@ from thirdvote.extras.group.membership import GroupMembership
 from thirdvote.extras.group.shared_settings import LocalSettings
 from thirdvote.types import Handover
 
-pytestmark = needs_etcd
+pytestmark = [pytest.mark.slow, needs_etcd]
 
 LEADER_NAME = "a"
 STATUS = {"command": "status"}
@@ -93,7 +93,6 @@ def pair(etcd, tmp_path, request):
     return MemberPair(etcd, f"requests-{request.node.name.replace('_', '-')}", tmp_path)
 
 
-@pytest.mark.slow
 def test_leader_executes_each_request_once(pair):
     with (
         fake_control_socket(pair.leader / ENROLMENT_SOCKET) as requests,

@@ -246,6 +246,7 @@ def test_oversized_files_are_not_shared(group, monkeypatch):
     assert not (group.directory / "b" / "pki" / "inventory.db").exists()
 
 
+@pytest.mark.slow
 async def test_status_reports_why_files_cannot_be_shared(tmp_path):
     """The arbitrator leads and votes, but no standby could take over."""
     with run_etcd(tmp_path / "etcd", options=("--max-request-bytes", "4096")) as etcd:
