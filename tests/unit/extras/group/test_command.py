@@ -85,7 +85,7 @@ def test_remove_fails_on_standalone_arbitrator(tmp_path):
         run_group("remove", "arbiter-c", "--control", str(control))
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root has the settings of a service")
+@needs_other_users
 def test_check_of_joined_group_runs_as_service_user(tmp_path, monkeypatch):
     """That user cannot find root's settings or the data directory without arguments."""
     os.chown(tmp_path, NOBODY, NOBODY)

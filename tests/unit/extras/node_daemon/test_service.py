@@ -324,10 +324,11 @@ def test_only_tls_needs_certificates(tmp_path):
 
 
 DROP_PRIVILEGES_SCRIPT = """
-import json, os, resource, thirdvote.extras.node_daemon.service
+import contextlib, json, os, resource, thirdvote.extras.node_daemon.service
 for limit in (resource.RLIMIT_MEMLOCK, resource.RLIMIT_RTPRIO):
     resource.setrlimit(limit, (0, 0))
-if os.geteuid() == 0:
+# This fails for an ordinary user, and in a user namespace, whose root lacks these rights anyway.
+with contextlib.suppress(OSError):
     os.setgroups([]), os.setgid(65534), os.setuid(65534)
 """
 
