@@ -77,7 +77,7 @@ def run_trial(
     with running_cluster(SETTINGS, 2, SERVERS[server], directory, certificates) as cluster:
         faulty, healthy = reversed(cluster.nodes) if seed % 2 else cluster.nodes
         if links == 2:
-            add_second_link(*cluster.nodes)
+            add_second_link(cluster)
         time.sleep(HEALTHY_S)
 
         started_at = time.monotonic()

@@ -15,7 +15,7 @@ def lab(real_nodes, tmp_path):
     with joining_lab(tmp_path) as lab:
         status, output = lab.join(lab.token())
         assert status == 0, f"{output}\n{lab.evidence()}"
-        add_second_link(*lab.nodes)
+        add_second_link(lab)
         yield lab
 
 

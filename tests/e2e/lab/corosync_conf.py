@@ -1,4 +1,4 @@
-"""Changes corosync.conf on the running nodes of a `JoiningLab`."""
+"""Changes corosync.conf on the running nodes of a `JoiningLab` or a `Cluster`."""
 
 import re
 

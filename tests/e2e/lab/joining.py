@@ -197,11 +197,6 @@ class JoiningNode(Node):
         self.configure(text, authkey)
 
     @property
-    def conf(self):
-        """The text of the node's corosync.conf."""
-        return (self.etc / "corosync.conf").read_text()
-
-    @property
     def quorum(self):
         return running_cluster.parse_quorum(self.quorumtool())
 

@@ -44,6 +44,11 @@ class Node(Machine):
         self.database = self.etc / NSS_DATABASE
 
     @property
+    def conf(self):
+        """The text of the node's corosync.conf."""
+        return (self.etc / "corosync.conf").read_text()
+
+    @property
     def is_corosync_running(self):
         return self.corosync is not None and self.corosync.running
 

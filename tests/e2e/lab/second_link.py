@@ -1,29 +1,26 @@
 """Adds a second Corosync link to a running cluster, as docs/high-availability.md recommends."""
 
-from tests.e2e.lab.corosync_conf import config_version, with_version
+from tests.e2e.lab.corosync_conf import write_and_reload
 from tests.e2e.lab.namespaces import run
 from tests.support.waiting import poll_until
 
 INTERFACE_TEXT = "  interface {\n    linknumber: 1\n  }\n"
 
 
-def add_second_link(first, second):
+def add_second_link(lab):
     """Connect two nodes with a direct cable, which lasts until one of them loses power."""
+    first, second = lab.nodes
     peer = ["peer", "name", "direct", "netns", str(second.pid)]
     run(["ip", "link", "add", "direct", "netns", str(first.pid), "type", "veth", *peer])
 
-    text = (first.etc / "corosync.conf").read_text()
-    text = with_version(text, config_version(text) + 1)
-    text = text.replace("totem {\n", f"totem {{\n{INTERFACE_TEXT}")
-    for node in (first, second):
+    text = first.conf.replace("totem {\n", f"totem {{\n{INTERFACE_TEXT}")
+    for node in lab.nodes:
         address = f"10.92.0.{node.number}"
         node.run("ip", "address", "add", f"{address}/24", "dev", "direct")
         node.run("ip", "link", "set", "direct", "up")
         lan_line = f"ring0_addr: {node.address}\n"
         text = text.replace(lan_line, f"{lan_line}    ring1_addr: {address}\n")
-    for node in (first, second):
-        (node.etc / "corosync.conf").write_text(text)
-    first.reload()
+    write_and_reload(lab, text)
     poll_until(lambda: _count_links(first) == _count_links(second) == 2, "both links are up")
 
 
