@@ -28,15 +28,19 @@ from tests.e2e.lab.requirements import get_nodes_skip_reason
 from tests.e2e.lab.second_link import add_second_link
 from tests.e2e.lab.settings import Settings
 from tests.e2e.lab.watch import OVERLAP_RESOLUTION_S, Change
-from thirdvote.core.portable.quorum_device import RECOMMENDED_TIMEOUT_MS
+from thirdvote.core.portable.quorum_device import DEFAULT_TIMEOUT_MS, RECOMMENDED_TIMEOUT_MS
 from thirdvote.core.voting.ha_guests import MIN_CONTACT_S
 
 SERVERS = {
     "corosync-qnetd": partial(QnetdArbitrator, server="stock"),
     "thirdvote": ThirdvoteArbitrator,
 }
-LINK_LABELS = {1: "one link", 2: "two links"}
-SETTINGS = Settings(timeout_ms=RECOMMENDED_TIMEOUT_MS)
+# The quorum device's timeout, and the number of Corosync links.
+SETUPS = {
+    "default `timeout`": (DEFAULT_TIMEOUT_MS, 1),
+    f"`timeout: {RECOMMENDED_TIMEOUT_MS}`": (RECOMMENDED_TIMEOUT_MS, 1),
+    "two links": (RECOMMENDED_TIMEOUT_MS, 2),
+}
 
 # After a shorter contact, thirdvote would count the loser of the first split as stale at once.
 HEALTHY_S = MIN_CONTACT_S + 20
@@ -66,15 +70,17 @@ def find_longest_without_quorum(changes: Sequence[Change], end: float) -> float:
 
 
 def run_trial(
-    server: str, links: int, seed: int, root: Path, certificates: CertificateCache
+    server: str, setup: str, seed: int, root: Path, certificates: CertificateCache
 ) -> Outcome:
     """Start a cluster, let one node's LAN cable lose packets, and then let it fail."""
     random = Random(seed)
     percent = random.randint(20, 80)
     lossy_s = random.uniform(70, 100)
 
-    directory = root / f"{server}-{links}-{seed}"
-    with running_cluster(SETTINGS, 2, SERVERS[server], directory, certificates) as cluster:
+    timeout_ms, links = SETUPS[setup]
+    settings = Settings(timeout_ms=timeout_ms)
+    directory = root / f"{server}-{timeout_ms}-{links}-{seed}"
+    with running_cluster(settings, 2, SERVERS[server], directory, certificates) as cluster:
         faulty, healthy = reversed(cluster.nodes) if seed % 2 else cluster.nodes
         if links == 2:
             add_second_link(cluster)
@@ -120,9 +126,9 @@ def _measure(trial_count: int, cluster_count: int) -> dict[str, dict[str, str]]:
     ):
         certificates = CertificateCache(Path(root) / "certificates")
         jobs_by_setup = {}
-        for seed, links, server in product(range(trial_count), LINK_LABELS, SERVERS):
-            job = pool.submit(run_trial, server, links, seed, Path(root), certificates)
-            jobs_by_setup.setdefault(f"{server}, {LINK_LABELS[links]}", []).append(job)
+        for seed, setup, server in product(range(trial_count), SETUPS, SERVERS):
+            job = pool.submit(run_trial, server, setup, seed, Path(root), certificates)
+            jobs_by_setup.setdefault(f"{server}, {setup}", []).append(job)
     return {
         setup: _summarize([job.result() for job in jobs]) for setup, jobs in jobs_by_setup.items()
     }
