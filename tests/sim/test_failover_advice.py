@@ -48,9 +48,11 @@ def test_three_steps_appear_once_after_a_power_cut(name, seed):
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("name", SETUPS)
 def test_steps_appear_once_after_a_split(name, seed):
-    before, after = watch_steps(SETUPS[name], Split(FAULT_AT, ((1,), (2,))), seed)
+    before, *undecided, after = watch_steps(SETUPS[name], Split(FAULT_AT, ((1,), (2,))), seed)
 
     assert before == ()
+    # During the link test, it is not known yet which node goes on. Only the repair is advised.
+    assert [len(steps) for steps in undecided] in ([], [1])
     assert "unreplicated changes" in after[-1].caution
 
 

@@ -1,4 +1,4 @@
-"""Generate schedules by mutating those that have failed in the past.
+"""Generate schedules by mutating those that have failed in the past, and some ties with HA guests.
 
 A bug in the voting rules often has another one nearby.
 """
@@ -8,12 +8,13 @@ from itertools import count
 from random import Random
 
 from tests.support.samples.regression_schedules import REGRESSION_SCHEDULES
+from tests.support.samples.tie_schedules import TIES
 from thirdvote.core.portable.quorum_device import DEFAULT_TOKEN_MS
 from thirdvote.sim.generate_faults import draw_fault
 from thirdvote.sim.schedule import ChangeSettings, Schedule
 from thirdvote.types import Algorithm, TieBreakerMode
 
-CORPUS = tuple(REGRESSION_SCHEDULES.values())
+CORPUS = (*REGRESSION_SCHEDULES.values(), *(tie.schedule for tie in TIES.values()))
 
 # No fault is injected before this time, by which all nodes have their votes.
 EARLIEST_FAULT_S = 2.0

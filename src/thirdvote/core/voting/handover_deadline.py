@@ -4,7 +4,7 @@ The deadline is the earliest of these times that is still in the future:
 
 * The wait for a *blocker* ends. That is a node which keeps the winners from getting the vote.
 * A warning about a rejoin expires, and has to leave the ledger.
-* The nodes are to be probed at `proof_at`, to see whether their reunion has lasted (`reunion`).
+* The nodes are to be probed at `probe_at`, for `reunion` or `link_test`.
 * The nodes are to be probed again, to find out exactly when their ring changes.
 * A probe times out, or the next one is due, for a node whose silence could affect the vote.
 """
@@ -30,11 +30,11 @@ def compute_deadline(
     holders: HolderRegistry,
     rules: ReleaseRules,
     pending: PendingGrants,
-    proof_at: float,
+    probe_at: float,
 ) -> float | None:
     """Return the time of the next evaluation, or None if only an event can change anything."""
     now = context.now
-    deadlines = [*holders.list_warning_deadlines(), proof_at]
+    deadlines = [*holders.list_warning_deadlines(), probe_at]
     for blocker in pending.iter_blockers():
         if blocker.until is not None:
             # A blocker whose time has passed may still be waiting for a fresh check of whether its

@@ -131,6 +131,10 @@ class Node:
     unanswered_since: float | None = None
     # The last measured time from a VOTE_INFO to its reply, in seconds.
     round_trip: float | None = None
+    # The shortest such time, which shows how long the path is without packet loss.
+    shortest_round_trip: float = inf
+    # How many VOTE_INFO replies have arrived.
+    answer_count: int = 0
     # When its last outage ended. A reconnect counts as one.
     outage_ended_at: float = -inf
     # It first reported its ring's members soon after an outage. If this expired, the node could
@@ -397,9 +401,13 @@ class Node:
     def on_vote_info_reply(self, sequence_number: int, now: float) -> None:
         """Record the reply to the VOTE_INFO with this number."""
         self._detect_outage(now)
+        self.answer_count += 1
         if self.unanswered_since is not None:
             if sequence_number == self.vote_info_number:
                 self.round_trip = now - self.unanswered_since
+                # `round_trip` is too short if an earlier reply has restarted the timeout.
+                since_sent_s = now - self.vote_info_sent_at
+                self.shortest_round_trip = min(self.shortest_round_trip, since_sent_s)
                 self.unanswered_since = None
                 self.answered_vote_info_sent_at = self.vote_info_sent_at
             else:

@@ -8,18 +8,22 @@ The choice is up to the cluster's algorithm, but three kinds of connected nodes 
   the vote if a *current* partition, one that is not stale, wins without it. Otherwise the algorithm
   runs a second time, with the stale partitions.
 
-Nothing is sent here. `SafeHandover` decides when the winners get their ACK.
+Before the tie-breaker decides, `link_test` checks that it does not favour a node with a bad link.
+
+No vote is sent here. `SafeHandover` decides when the winners get their ACK.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import replace
+from math import inf
 
 from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.core.voting.ha_guests import HaGuestRules
 from thirdvote.core.voting.handover import ClusterContext, run_algorithm
 from thirdvote.core.voting.holder_registry import HolderRegistry
+from thirdvote.core.voting.link_test import LinkTest
 from thirdvote.core.voting.lms import Decision, VoteState
 from thirdvote.core.voting.node import find_removed_nodes
 from thirdvote.core.voting.view import Verdict, VotingView
@@ -27,6 +31,7 @@ from thirdvote.types import NodeId, Vote
 
 STALE_PARTITION_VERDICT = Verdict(Vote.NACK, Reason(ReasonCode.OUT_OF_DATE))
 CURRENT_PARTITION_VERDICT = Verdict(Vote.ACK, Reason(ReasonCode.UP_TO_DATE))
+UNDECIDED_VERDICT = Verdict(Vote.WAIT_FOR_REPLY, Reason(ReasonCode.UNDECIDED))
 
 # Reasons that claim that no rival is connected.
 UNCONTESTED_REASONS = frozenset({ReasonCode.ONLY_HALF, ReasonCode.ONLY_PARTITION, ReasonCode.ALONE})
@@ -43,6 +48,12 @@ class WinnerSelector:
         self._ha_rules = ha_rules
         # The vote that each node actually has, as input for lms and 2nodelms.
         self._vote_states: dict[NodeId, VoteState] = {}
+        self._link_test: LinkTest | None = None
+
+    @property
+    def deadline(self) -> float:
+        """When `decide` has to be called even if no node answers, or inf."""
+        return inf if self._link_test is None else self._link_test.deadline
 
     def mark_granted(self, node_id: NodeId) -> None:
         """Let the algorithm treat the node as one that has the vote."""
@@ -63,6 +74,12 @@ class WinnerSelector:
         removed = find_removed_nodes(self._context.nodes.values())
         view = self._build_view(exclude=removed)
         verdicts = self._decide_preferring_current(view, requester)
+        lossy_nodes = self._test_links_at_tie(view, verdicts)
+        if lossy_nodes is None:
+            verdicts = dict.fromkeys(view.members, UNDECIDED_VERDICT)
+        elif lossy_nodes:
+            view = replace(view, unsteady=lossy_nodes)
+            verdicts = self._decide_preferring_current(view, requester)
         for node_id, reason in removed.items():
             verdicts[node_id] = Verdict(Vote.NACK, reason)
         return verdicts
@@ -84,6 +101,29 @@ class WinnerSelector:
             if node.is_ring_after_outage and self._holders.has_ha_guests
         )
         return VotingView(members, self._context.tie_breaker, unsteady)
+
+    def _test_links_at_tie(
+        self, view: VotingView, verdicts: dict[NodeId, Verdict]
+    ) -> frozenset[NodeId] | None:
+        """Return the winners that have failed a link test, or None while that test runs."""
+        # Without keep-active-partition, ffsplit would ignore the result.
+        needs_test = (
+            self._holders.has_ha_guests
+            and any(verdict.reason.code is ReasonCode.TIE_BREAKER for verdict in verdicts.values())
+            and all(member.keep_active_partition for member in view.members.values())
+        )
+        if not needs_test:
+            self._link_test = None
+            return frozenset()
+
+        if self._link_test is None:
+            self._link_test = LinkTest(self._context)
+        nodes = [self._context.nodes[node_id] for node_id in verdicts]
+        self._link_test.advance(
+            favoured=[node for node in nodes if verdicts[node.node_id].vote is Vote.ACK],
+            rivals=[node for node in nodes if verdicts[node.node_id].vote is Vote.NACK],
+        )
+        return self._link_test.lossy_nodes
 
     def _decide_preferring_current(
         self, view: VotingView, requester: NodeId | None
