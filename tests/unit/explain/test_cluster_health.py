@@ -72,16 +72,26 @@ def assess_without_node_2(node_2):
         (
             build_cluster(
                 build_node(1, members=[1]),
-                build_node(2, members=[2], ring="2.e", has_vote=False, connected_for_s=2.0),
+                build_node(2, members=[2], ring="2.b", has_vote=False, connected_for_s=2.0),
             ),
             Health.ODD,
             "node 2 has just connected, and has not joined the others yet; node 1 keeps running",
             1,
         ),
         (
+            # By its ring number, node 2 has not restarted.
+            build_cluster(
+                build_node(1, members=[1]),
+                build_node(2, members=[2], ring="2.e", has_vote=False, connected_for_s=2.0),
+            ),
+            Health.ODD,
+            "the nodes cannot reach each other; node 1 keeps running",
+            1,
+        ),
+        (
             build_cluster(
                 build_node(1, members=[1], connected_for_s=2.0),
-                build_node(2, members=[2], ring="2.e", has_vote=False),
+                build_node(2, members=[2], ring="2.b", has_vote=False),
             ),
             Health.ODD,
             "node 1 has just connected, and has not joined the others yet; node 1 keeps running",
@@ -111,6 +121,7 @@ def assess_without_node_2(node_2):
         "healthy",
         "split",
         "node 2 joining",
+        "node 2 reconnecting",
         "node 1 joining",
         "offline",
         "disconnected",
