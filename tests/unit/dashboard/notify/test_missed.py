@@ -2,7 +2,12 @@
 
 import pytest
 
-from tests.support.samples.clusters import build_cluster, build_log_event
+from tests.support.samples.clusters import (
+    build_cluster,
+    build_degraded_cluster,
+    build_log_event,
+    build_split_cluster,
+)
 from tests.support.servers.dashboard import NOW, FakeHistoryStore, create_dashboard
 from tests.support.servers.notification_service import UNREACHABLE_URL
 from thirdvote.api.shapes import Absent, ProblemKind
@@ -75,6 +80,20 @@ async def test_brief_crash_is_reported_once_even_after_a_restart(tmp_path):
 
     assert await office.wait(200) == (message,)
     assert not message.is_emergency
+
+
+@pytest.mark.parametrize("build", [build_split_cluster, build_degraded_cluster])
+async def test_failure_is_not_reported_as_over_until_the_node_has_contact(tmp_path, build):
+    office = Office(tmp_path)
+    await office.start()
+    office.crash_briefly()
+    office.context.live_state.set_clusters([build()], NOW)
+    assert await office.wait(15) == ()
+
+    office.form_ring((1, 2), "1.16")
+
+    [message] = await office.wait(100)
+    assert message.items[0].title == "office: node 2 was offline for 35 s, and is back"
 
 
 async def test_postponed_report_survives_a_restart(tmp_path):
