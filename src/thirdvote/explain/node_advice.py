@@ -117,7 +117,7 @@ def _first_check_step(cause: OutageCause, node: str) -> Step:
             return Step(title=f"start {node} when you need it")
         case OutageCause.NO_COROSYNC:
             return Step(
-                title=f"check Corosync on {node}",
+                title=f"check the network and Corosync on {node}",
                 text="if you cannot log in, check its power and network",
                 host=node,
                 command="systemctl status corosync",
