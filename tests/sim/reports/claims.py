@@ -74,6 +74,13 @@ def is_split(truth, node):
     return not truth.have_contact
 
 
+def is_back(truth, node):
+    is_other_connected = any(
+        other.is_connected for other in truth.nodes.values() if other is not node
+    )
+    return node.is_running and (truth.have_contact or not is_other_connected)
+
+
 def is_healthy(truth, node):
     return truth.have_contact and node.is_connected and node.is_quorate
 
@@ -137,7 +144,7 @@ PRESENT = {
     "the arbitrator has just started": lambda truth, _: not truth.is_arbitrator_running,
     "is healthy again": lambda truth, _: truth.has_quorum,
     "the cluster has quorum now": lambda truth, _: truth.has_quorum,
-    "^N (is|are) back$": is_running,
+    "^N (is|are) back$": is_back,
     "the nodes may be down, or it may be only the network": is_disconnected,
     "HA tries to restart the affected guests within three minutes": (
         lambda truth, _: truth.has_quorum and not truth.have_contact
@@ -277,7 +284,8 @@ PAST = {
     "the cluster (lost|waited for) quorum": has_no_quorum,
     "(?<!Then )N waited T for quorum": is_waiting,
     "N (kept|regained) quorum": is_quorate,
-    "N (is|are) back": is_running,
+    "N (is|are) back": is_back,
+    "N reached the arbitrator again": lambda _, node: node.is_connected,
     "the same thing happened again": is_anything,
 }
 

@@ -74,6 +74,13 @@ FIXED_STORIES = {
     "arbitrator stops after a failover": write_story(
         (Kind.POWER_CUT, 2, 90, 600), (Kind.STOP, ARBITRATOR, 200, 280)
     ),
+    # The nodes have no contact for four minutes, in which pve2 keeps reconnecting.
+    "bad cable": write_story(
+        (Kind.SPLIT, 1, 90, 330),
+        (Kind.UNPLUG, 2, 90, 115),
+        *((Kind.UNPLUG, 2, at, at + 15) for at in range(122, 310, 22)),
+        may_be_off=False,
+    ),
     "quick crash": write_story((Kind.POWER_CUT, 2, 90, 125)),
     "quick crashes": write_story(*_repeat(Kind.POWER_CUT, 2, 30)),
     "crashes": write_story(*_repeat(Kind.POWER_CUT, 2, 100)),

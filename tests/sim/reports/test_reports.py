@@ -97,6 +97,18 @@ def test_banner_names_the_cause_of_a_wait(record, key, cause):
     assert cause in look.second_line
 
 
+def test_bad_cable_is_one_incident_with_no_early_all_clear(record):
+    recording = record("bad cable")
+    messages = [message for message in recording.messages if message.at < 330]
+    assert "check the network" in messages[0].text.lower()
+    assert not any(message.is_about_past or message.is_good_news for message in messages)
+
+    (row,) = recording.looks[-1].rows
+    texts = [text for at, text in row.steps if at < 330]
+    assert any("pve2 reached the arbitrator again" in text for text in texts)
+    assert not any("is back" in text for text in texts)
+
+
 def test_wait_ends_when_the_stale_node_is_shut_down(record):
     assert record("stale node is shut down").looks[-1].longest_without_quorum == "1 h"
 

@@ -130,9 +130,11 @@ def _correct_split(run: Run[frozenset[int]], now: float) -> None:
                 break
             state.split = earlier
     elif follows_start and run.value != earlier and run.length_s(now) < SETTLE_TIME_S:
-        # Every node is briefly alone when it starts.
-        for state in run.states:
-            state.split = frozenset()
+        # Every node is briefly alone when it starts. If it is lost again instead of joining the
+        # others, as on a bad link, the incident has not ended in between.
+        if run.after is None or _FAILURES.isdisjoint(map(run.after.nodes.get, run.value)):
+            for state in run.states:
+                state.split = frozenset()
 
 
 def _judge_blind_period(

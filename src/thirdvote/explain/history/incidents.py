@@ -15,6 +15,7 @@ from math import inf
 from typing import NamedTuple
 
 from thirdvote.core.model.event_details import OperatorAction
+from thirdvote.explain.cluster_state import JOIN_GRACE_S
 from thirdvote.explain.history.states import (
     IN_RING,
     MIN_REPORTED_OUTAGE_S,
@@ -23,6 +24,7 @@ from thirdvote.explain.history.states import (
     SETTLE_TIME_S,
     UNDATED_ABSENCES,
     Arbitrator,
+    NodeState,
     Presence,
     Quorum,
     Record,
@@ -61,6 +63,7 @@ class IncidentKind(Enum):
     OFF = "{nodes} {was} shut down, or {its} {daemon} {was} stopped"
     AWAY = "{nodes} could not reach the arbitrator"
     BACK = "{nodes} {is} back"
+    RECONNECTED = "{nodes} reached the arbitrator again"
     SPLIT = "{nodes} lost contact with the others"
     REUNITED = "{nodes} can reach the others again"
     # The arbitrator's absence is listed only if it may have cost quorum.
@@ -209,12 +212,24 @@ def _describe_nodes(record: Record) -> Iterator[TimelineEntry]:
     for node, runs in find_node_runs(record.states).items():
         for previous, run in zip([None, *runs], runs, strict=False):
             if run.value is Presence.CONNECTED and previous and previous.value not in NOT_ABSENT:
-                yield TimelineEntry(run.since, IncidentKind.BACK, (node,))
+                kind = IncidentKind.BACK if _has_rejoined(run) else IncidentKind.RECONNECTED
+                yield TimelineEntry(run.since, kind, (node,))
             elif run.value not in NOT_ABSENT:
                 kind = IncidentKind[run.value.name]
                 seconds = run.length_s(record.now)
                 is_exact = not any(node in state.maybe_back for state in run.states)
                 yield TimelineEntry(run.since, kind, (node,), seconds, run.until, is_exact)
+
+
+def _has_rejoined(connection: Run[NodeState]) -> bool:
+    """Return whether a node that has connected was soon in one ring with all other witnesses."""
+    if connection.states[0].split:
+        return False  # The end of the split has an entry of its own.
+    for state in connection.states:
+        rings = {report.members for report in state.reports.values()}
+        if len(rings) == 1:
+            return state.at < connection.since + JOIN_GRACE_S
+    return False
 
 
 def _describe_splits(record: Record) -> Iterator[TimelineEntry]:
