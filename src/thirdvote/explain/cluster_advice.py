@@ -83,7 +83,9 @@ def advise(
     if worst is ProblemKind.SPLIT and (steps := _advise_on_proxmox_split(cluster, problems)):
         return *pmxcfs_divergence.advise_on_newer_disks(cluster), *steps
     if cluster.waiting_until is not None:
-        return (SELF_RECOVERY_STEP,)
+        # Quorum returns by itself, but a split stays, and may get no second notification.
+        is_split = any(problem.kind is ProblemKind.SPLIT for problem in problems)
+        return (node_advice.CHECK_NETWORK_STEP if is_split else SELF_RECOVERY_STEP,)
 
     needs_vote = worst in (ProblemKind.QUORUM, ProblemKind.VOTE)
     if needs_vote and any(node.why == ReasonCode.LEDGER_FAILS for node in cluster.nodes):

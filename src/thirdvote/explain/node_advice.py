@@ -16,6 +16,7 @@ from thirdvote.explain.steps import StepAction, Steps
 
 RESTART_DAEMON_COMMAND = "systemctl restart corosync-qdevice"
 
+CHECK_NETWORK_STEP = Step(title="check the network between the nodes", manual=manual.SPLIT)
 REPAIR_NETWORK_STEP = Step(title="repair the network between the nodes", manual=manual.SPLIT)
 
 
@@ -76,13 +77,12 @@ def advise_on_proxmox_split(quorate: str, cut_off: str, survivor: str, *, is_plu
     `survivor` is one of the `quorate` nodes, and `is_plural` says whether several are `cut_off`.
     """
     itself = "themselves" if is_plural else "itself"
-    check_network = Step(
-        title="check the network between the nodes",
+    check_network = replace(
+        CHECK_NETWORK_STEP,
         caution=f"do not restart {quorate}. With HA guests, {cut_off} will restart {itself}",
         text=f"without {quorate}, {cut_off} cannot take over automatically",
         host=survivor,
         command="corosync-cfgtool -s",
-        manual=manual.SPLIT,
     )
     repair = _with_replication_caution(REPAIR_NETWORK_STEP, cut_off)
     return check_network, _check_guests_step(cut_off, survivor), repair

@@ -450,6 +450,12 @@ def test_long_disconnection_suggests_second_arbitrator():
     assert brief.sentence == "both nodes are online, but node 2 is not connected to the arbitrator"
 
 
+def test_split_is_not_said_to_recover_by_itself():
+    nodes = [build_node(node, members=[node], ring=f"{node}.e", has_vote=False) for node in (1, 2)]
+    (step,) = assess_cluster(build_cluster(*nodes, waiting_until=30.0)).steps
+    assert step.title == "check the network between the nodes"
+
+
 def test_node_shutting_down_is_recognized():
     """The daemon stops first, then the guests, and Corosync last.
 
