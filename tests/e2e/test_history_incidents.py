@@ -59,7 +59,7 @@ INCIDENTS: dict[str, tuple[Callable[[Scene], object], list[str]]] = {
     ),
     "daemon killed": (
         kill_daemon(1),
-        ["corosync-qdevice was not running on node 1", "node 1 is back"],
+        ["corosync-qdevice was not connected on node 1", "node 1 is back"],
     ),
     "path cut": (
         cut_paths_to_arbitrator(1),

@@ -267,7 +267,7 @@ PAST = {
     "N crashed": lambda _, node: node.down_by is Kind.POWER_CUT,
     r"N stopped responding \(a crash or a network fault\)": is_lost,
     "N went offline for an unknown reason": is_offline,
-    "corosync-qdevice was not running on N": has_no_daemon,
+    "corosync-qdevice was not connected on N": is_disconnected,
     r"corosync-qdevice did not answer on N \(a hang or a network fault\)": is_disconnected,
     "N lost (its|their) connection to the arbitrator": is_disconnected,
     "no node could reach the arbitrator": is_disconnected,

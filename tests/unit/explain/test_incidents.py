@@ -354,7 +354,7 @@ def test_node_restarted_without_daemon_is_not_shut_down():
         ]
     expected = [
         "pve2 was shut down",
-        "corosync-qdevice was not running on pve2",
+        "corosync-qdevice was not connected on pve2",
         "pve2 went offline for an unknown reason",
     ]
 

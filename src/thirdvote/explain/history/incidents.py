@@ -56,7 +56,7 @@ class IncidentKind(Enum):
     CRASHED = "{nodes} stopped responding (a crash or a network fault)"
     UNSEEN = "{nodes} went offline for an unknown reason"
     NO_COROSYNC = "{nodes} lost {its} network connection, or {its} Corosync stopped"
-    NO_DAEMON = "corosync-qdevice was not running on {nodes}"
+    NO_DAEMON = "corosync-qdevice was not connected on {nodes}"
     HANGS = "corosync-qdevice did not answer on {nodes} (a hang or a network fault)"
     CUT_OFF = "{nodes} lost {its} connection to the arbitrator"
     STOPPING = "corosync-qdevice was stopped on {nodes}"
