@@ -16,7 +16,11 @@ from collections.abc import Mapping, Set
 from thirdvote.node_setup.guest_config import Guest, Section, is_replicated, list_disks
 
 UNPROTECT_STEP = "turn its protection off"
-TOGETHER_STEP = "run both guests under HA on one node, with no HA rule, group or migration"
+# Two running VMs would corrupt a disk that they share, and Proxmox VE does not prevent that.
+TOGETHER_STEP = (
+    "put both guests under HA on one node, with no HA rule, group or migration. "
+    "Add a stopped guest as stopped, or HA starts it"
+)
 
 
 class ReplicationAdvice:

@@ -42,7 +42,10 @@ SHORTAGE = (
 )
 RUN_JOB = "Run its replication job, and see whether that fails"
 INCLUDE = "Include scsi1 in replication, and run its replication job"
-KEEP_TOGETHER = "run both guests under HA on one node, with no HA rule, group or migration"
+KEEP_TOGETHER = (
+    "put both guests under HA on one node, with no HA rule, group or migration. "
+    "Add a stopped guest as stopped, or HA starts it"
+)
 OVERWRITTEN = (
     "may lose new data on a disk that guest 7's replication would overwrite. "
     f"Use separate disks, or {KEEP_TOGETHER}"
