@@ -23,7 +23,10 @@ STILL_WAITING = 99
 FAKES_SCRIPT = f"""
 sleep() {{ read -r fake_mode fake_nodes fake_status fake_remark || exit {STILL_WAITING}; }}
 ls() {{ echo "$fake_mode"; }}
-timeout() {{ echo "Nodes:   $fake_nodes"; echo "Quorum:  2 $fake_remark"; return "$fake_status"; }}
+timeout() {{
+    printf '%s\\n' "Nodes:   $fake_nodes" "Quorum:  2 $fake_remark" "Flags:   Qdevice"
+    return "$fake_status"
+}}
 sleep
 """
 

@@ -405,6 +405,19 @@ def test_owner_of_a_borrowed_disk_must_follow_and_stay(owner_settings, rule, war
     assert (OVERWRITTEN in describe_borrower(resources, rules)) is warns
 
 
+def test_linked_clone_does_not_borrow_from_its_template():
+    files = make_files(vm="scsi1: tank:base-9-disk-0/vm-100-disk-1")
+    files["nodes/pve1/qemu-server/9.conf"] = "template: 1\nscsi0: tank:base-9-disk-0"
+    files["replication.cfg"] = section("local: 100-0")
+    assert describe(files, pve2=[FRESH]).startswith(CLEAR)
+
+
+def test_disk_that_is_borrowed_by_its_path_is_not_examined():
+    files = make_files(ct="mp0: /rpool/data/subvol-7-disk-0,mp=/data,replicate=0")
+    files["nodes/pve1/lxc/7.conf"] = CT_CONF
+    assert OVERWRITTEN not in describe(files)
+
+
 def test_owner_of_a_borrowed_disk_inherits_a_failback():
     resources = section("vm: 100") + section("vm: 7") + section("vm: 8")
     rules = section(*TOGETHER, "resources vm:7,vm:8")
