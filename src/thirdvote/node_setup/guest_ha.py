@@ -77,7 +77,8 @@ class HaManager:
         actual_state = self._states.get(service, "started")
         if state == "ignored":
             command = f"ha-manager set {service} --state started"
-            yield Finding(STAYS_DOWN, f"HA ignores it. Unless you still need that, run `{command}`")
+            remedy = f"Unless you still need that, or it must stay stopped, run `{command}`"
+            yield Finding(STAYS_DOWN, f"HA ignores it. {remedy}")
         elif actual_state in ("error", "freeze"):
             hint = "See 'If an HA guest stays down' in the manual"
             yield Finding(STAYS_DOWN, f"its HA state is {actual_state}. {hint}")

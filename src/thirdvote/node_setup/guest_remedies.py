@@ -19,7 +19,7 @@ UNPROTECT_STEP = "turn its protection off"
 # Two running VMs would corrupt a disk that they share, and Proxmox VE does not prevent that.
 TOGETHER_STEP = (
     "put both guests under HA on one node, with no HA rule, group or migration. "
-    "Add a stopped guest as stopped, or HA starts it"
+    "A stopped guest needs the HA state `stopped`, or HA starts it"
 )
 
 

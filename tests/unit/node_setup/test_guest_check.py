@@ -44,7 +44,7 @@ RUN_JOB = "Run its replication job, and see whether that fails"
 INCLUDE = "Include scsi1 in replication, and run its replication job"
 KEEP_TOGETHER = (
     "put both guests under HA on one node, with no HA rule, group or migration. "
-    "Add a stopped guest as stopped, or HA starts it"
+    "A stopped guest needs the HA state `stopped`, or HA starts it"
 )
 OVERWRITTEN = (
     "may lose new data on a disk that guest 7's replication would overwrite. "
@@ -294,8 +294,8 @@ HA_CASES = [
     (["weight 3"], {}, UNKNOWN_SETTING),
     (["state stopped"], {}, "stopped in HA, so not checked: 100 web"),
     (["state disabled"], {}, "stopped in HA, so not checked: 100 web"),
-    (["state ignored"], {}, "stays down: HA ignores it. "
-     "Unless you still need that, run `ha-manager set vm:100 --state started`"),
+    (["state ignored"], {}, "stays down: HA ignores it. Unless you still need that, "
+     "or it must stay stopped, run `ha-manager set vm:100 --state started`"),
     ([], {"state": "error"}, f"stays down: its HA state is error. {STUCK}"),
     ([], {"state": "freeze"}, f"stays down: its HA state is freeze. {STUCK}"),
     ([], {"state": "recovery"}, "not checked: its HA state is recovery"),
