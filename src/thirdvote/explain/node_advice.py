@@ -155,6 +155,14 @@ def advise_on_running_node(cause: OutageCause, node: str) -> Steps:
     return check_daemon, restart_daemon, replace(check_network, title=title)
 
 
+def with_dead_lan_caution(steps: Steps) -> Steps:
+    """Adapt the steps for a running node, which only a second link may keep in the cluster."""
+    first, second, *others = steps
+    caution = "if its guests are unreachable too, its LAN may be dead, and HA will not move them"
+    first = replace(first, caution=caution, manual=manual.DEAD_LAN)
+    return first, replace(second, manual=manual.MISSING_VOTE), *others
+
+
 def network_step(nodes: str) -> Step:
     """Return the step that checks the way from some nodes to the arbitrator."""
     # This names no port number, because a setting or a port forwarding can change it.

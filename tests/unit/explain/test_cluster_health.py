@@ -456,6 +456,26 @@ def test_split_is_not_said_to_recover_by_itself():
     assert step.title == "check the network between the nodes"
 
 
+@pytest.mark.parametrize(
+    ("ending", "returned", "ha_guests", "is_warned"),
+    [
+        ("silent", False, "possible", True),
+        ("hangs", False, "possible", True),
+        (None, False, "possible", True),
+        ("stopped", True, "possible", True),
+        ("stopped", False, "possible", False),
+        ("killed", False, "possible", False),
+        ("silent", False, "none", False),
+    ],
+)
+def test_unconnected_node_may_have_a_dead_lan(ending, returned, ha_guests, is_warned):
+    node_2 = KnownNode(node=2, ending=ending, returned=returned, reached=True, reached_s=700.0)
+    cluster = build_cluster(build_node(1), unconnected=(node_2,), ha_guests=ha_guests)
+    steps = assess_cluster(cluster).steps
+    assert ("guests are unreachable" in steps[0].caution) is is_warned
+    assert "The vote is missing" in [step.manual.heading for step in steps if step.manual]
+
+
 def test_node_shutting_down_is_recognized():
     """The daemon stops first, then the guests, and Corosync last.
 
