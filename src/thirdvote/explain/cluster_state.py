@@ -95,13 +95,6 @@ def find_cause_in_cluster(cluster: Cluster, node_id: int, *, is_reachable: bool)
     return find_cause(node, is_reachable=is_reachable)
 
 
-def has_daemon_exited(cluster: Cluster, node_id: int) -> bool:
-    """Return whether the node's daemon was seen to exit, and the node has not rebooted since."""
-    exits = (DisconnectKind.STOPPED, DisconnectKind.KILLED)
-    nodes = (node for node in cluster.unconnected if node.node == node_id)
-    return any(node.ending in exits and not node.returned for node in nodes)
-
-
 def was_running(node: KnownNode) -> bool:
     """Return whether the node was certainly running when another node was last heard from.
 

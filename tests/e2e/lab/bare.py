@@ -56,7 +56,7 @@ def _start_without_device(cluster):
     text = without_device(_build_conf(cluster, version=1))
     authkey = os.urandom(256)
     for node in cluster.nodes:
-        cluster._power_on(node)
+        cluster.power_on(node)
         node.configure(text, authkey)
         node.start_corosync()
 

@@ -65,7 +65,7 @@ class Cluster(Generic[ArbitratorT]):
         """
         self.arbitrator.power_on()
         for node in self.nodes:
-            self._power_on(node)
+            self.power_on(node)
         if certificates is None:
             self.enroll()
         else:
@@ -121,7 +121,7 @@ class Cluster(Generic[ArbitratorT]):
     def _ensure_corosync(self, node):
         """Start Corosync unless it is running, and return whether it had to be started."""
         if not node.on:
-            self._power_on(node)
+            self.power_on(node)
         if node.is_corosync_running:
             return False
         if node.qdevice is not None and not node.has_own_daemon:
@@ -154,7 +154,7 @@ class Cluster(Generic[ArbitratorT]):
             suite=first.suite,
         )
         shutil.copytree(first.database, node.database, dirs_exist_ok=True)
-        self._power_on(node)
+        self.power_on(node)
         self.nodes.append(node)
         self.configure()
         self.start_node(node)
@@ -243,7 +243,7 @@ class Cluster(Generic[ArbitratorT]):
         yield self.arbitrator
         yield from self.nodes
 
-    def _power_on(self, node):
+    def power_on(self, node):
         node.power_on()
         self.watch.add(node.number, node)
 

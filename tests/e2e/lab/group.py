@@ -201,9 +201,9 @@ class GroupCluster(Cluster[Group]):
         self._cut_links = []
         super().restore()
 
-    def _power_on(self, node):
+    def power_on(self, node):
         """Power on a node, with a local name server that resolves the group's name."""
-        super()._power_on(node)
+        super().power_on(node)
         addresses = [host.address for host in self.arbitrator.hosts]
         node.start("names", sys.executable, "-I", "-S", NAME_SERVER_PATH, *addresses)
         resolv_conf = node.folder / "resolv.conf"
