@@ -4,7 +4,7 @@ If that half won, the healthy one would be stale when the link fails. The heartb
 are too few to show steady loss, so each node is probed as fast as it answers. A lost packet stalls
 TCP for at least 0.2 s, and a bad link therefore delivers far fewer answers.
 
-No node gets a verdict meanwhile, so the test ends as soon as the favoured half has passed. It also
+No node is sent a vote meanwhile, so the test ends as soon as the favoured half has passed. It also
 ends if the rival half stalls, because the cause may then be the arbitrator or its own link.
 """
 
@@ -29,7 +29,7 @@ SLOW_PROBE_INTERVAL_S = 0.025
 
 
 class LinkTest:
-    """The test for one tie. Its result is final, so that late answers cannot change the winner."""
+    """One test. Its result stands while the tie lasts, so late answers cannot change the winner."""
 
     def __init__(self, context: ClusterContext) -> None:
         self._context = context
@@ -60,6 +60,7 @@ class LinkTest:
             self.lossy_nodes = frozenset()
         elif now < self._ends_at:
             for node in (*suspects, *rivals):
+                # A rival with twice the pass mark is far enough ahead of any suspect.
                 needs_answers = self._count_answers(node) < 2 * ANSWERS_TO_PASS
                 if needs_answers or now >= node.vote_info_sent_at + SLOW_PROBE_INTERVAL_S:
                     LivenessProber(self._context).probe(node)

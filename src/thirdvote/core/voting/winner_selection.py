@@ -17,7 +17,6 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import replace
-from math import inf
 
 from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.core.voting.ha_guests import HaGuestRules
@@ -48,12 +47,7 @@ class WinnerSelector:
         self._ha_rules = ha_rules
         # The vote that each node actually has, as input for lms and 2nodelms.
         self._vote_states: dict[NodeId, VoteState] = {}
-        self._link_test: LinkTest | None = None
-
-    @property
-    def deadline(self) -> float:
-        """When `decide` has to be called even if no node answers, or inf."""
-        return inf if self._link_test is None else self._link_test.deadline
+        self.link_test: LinkTest | None = None
 
     def mark_granted(self, node_id: NodeId) -> None:
         """Let the algorithm treat the node as one that has the vote."""
@@ -113,17 +107,17 @@ class WinnerSelector:
             and all(member.keep_active_partition for member in view.members.values())
         )
         if not needs_test:
-            self._link_test = None
+            self.link_test = None
             return frozenset()
 
-        if self._link_test is None:
-            self._link_test = LinkTest(self._context)
+        if self.link_test is None:
+            self.link_test = LinkTest(self._context)
         nodes = [self._context.nodes[node_id] for node_id in verdicts]
-        self._link_test.advance(
+        self.link_test.advance(
             favoured=[node for node in nodes if verdicts[node.node_id].vote is Vote.ACK],
             rivals=[node for node in nodes if verdicts[node.node_id].vote is Vote.NACK],
         )
-        return self._link_test.lossy_nodes
+        return self.link_test.lossy_nodes
 
     def _decide_preferring_current(
         self, view: VotingView, requester: NodeId | None
