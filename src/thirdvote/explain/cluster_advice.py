@@ -22,7 +22,6 @@ from thirdvote.explain.cluster_state import (
     find_cause_in_cluster,
     find_shut_down_nodes,
     find_stopping_nodes,
-    has_daemon_exited,
 )
 from thirdvote.explain.may_be_off import describe_switch
 from thirdvote.explain.plan.plans import format_nodes_of
@@ -262,9 +261,7 @@ def _advise_on_problem(problem: ClusterProblem, cluster: Cluster) -> Steps:
     cause = find_cause_in_cluster(cluster, node_id, is_reachable=is_reachable)
     if is_reachable:
         steps = node_advice.advise_on_running_node(cause, node_name)
-        if cluster.ha_guests == "none" or has_daemon_exited(cluster, node_id):
-            return steps
-        return node_advice.with_dead_lan_caution(steps)
+        return steps if cluster.ha_guests == "none" else node_advice.with_dead_lan_caution(steps)
     if cause is OutageCause.SHUT_DOWN and cluster.ha_guests != "none":
         survivor = pmxcfs_divergence.format_surviving_node(cluster, [node_id])
         return node_advice.advise_on_stopped_proxmox_node(node_name, survivor)

@@ -463,8 +463,6 @@ def test_split_is_not_said_to_recover_by_itself():
         ("hangs", False, "possible", True),
         (None, False, "possible", True),
         ("stopped", True, "possible", True),
-        ("stopped", False, "possible", False),
-        ("killed", False, "possible", False),
         ("silent", False, "none", False),
     ],
 )
