@@ -44,7 +44,6 @@ from thirdvote.api.shapes import (
 from thirdvote.core.model.node_names import format_node, names_by_id
 from thirdvote.core.model.reasons import ReasonCode
 from thirdvote.core.portable.grammar import has_or_have, is_or_are
-from thirdvote.core.voting.view import RING_SEQUENCE_STEP
 from thirdvote.errors import UserError
 from thirdvote.explain import cluster_advice, pmxcfs_divergence
 from thirdvote.explain.cluster_state import (
@@ -70,7 +69,6 @@ from thirdvote.explain.plan.quorum import (
     count_votes,
     is_quorate,
     model_cluster,
-    parse_ring_id,
     quorate_partitions,
     validate_setup,
 )
@@ -380,23 +378,14 @@ def _find_booting_nodes(
     """
     just_connected = {node.node for node in cluster.nodes if node.connected_for_s < JOIN_GRACE_S}
     lone_nodes = [min(partition.nodes) for partition in partitions if len(partition.nodes) == 1]
-    booting = [NodeId(node) for node in lone_nodes if node in just_connected]
+    # A node on a bad link reconnects every few seconds, which must not hide the split each time.
+    just_started = just_connected - {node.node for node in cluster.nodes if node.reconnected}
+    booting = [NodeId(node) for node in lone_nodes if node in just_started]
     # If all nodes have just connected, it is the arbitrator that started, and the split is real.
     if len(just_connected) >= len(cluster.nodes):
         return []
     explains_split = len(booting) == len(partitions) - 1
-    return booting if explains_split and _may_have_restarted(cluster) else []
-
-
-def _may_have_restarted(cluster: Cluster) -> bool:
-    """Return whether a node has restarted Corosync, rather than only reconnected over a bad link.
-
-    Ring numbers grow in whole steps, and only a restart puts a node out of step with the others.
-    """
-    nodes = (node for node in cluster.nodes if node.membership_list)
-    offsets = {parse_ring_id(node.ring_id).sequence % RING_SEQUENCE_STEP for node in nodes}
-    # The offsets are also equal if the others have restarted too while the node was off.
-    return len(offsets) > 1 or bool(cluster.back_from_shutdown)
+    return booting if explains_split else []
 
 
 def describe_online_nodes(node_count: int) -> str:

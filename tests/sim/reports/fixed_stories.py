@@ -74,11 +74,12 @@ FIXED_STORIES = {
     "arbitrator stops after a failover": write_story(
         (Kind.POWER_CUT, 2, 90, 600), (Kind.STOP, ARBITRATOR, 200, 280)
     ),
-    # The nodes have no contact for four minutes, in which pve2 keeps reconnecting.
+    # After a reboot of pve1, the nodes have no contact for four minutes. pve2 keeps reconnecting.
     "bad cable": write_story(
-        (Kind.SPLIT, 1, 90, 330),
-        (Kind.UNPLUG, 2, 90, 115),
-        *((Kind.UNPLUG, 2, at, at + 15) for at in range(122, 310, 22)),
+        (Kind.SHUTDOWN, 1, 90, 150),
+        (Kind.SPLIT, 1, 400, 640),
+        (Kind.UNPLUG, 2, 400, 425),
+        *((Kind.UNPLUG, 2, at, at + 15) for at in range(432, 620, 22)),
         may_be_off=False,
     ),
     "quick crash": write_story((Kind.POWER_CUT, 2, 90, 125)),

@@ -99,12 +99,13 @@ def test_banner_names_the_cause_of_a_wait(record, key, cause):
 
 def test_bad_cable_is_one_incident_with_no_early_all_clear(record):
     recording = record("bad cable")
-    messages = [message for message in recording.messages if message.at < 330]
-    assert "check the network" in messages[0].text.lower()
+    messages = [message for message in recording.messages if message.at < 640]
+    assert messages[0].at < 400 + 75
+    assert "network" in messages[0].text.partition("What to do")[2]
     assert not any(message.is_about_past or message.is_good_news for message in messages)
 
-    (row,) = recording.looks[-1].rows
-    texts = [text for at, text in row.steps if at < 330]
+    (row,) = (row for row in recording.looks[-1].rows if row.began_at > 300)
+    texts = [text for at, text in row.steps if at < 640]
     assert any("pve2 reached the arbitrator again" in text for text in texts)
     assert not any("is back" in text for text in texts)
 

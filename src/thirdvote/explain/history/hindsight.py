@@ -132,7 +132,8 @@ def _correct_split(run: Run[frozenset[int]], now: float) -> None:
     elif follows_start and run.value != earlier and run.length_s(now) < SETTLE_TIME_S:
         # Every node is briefly alone when it starts. If it is lost again instead of joining the
         # others, as on a bad link, the incident has not ended in between.
-        if run.after is None or _FAILURES.isdisjoint(map(run.after.nodes.get, run.value)):
+        outcomes = [] if run.after is None else [run.after.nodes.get(node) for node in run.value]
+        if _FAILURES.isdisjoint(outcomes):
             for state in run.states:
                 state.split = frozenset()
 

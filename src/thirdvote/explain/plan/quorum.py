@@ -525,13 +525,13 @@ def _build_observed_state(setup: QuorumSetup, nodes: Sequence[Node], unsure: Nod
     partitions = []
     assigned: set[NodeId] = set()
     vote_states: dict[NodeId, VoteState] = {}
-    for node in sorted(nodes, key=lambda node: -parse_ring_id(node.ring_id).sequence):
+    for node in sorted(nodes, key=lambda node: -_parse_ring_id(node.ring_id).sequence):
         vote_states[NodeId(node.node)] = VoteState.ACK if node.has_vote else VoteState.NACK
         reported = frozenset(NodeId(peer.node) for peer in node.membership_list)
         members = reported & (setup.all_nodes - unsure)
         # A node that has just failed still reports its old ring, so the newest report is used.
         if members and members.isdisjoint(assigned):
-            ring_id = parse_ring_id(node.ring_id)
+            ring_id = _parse_ring_id(node.ring_id)
             partitions.append(
                 PlannedPartition(
                     members, ring_id, members & granted, free_text_reason(node.because)
@@ -551,7 +551,7 @@ def _build_observed_state(setup: QuorumSetup, nodes: Sequence[Node], unsure: Nod
     )
 
 
-def parse_ring_id(text: str) -> RingId:
+def _parse_ring_id(text: str) -> RingId:
     """Parse a ring ID in Corosync's hexadecimal notation, such as "1.2f"."""
     node_id, _, sequence = text.partition(".")
     return RingId(NodeId(int(node_id, 16)), int(sequence, 16))
