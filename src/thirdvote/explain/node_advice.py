@@ -158,7 +158,8 @@ def advise_on_running_node(cause: OutageCause, node: str) -> Steps:
 def with_dead_lan_caution(steps: Steps) -> Steps:
     """Adapt the steps for a running node, which only a second link may keep in the cluster."""
     first, second, *others = steps
-    caution = "if its guests are unreachable too, its LAN may be dead, and HA will not move them"
+    # In a notification, a longer text would displace the warning about a second arbitrator.
+    caution = "a dead LAN would leave its guests unreachable"
     first = replace(first, caution=caution, manual=manual.DEAD_LAN)
     return first, replace(second, manual=manual.MISSING_VOTE), *others
 

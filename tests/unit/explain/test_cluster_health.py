@@ -72,17 +72,16 @@ def assess_without_node_2(node_2):
         (
             build_cluster(
                 build_node(1, members=[1]),
-                build_node(2, members=[2], ring="2.b", has_vote=False, connected_for_s=2.0),
+                build_node(2, members=[2], ring="2.e", has_vote=False, connected_for_s=2.0),
             ),
             Health.ODD,
             "node 2 has just connected, and has not joined the others yet; node 1 keeps running",
             1,
         ),
         (
-            # By its ring number, node 2 has not restarted.
             build_cluster(
                 build_node(1, members=[1]),
-                build_node(2, members=[2], ring="2.e", has_vote=False, connected_for_s=2.0),
+                build_node(2, [2], "2.e", has_vote=False, connected_for_s=2.0, reconnected=True),
             ),
             Health.ODD,
             "the nodes cannot reach each other; node 1 keeps running",
@@ -91,7 +90,7 @@ def assess_without_node_2(node_2):
         (
             build_cluster(
                 build_node(1, members=[1], connected_for_s=2.0),
-                build_node(2, members=[2], ring="2.b", has_vote=False),
+                build_node(2, members=[2], ring="2.e", has_vote=False),
             ),
             Health.ODD,
             "node 1 has just connected, and has not joined the others yet; node 1 keeps running",
@@ -470,7 +469,7 @@ def test_unconnected_node_may_have_a_dead_lan(ending, returned, ha_guests, is_wa
     node_2 = KnownNode(node=2, ending=ending, returned=returned, reached=True, reached_s=700.0)
     cluster = build_cluster(build_node(1), unconnected=(node_2,), ha_guests=ha_guests)
     steps = assess_cluster(cluster).steps
-    assert ("guests are unreachable" in steps[0].caution) is is_warned
+    assert ("guests unreachable" in steps[0].caution) is is_warned
     assert "The vote is missing" in [step.manual.heading for step in steps if step.manual]
 
 
