@@ -1,9 +1,11 @@
 """Tests the advice to add a second Corosync link, on a cluster that is already connected."""
 
 import json
+import re
 
 import pytest
 
+from tests.e2e.lab.corosync_conf import write_and_reload
 from tests.e2e.lab.joining import joining_lab
 from tests.e2e.lab.second_link import add_second_link
 
@@ -30,21 +32,35 @@ def cut_power_and_await_failover(lab):
     lab.wait(is_quorate_alone, "node 2 goes on alone")
 
 
-def test_cluster_keeps_its_votes_and_fails_over(lab):
+def assert_healthy(lab):
     lab.wait(lambda: all(node.quorum.total_votes == 3 for node in lab.nodes), "three votes")
     status, output = lab.on(lab.nodes[0], "doctor", "--json", "--ssh", lab.ssh)
     assert status == 0, output
     assert {finding["level"] for finding in json.loads(output)["findings"]} == {"ok"}, output
 
+
+def test_cluster_keeps_its_votes_and_fails_over(lab):
+    assert_healthy(lab)
     cut_power_and_await_failover(lab)
 
 
-def test_node_with_dead_lan_stays_until_switched_off(lab):
-    faulty, _ = lab.nodes
-    lab.switch.pull(faulty.name)
-    lab.wait(lambda: faulty.quorum.total_votes == 2, "node 1 has lost the arbitrator")
-    for node in lab.nodes:
-        assert node.quorum.quorate
-        assert len(node.quorum.members) == 2
+def test_doctor_leads_out_of_a_refused_reload(lab):
+    node = lab.nodes[0]
+    working = node.conf
+    swapped_links = re.sub(r"ring(\d)", lambda match: f"ring{1 - int(match[1])}", working)
+    other_transport = working.replace("linknumber: 1", "linknumber: 1\n    knet_transport: sctp")
+
+    for refused in (swapped_links, other_transport):
+        with pytest.raises(AssertionError, match="CS_ERR"):
+            write_and_reload(lab, refused)
+        _, output = lab.on(node, "doctor", "--json", "--ssh", lab.ssh)
+        findings = {finding["id"]: finding for finding in json.loads(output)["findings"]}
+        *_, edit, command = findings["conf-not-in-force"]["remedy"]
+        assert re.search("Undo the change .* raise config_version", edit)
+        assert command == "corosync-cfgtool -R"
+        assert not findings["conf-not-in-force"]["fix"]
+
+        write_and_reload(lab, working)
+        assert_healthy(lab)
 
     cut_power_and_await_failover(lab)

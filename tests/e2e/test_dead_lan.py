@@ -1,0 +1,60 @@
+"""Tests what the owner is told about a node that only its second link keeps in the cluster."""
+
+import pytest
+
+from tests.e2e.lab.arbitrator import ThirdvoteArbitrator
+from tests.e2e.lab.cluster import running_cluster
+from tests.e2e.lab.second_link import add_second_link, plug_direct_cable
+from tests.e2e.lab.settings import Settings
+from tests.support.waiting import poll_until
+
+pytestmark = pytest.mark.slow
+
+# The history gives the daemon of a node that has just started up to a minute.
+TIMEOUT_S = 120
+
+
+@pytest.fixture
+def pair(real_nodes, tmp_path):
+    with running_cluster(Settings(timeout_ms=2_500), 2, ThirdvoteArbitrator, tmp_path) as cluster:
+        add_second_link(cluster)
+        yield cluster
+
+
+def await_output(cluster, command, text):
+    def read():
+        output = cluster.arbitrator.run(*cluster.arbitrator.program, command, check=False)
+        return output if text in output else ""
+
+    return poll_until(read, f"`{command}` says: {text}", timeout_s=TIMEOUT_S, interval_s=2.0)
+
+
+def assert_first_step_leads_to_remedy(cluster):
+    cluster.watch.wait(
+        lambda states: all(state.quorate and len(state.members) == 2 for state in states.values()),
+        TIMEOUT_S,
+        "both nodes are members",
+    )
+    status = await_output(cluster, "status", "A node's LAN is dead")
+    assert "both nodes are online, but node 1 is not connected to the arbitrator" in status
+    assert "its guests unreachable" in status.partition(" 2. ")[0]
+
+
+def test_node_stays_until_switched_off_and_then_rejoins(pair):
+    faulty, healthy = pair.nodes
+    pair.switch.partition([faulty.name], [healthy.name, pair.arbitrator.name])
+    assert_first_step_leads_to_remedy(pair)
+
+    pair.cut_power(faulty)
+    pair.watch.wait(lambda states: states[2].is_quorate_alone, TIMEOUT_S, "node 2 goes on alone")
+
+    pair.power_on(faulty)
+    plug_direct_cable(pair)
+    pair.start_node(faulty)
+    assert_first_step_leads_to_remedy(pair)
+    history = await_output(pair, "history", "corosync-qdevice was not connected on node 1")
+    assert faulty.qdevice.running
+    assert "is back" not in history
+
+    pair.switch.heal()
+    await_output(pair, "history", "node 1 is back")
