@@ -25,8 +25,7 @@ STALE_AFTER_S = 4.0
 # to the others.
 MAX_CONSECUTIVE_URGENT = 3
 
-# The capacity of a `CpuBudget`. A two-node cluster that splits needs a tenth of this, and a link
-# test can use the rest.
+# The capacity of a `CpuBudget`. A split of two nodes needs a tenth of this, plus any link test.
 CPU_BURST_S = 0.02
 
 # The seconds of CPU time that a `CpuBudget` regains per second.

@@ -4,8 +4,8 @@ If that half won, the healthy one would be stale when the link fails. The heartb
 are too few to show steady loss, so each node is probed as fast as it answers. A lost packet stalls
 TCP for at least 0.2 s, and a bad link therefore delivers far fewer answers.
 
-No node is sent a vote meanwhile, so the test ends as soon as the favoured half has passed. It also
-ends if the rival half stalls, because the cause may then be the arbitrator or its own link.
+The tie stays undecided meanwhile, so the test ends as soon as the favoured half has passed. It
+also ends if the rival half stalls, because the cause may then be the arbitrator or its own link.
 """
 
 from __future__ import annotations
