@@ -80,6 +80,7 @@ FIXED_STORIES = {
         (Kind.SPLIT, 1, 400, 640),
         (Kind.UNPLUG, 2, 400, 425),
         *((Kind.UNPLUG, 2, at, at + 15) for at in range(432, 620, 22)),
+        extra_looks=range(425, 480, 3),
         may_be_off=False,
     ),
     "quick crash": write_story((Kind.POWER_CUT, 2, 90, 125)),

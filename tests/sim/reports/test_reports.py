@@ -104,6 +104,8 @@ def test_bad_cable_is_one_incident_with_no_early_all_clear(record):
     assert "network" in messages[0].text.partition("What to do")[2]
     assert not any(message.is_about_past or message.is_good_news for message in messages)
 
+    assert not any("just connected" in look.sentence for look in recording.looks if look.at > 400)
+
     (row,) = (row for row in recording.looks[-1].rows if row.began_at > 300)
     texts = [text for at, text in row.steps if at < 640]
     assert any("pve2 reached the arbitrator again" in text for text in texts)

@@ -57,6 +57,13 @@ TIES = {
     "bad link in a half of four nodes": _tie(
         {3, 4}, replace(PASTED_SETUP, nodes=4), _bad_link(2), Split(30.0, ((1, 2), (3, 4)))
     ),
+    "bad link in one half, and a stall in the other": _tie(
+        {1, 2},
+        replace(PVECM_SETUP, nodes=4),
+        _bad_link(2),
+        SlowLink(29.0, 3, 0.15, 0.15),
+        Split(30.0, ((1, 2), (3, 4))),
+    ),
     "tie-breaker has had an outage": _tie(
         {2}, PASTED_SETUP, Split(29.0, ((1,), (0, 2))), replace(SPLIT, at=33.0)
     ),

@@ -206,6 +206,11 @@ class TestReportingNode:
         assert evidence.last_activity_at == NOW
         assert evidence.has_polled is False
 
+    def test_new_ring_does_not_end_a_revocation(self, harness):
+        harness.node(1).on_queued_vote_seen()
+        harness.report_ring(1, NEXT_RING, members=(1,))
+        assert harness.node(1).is_being_revoked
+
     # The ACK was sent at 11. It takes up to 0.5 s, and a new ring takes up to 8 s.
     @pytest.mark.parametrize(("now", "is_queued"), [(19.49, True), (19.5, False)])
     def test_vote_may_be_queued_if_ring_changes_soon_after(self, harness, now, is_queued):

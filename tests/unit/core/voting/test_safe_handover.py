@@ -88,12 +88,6 @@ class TestTwoQueuedVotes:
         node2.reply_to(second_nack)
         assert world.votes()[1] is ACK
 
-    def test_new_ring_does_not_replace_the_answer(self):
-        world, _, node2, _ = self.split_between_votes()
-        node2.membership(ring(2, 18), 2)
-        node2.quorum(2, quorate=False)
-        assert world.votes()[1] is not ACK
-
     def test_second_queued_vote_is_revoked_too(self):
         world, _, node2, nacks = self.split_between_votes()
         messages = node2.quorum(2, quorate=True)
