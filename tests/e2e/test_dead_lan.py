@@ -37,7 +37,7 @@ def assert_first_step_leads_to_remedy(cluster):
     )
     status = await_output(cluster, "status", "A node's LAN is dead")
     assert "both nodes are online, but node 1 is not connected to the arbitrator" in status
-    assert "its guests unreachable" in status.partition(" 2. ")[0]
+    assert "guests unreachable" in status.partition(" 2. ")[0]
 
 
 def test_node_stays_until_switched_off_and_then_rejoins(pair):

@@ -159,7 +159,7 @@ def with_dead_lan_caution(steps: Steps) -> Steps:
     """Adapt the steps for a running node, which only a second link may keep in the cluster."""
     first, second, *others = steps
     # In a notification, a longer text would displace the warning about a second arbitrator.
-    caution = "a dead LAN would leave its guests unreachable"
+    caution = "a dead LAN leaves a node's guests unreachable"
     first = replace(first, caution=caution, manual=manual.DEAD_LAN)
     return first, replace(second, manual=manual.MISSING_VOTE), *others
 
