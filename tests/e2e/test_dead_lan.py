@@ -35,7 +35,7 @@ def assert_first_step_leads_to_remedy(cluster):
         TIMEOUT_S,
         "both nodes are members",
     )
-    status = await_output(cluster, "status", "A node's LAN is dead")
+    status = await_output(cluster, "status", "A node has no LAN")
     assert "both nodes are online, but node 1 is not connected to the arbitrator" in status
     assert "guests unreachable" in status.partition(" 2. ")[0]
 
