@@ -224,6 +224,7 @@ PRESENT_REMARKS = (
     "^Network: $",
     "no guest can start without N, which (had quorum last and )?may have a newer configuration",
     "If another arbitrator answers at the same address, both sides can get quorum after a split",
+    "A dead LAN leaves a node's guests unreachable",
     # Instructions. The title of a step that starts like this states no fact.
     "^(when you need the cluster, )?(start|check|repair|release|wait)( [^.;:]*)?$",
     "^(unplug|disconnect|leave|take over|finish|protect|enable|find out|look for) [^.;:]*$",
