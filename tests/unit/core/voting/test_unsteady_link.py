@@ -7,7 +7,7 @@ from itertools import cycle
 
 import pytest
 
-from tests.support.fakes.world import format_plain_reason, make_settled_pair, ring
+from tests.support.fakes.world import VotingWorld, format_plain_reason, make_settled_pair, ring
 from tests.support.samples.ha_pairs import LONG_WAIT_S, settings_with_ha_guests
 from thirdvote.core.protocol.messages import VoteInfo, VoteInfoReply
 from thirdvote.core.voting.interface import ConnectionEnd
@@ -148,13 +148,14 @@ def test_does_not_apply_without_ha_guests():
     assert split(world, reconnect(world, 1), node2) == NODE_1_WINS
 
 
-def split_over_links(world, links, sequence=14):
-    """Split the pair, whose links have these round trips. Return how long the decision takes."""
+def split_over_links(world, links, sequence=14, halves=((1,), (2,))):
+    """Split the nodes, whose links have these round trips. Return how long the decision takes."""
     round_trips = {node: cycle(link) for node, link in links.items()}
     for node in links:
         node.auto_reply = False
     for node_id, node in enumerate(links, start=1):
-        node.received = node.membership(ring(node_id, sequence), node_id)
+        [half] = (half for half in halves if node_id in half)
+        node.received = node.membership(ring(half[0], sequence), *half)
 
     replies = {}
     for elapsed_ms in range(2000):
@@ -202,6 +203,23 @@ def test_outage_comes_before_the_link_test():
     world, node1, _ = make_pair()
     assert split_over_links(world, {node1: LOSSY_LAN, reconnect(world, 2): LAN}) == 0.0
     assert world.votes()[2] is Vote.NACK
+
+
+def test_link_test_decides_if_both_nodes_have_reconnected():
+    world, _, _ = make_pair()
+    split_over_links(world, {reconnect(world, 1): LOSSY_LAN, reconnect(world, 2): LAN})
+    assert world.votes()[1] is Vote.NACK
+
+
+@pytest.mark.parametrize(("link4", "losers"), [(LAN, {1, 2}), (LOSSY_LAN, {3, 4})])
+def test_half_is_only_as_good_as_its_worst_link(link4, losers):
+    world = VotingWorld(settings_with_ha_guests(True))
+    node1, node2, node3, node4 = world.connect_settled_cluster(1, 2, 3, 4)
+    links = {node1: LOSSY_LAN, node2: LAN, node3: LAN, node4: link4}
+    for node in links:
+        node.keep_active_partition(True)
+    split_over_links(world, links, halves=((1, 2), (3, 4)))
+    assert {node_id for node_id, vote in world.votes().items() if vote is Vote.NACK} == losers
 
 
 def test_late_answers_do_not_change_the_result_of_a_link_test():
