@@ -6,6 +6,7 @@ from tests.support.samples.clusters import (
     build_cluster,
     build_degraded_cluster,
     build_log_event,
+    build_node,
     build_split_cluster,
 )
 from tests.support.servers.dashboard import NOW, FakeHistoryStore, create_dashboard
@@ -94,6 +95,25 @@ async def test_failure_is_not_reported_as_over_until_the_node_has_contact(tmp_pa
 
     [message] = await office.wait(100)
     assert message.items[0].title == "office: node 2 was offline for 35 s, and is back"
+
+
+async def test_winner_of_a_split_is_not_reported_as_back(tmp_path):
+    office = Office(tmp_path)
+    await office.start()
+    office.crash_briefly()
+    split = build_cluster(build_node(1, [1], "1.e", has_vote=False), build_node(2, [2], "2.e"))
+    office.context.live_state.set_clusters([split], NOW)
+    assert await office.wait(15) == ()
+
+
+async def test_crash_is_reported_even_if_the_node_is_then_shut_down(tmp_path):
+    office = Office(tmp_path)
+    await office.start()
+    office.crash_briefly()
+    office.context.live_state.set_clusters([build_degraded_cluster(stopped=(2,))], NOW)
+
+    [message] = await office.wait(15)
+    assert message.items[0].title == "office: node 2 was offline for 35 s"
 
 
 async def test_postponed_report_survives_a_restart(tmp_path):
