@@ -378,3 +378,37 @@ def test_node_lost_during_downtime_has_unknown_cause(was_killed, cause, limit):
         "pve2 went offline for an unknown reason",
         f"pve1 regained quorum after up to {limit}",
     ]
+
+
+# Node 2 fails. At 200 s, it reaches the arbitrator again, but not node 1.
+RETURN_ALONE_EVENTS = (
+    *HEALTHY_EVENTS,
+    left(50.0, node=2),
+    ring(50.2, node=1, members=(1,), ring_id="1.9"),
+    quorum(50.4, node=1, quorate=True),
+    joined(200.0, node=2),
+    ring(200.0, node=2, members=(2,), ring_id="2.9"),
+    quorum(200.0, node=2, quorate=False),
+)
+
+
+@pytest.mark.parametrize(
+    ("alone_s", "line"), [(9.0, "pve2 is back"), (11.0, "pve2 reached the arbitrator again")]
+)
+def test_node_is_back_only_if_it_rejoins_within_ten_seconds(alone_s, line):
+    events = [
+        *RETURN_ALONE_EVENTS,
+        *(ring(200.0 + alone_s, node, members=BOTH, ring_id="1.d") for node in BOTH),
+    ]
+
+    (incident,) = build_incidents(events, 600.0)
+
+    assert format_timeline(incident)[-1] == line
+
+
+def test_incident_continues_if_node_fails_before_it_rejoins():
+    events = [*RETURN_ALONE_EVENTS, left(220.0, node=2)]
+
+    incidents = build_incidents(events, 600.0)
+
+    assert [(incident.began, incident.ended) for incident in incidents] == [(50.0, None)]
