@@ -20,6 +20,7 @@ from thirdvote.explain.cluster_state import (
     JOIN_GRACE_S,
     OutageCause,
     find_cause_in_cluster,
+    find_exited_daemons,
     find_shut_down_nodes,
     find_stopping_nodes,
 )
@@ -261,6 +262,9 @@ def _advise_on_problem(problem: ClusterProblem, cluster: Cluster) -> Steps:
     cause = find_cause_in_cluster(cluster, node_id, is_reachable=is_reachable)
     if is_reachable:
         steps = node_advice.advise_on_running_node(cause, node_name)
+        if node_id in find_exited_daemons(cluster):
+            # We could not have seen the exit over a dead LAN.
+            return steps
         return steps if cluster.ha_guests == "none" else node_advice.with_dead_lan_caution(steps)
     if cause is OutageCause.SHUT_DOWN and cluster.ha_guests != "none":
         survivor = pmxcfs_divergence.format_surviving_node(cluster, [node_id])

@@ -461,7 +461,11 @@ def test_split_is_not_said_to_recover_by_itself():
         ("silent", False, "possible", True),
         ("hangs", False, "possible", True),
         (None, False, "possible", True),
+        ("gave-up", False, "possible", True),
         ("stopped", True, "possible", True),
+        ("killed", True, "possible", True),
+        ("stopped", False, "possible", False),
+        ("killed", False, "possible", False),
         ("silent", False, "none", False),
     ],
 )
@@ -470,7 +474,9 @@ def test_unconnected_node_may_have_a_dead_lan(ending, returned, ha_guests, is_wa
     cluster = build_cluster(build_node(1), unconnected=(node_2,), ha_guests=ha_guests)
     steps = assess_cluster(cluster).steps
     assert ("guests unreachable" in steps[0].caution) is is_warned
-    assert "The vote is missing" in [step.manual.heading for step in steps if step.manual]
+    headings = [step.manual.heading for step in steps if step.manual]
+    assert ("A node has no LAN" in headings) is is_warned
+    assert "The vote is missing" in headings
 
 
 def test_node_shutting_down_is_recognized():
