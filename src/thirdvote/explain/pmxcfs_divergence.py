@@ -270,7 +270,9 @@ def advise_on_resuming_replication(cluster: Cluster, returned: Collection[int]) 
     if cluster.has_replication is False:
         return ()
     step = Step(
-        title="save the disks that you need, then turn replication and HA on again",
+        # HA may migrate VMs back at once, but is slow to start a returned node's watchdog.
+        title="save the disks that you need, wait three minutes, "
+        "then turn replication and HA on again",
         caution="replication or a migration overwrites them",
     )
     return (_add_replication_details(step, cluster, returned),)

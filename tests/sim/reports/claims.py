@@ -241,7 +241,7 @@ PRESENT_REMARKS = (
     "(if you use replication, )?protect the disks on N before its return",
     "they may have the newest data, which HA can then overwrite within seconds",
     "the takeover is complete, but replicated disks need protection",
-    "(if you use replication, )?save the disks that you need",
+    "(if you use replication, )?save the disks that you need, wait three minutes",
     "then turn replication and HA on again|replication or a migration overwrites them",
     "rejoining replaces its configuration, so save it beforehand if you still need it",
     "do this even if N is only restarting",

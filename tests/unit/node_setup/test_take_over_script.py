@@ -363,6 +363,14 @@ class TestReplication:
         assert "ha-manager set vm:100 --state stopped" in output
         assert "vm:102" not in output
 
+    def test_ha_resumes_only_after_the_wait_for_the_watchdog(self, host):
+        host.set(ha_config="vm:100\n\tstate started")
+
+        before_wait, after_wait = take_over(host).split("back for three minutes")
+
+        assert "3. Start the other node" in before_wait
+        assert "ha-manager set vm:100 --state started" in after_wait
+
     def test_question_shows_the_age_of_the_oldest_disk(self, host):
         runs = [(0, 100), (0, 300), (1, 200)]
         names = [f"tank/vm-100-disk-{disk}@__replicate_100-0_{at}__" for disk, at in runs]
