@@ -227,13 +227,15 @@ def test_outdated_files_are_replaced_atomically(cluster):
 
 
 def test_changed_guard_lists_its_predecessor():
-    """When the guard changes, append its checksum here. Only a new version resets this list.
+    """When a guard file changes, append its checksum here. Only a new version resets the lists.
 
     Owners of a guard that is missing from `PREVIOUS_GUARD_CRCS` would count as unguarded.
     """
-    *previous, current = (0xF1F2D7C5, 0x1CD11841, 0x511E53D2)
-    assert crc32(BOOT_GUARD.content) == current
-    assert list(node_files.PREVIOUS_GUARD_CRCS) == previous
+    *previous_guards, guard = (0xF1F2D7C5, 0x1CD11841, 0x511E53D2)
+    *previous_commands, command = (0xB5130717, 0x6EC98A24)
+    assert crc32(BOOT_GUARD.content) == guard
+    assert crc32(TAKE_OVER.content) == command
+    assert list(node_files.PREVIOUS_GUARD_CRCS) == previous_guards + previous_commands
 
 
 @pytest.mark.slow
