@@ -263,7 +263,7 @@ def _advise_on_problem(problem: ClusterProblem, cluster: Cluster) -> Steps:
     if is_reachable:
         steps = node_advice.advise_on_running_node(cause, node_name)
         if node_id in find_exited_daemons(cluster):
-            # We could not have seen the exit over a dead LAN.
+            # The LAN worked when the daemon exited. If it has died since, the manual leads on.
             return steps
         return steps if cluster.ha_guests == "none" else node_advice.with_dead_lan_caution(steps)
     if cause is OutageCause.SHUT_DOWN and cluster.ha_guests != "none":

@@ -126,7 +126,7 @@ def find_stopping_nodes(cluster: Cluster) -> set[int]:
 
 
 def find_exited_daemons(cluster: Cluster) -> set[int]:
-    """Return the nodes whose daemon was seen to exit, except those that have rejoined since."""
+    """Return the nodes whose daemon was seen to exit, unless they were seen to rejoin since."""
     # Without TLS, a stopped daemon looks like a killed one.
     exits = (DisconnectKind.STOPPED, DisconnectKind.KILLED)
     return {node.node for node in cluster.unconnected if node.ending in exits and not node.returned}
