@@ -4,9 +4,10 @@ import pytest
 
 from tests.e2e.lab.arbitrator import ThirdvoteArbitrator
 from tests.e2e.lab.cluster import running_cluster
-from tests.e2e.lab.second_link import add_second_link, plug_direct_cable
+from tests.e2e.lab.second_link import add_second_link, await_both_links, plug_direct_cable
 from tests.e2e.lab.settings import Settings
 from tests.support.waiting import poll_until
+from thirdvote.node_setup.running_cluster import parse_quorum
 
 pytestmark = pytest.mark.slow
 
@@ -58,3 +59,30 @@ def test_node_stays_until_switched_off_and_then_rejoins(pair):
 
     pair.switch.heal()
     await_output(pair, "history", "node 1 is back")
+
+
+def test_node_without_second_link_waits_for_its_lan(pair):
+    healthy, faulty = pair.nodes
+    pair.switch.partition([faulty.name], [healthy.name, pair.arbitrator.name])
+    pair.cut_power(faulty)
+    pair.watch.wait(lambda states: states[1].is_quorate_alone, TIMEOUT_S, "node 1 goes on alone")
+
+    pair.power_on(faulty)
+    plug_direct_cable(pair)
+    healthy.run("ip", "link", "set", "direct", "down")
+    pair.start_node(faulty)
+    poll_until(
+        lambda: "Connect failed" in faulty.run("corosync-qdevice-tool", "-s", check=False),
+        "node 2 has tried to reach the arbitrator",
+        timeout_s=TIMEOUT_S,
+    )
+    assert "Activity blocked" in faulty.quorumtool()
+
+    pair.switch.heal()
+    poll_until(
+        lambda: all(parse_quorum(node.quorumtool()).total_votes == 3 for node in pair.nodes),
+        "three votes",
+        timeout_s=TIMEOUT_S,
+    )
+    healthy.run("ip", "link", "set", "direct", "up")
+    await_both_links(pair)

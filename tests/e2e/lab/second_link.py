@@ -22,13 +22,16 @@ def plug_direct_cable(lab):
 
 def add_second_link(lab):
     plug_direct_cable(lab)
-    first, second = lab.nodes
-    text = first.conf.replace("totem {\n", f"totem {{\n{INTERFACE_TEXT}")
+    text = lab.nodes[0].conf.replace("totem {\n", f"totem {{\n{INTERFACE_TEXT}")
     for node in lab.nodes:
         lan_line = f"ring0_addr: {node.address}\n"
         text = text.replace(lan_line, f"{lan_line}    ring1_addr: {_direct_address(node)}\n")
     write_and_reload(lab, text)
-    poll_until(lambda: _count_links(first) == _count_links(second) == 2, "both links are up")
+    await_both_links(lab)
+
+
+def await_both_links(lab):
+    poll_until(lambda: all(_count_links(node) == 2 for node in lab.nodes), "both links are up")
 
 
 def _direct_address(node):
