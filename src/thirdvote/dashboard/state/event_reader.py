@@ -20,7 +20,7 @@ DEBOUNCE_S = 0.1
 
 HISTORY_PAGE_SIZE = 1_000
 
-# The limit for live events that wait for a slow disk. They take about 10 MB.
+# The limit for live events that wait to be stored. They take about 10 MB.
 MAX_QUEUED_EVENTS = 10_000
 
 # Events that are older than this when they are read are stored, but not published to the event
@@ -36,6 +36,7 @@ EVENTS_DROPPED_TEXT = (
 )
 HISTORY_RESET_TEXT = "the arbitrator's history was deleted or damaged, and a new one was started"
 NO_HISTORY_TEXT = "the arbitrator keeps no history, and the dashboard was not running"
+QUEUE_FULL_TEXT = "events arrived faster than the dashboard could store them"
 
 
 class EventReader:
@@ -64,6 +65,8 @@ class EventReader:
         self._on_event = on_event
         self._on_cluster_changed = on_cluster_changed
         self._live_events: list[Mapping[str, Any]] = []
+        # The time of the first live event that did not fit, until a read has dealt with it.
+        self._dropped_since: float | None = None
         self._has_unread = asyncio.Event()
         # Whether live events may have been missed since the last successful read.
         self._was_interrupted = True
@@ -82,12 +85,14 @@ class EventReader:
         """Collect live events until the connection is lost, which raises `UserError`."""
         try:
             async for event in self._arbitrator.subscribe({"level": "info"}, self._on_subscribed):
-                self._live_events.append(event)
+                # A full queue must not end the subscription, because alerts depend on it.
+                if len(self._live_events) < MAX_QUEUED_EVENTS:
+                    self._live_events.append(event)
+                elif self._dropped_since is None:
+                    self._dropped_since = parse_timestamp(event.get("time"), time.time())
                 self._wake_reader()
                 if "cluster" in event:
                     self._on_cluster_changed(event["cluster"])
-                if len(self._live_events) > MAX_QUEUED_EVENTS:
-                    raise UserError("events come faster than they can be written", "see the disk")
         finally:
             self._is_up_to_date = False
 
@@ -133,21 +138,24 @@ class EventReader:
 
     async def _read_once(self) -> None:
         self._has_unread.clear()
-        live_events = self._live_events
-        self._live_events = []
+        # The events stay in the queue until the read succeeds, so they count towards its limit.
+        live_events = self._live_events.copy()
+        dropped_since = self._dropped_since
+        self._dropped_since = None
         was_interrupted = self._was_interrupted
         self._was_interrupted = False
         try:
             has_read = await self._read_history(was_interrupted)
             # If a working history has nothing new, an earlier pass has already read these events.
             if not has_read and not await self._is_history_working():
-                await self._store_live_events(live_events, was_interrupted)
+                await self._store_live_events(live_events, was_interrupted, dropped_since)
         except BaseException:
-            # Put everything back for the next attempt.
-            self._live_events[:0] = live_events
+            # Restore the state for the next attempt.
+            self._dropped_since = dropped_since or self._dropped_since
             self._was_interrupted = True
             self._has_unread.set()
             raise
+        del self._live_events[: len(live_events)]
         self._is_up_to_date = not self._has_unread.is_set()
 
     async def _read_history(self, was_interrupted: bool) -> bool:
@@ -197,13 +205,18 @@ class EventReader:
         await self._store_and_publish(unread, [gap], ReadCursor(last_id, now))
 
     async def _store_live_events(
-        self, live_events: Sequence[Mapping[str, Any]], was_interrupted: bool
+        self,
+        live_events: Sequence[Mapping[str, Any]],
+        was_interrupted: bool,
+        dropped_since: float | None,
     ) -> None:
         cursor = self._cursor
         now = time.time()
         gaps = []
         if was_interrupted and cursor is not None:
             gaps.append(HistoryGap(cursor.known_until, now, NO_HISTORY_TEXT))
+        if dropped_since is not None:
+            gaps.append(HistoryGap(dropped_since, now, QUEUE_FULL_TEXT))
         last_id = None if cursor is None else cursor.after
         await self._store_and_publish(live_events, gaps, ReadCursor(last_id, now))
 

@@ -30,6 +30,7 @@ from thirdvote.dashboard.state import event_reader
 from thirdvote.dashboard.state.event_reader import (
     HISTORY_RESET_TEXT,
     NO_HISTORY_TEXT,
+    QUEUE_FULL_TEXT,
     EventReader,
     find_gaps,
 )
@@ -43,6 +44,7 @@ class Harness:
     arbitrator: FakeArbitratorClient
     store: Store
     published: list[Event] = field(default_factory=list)
+    changed_clusters: list[str] = field(default_factory=list)
 
     async def wait_for_stored(self, count):
         """Wait until `count` events are stored, and return their page."""
@@ -62,7 +64,9 @@ class Harness:
 async def running_reader(directory, arbitrator):
     store = Store(directory, retention_days=90, max_events=10_000, warn=print)
     harness = Harness(arbitrator, store)
-    reader = EventReader(arbitrator, store, harness.published.append, bool)
+    reader = EventReader(
+        arbitrator, store, harness.published.append, harness.changed_clusters.append
+    )
 
     async def listen():
         while True:
@@ -190,6 +194,46 @@ async def test_request_to_busy_arbitrator_is_retried(tmp_path):
         arbitrator.emit_event("a")
         page = await harness.wait_for_stored(1)
         assert texts(page) == ["a"]
+
+
+@pytest.mark.parametrize(("has_history", "stored"), [(True, "abcdefg"), (False, "abcg")])
+@pytest.mark.parametrize("fails", [True, False])
+async def test_full_queue_ends_in_catching_up_or_a_gap(
+    tmp_path, monkeypatch, has_history, stored, fails
+):
+    monkeypatch.setattr(event_reader, "MAX_QUEUED_EVENTS", 3)
+    arbitrator = FakeArbitratorClient(kept=[] if has_history else None)
+    is_asked = asyncio.Event()
+    may_answer = asyncio.Event()
+    errors = [UserError("timed out")] * 2 if fails else []
+    answer = arbitrator.request
+
+    async def answer_late(request):
+        is_asked.set()
+        await may_answer.wait()
+        if errors:
+            raise errors.pop()
+        return await answer(request)
+
+    monkeypatch.setattr(arbitrator, "request", answer_late)
+    async with running_reader(tmp_path, arbitrator) as harness:
+        # The reader is stuck with this event, which still counts towards the limit.
+        arbitrator.emit_event("a", cluster="a")
+        await is_asked.wait()
+        for text in "bcdef":
+            arbitrator.close_subscription()
+            arbitrator.emit_event(text, cluster=text)
+        # Alerts depend on this callback.
+        await wait_until(lambda: harness.changed_clusters == list("abcdef"))
+
+        may_answer.set()
+        await harness.wait_for_published("c")
+        arbitrator.emit_event("g")
+        await harness.wait_for_published("g")
+
+        page = await harness.wait_for_stored(len(stored))
+        assert texts(page) == list(stored)
+        assert [gap.because for gap in page.gaps].count(QUEUE_FULL_TEXT) == int(not has_history)
 
 
 async def test_history_reset_is_a_gap(tmp_path):
