@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import asyncio
 import hmac
-import re
 import secrets
 import unicodedata
 from collections.abc import Awaitable, Callable
@@ -40,6 +39,7 @@ from thirdvote.dashboard.notify.email_form import ENCRYPTIONS, build_email_url
 from thirdvote.dashboard.notify.outbox import Outbox, run_sender
 from thirdvote.dashboard.notify.target_labels import shorten_address
 from thirdvote.dashboard.notify.targets import Target, collect_targets
+from thirdvote.dashboard.notify.web_addresses import convert_address
 from thirdvote.dashboard.web.actions import FormResult, audit
 from thirdvote.dashboard.web.auth import get_client
 from thirdvote.dashboard.web.badge import build_markdown
@@ -49,19 +49,11 @@ from thirdvote.errors import UsageError, UserError
 
 SETTINGS_PATH = "/settings"
 
-# The address of a topic as ntfy displays it. The apps omit the scheme, and a dot must then show
-# that the first part is a host, and not another service's token.
-_NTFY_ADDRESS_RE = re.compile(
-    r"(?:(?P<scheme>https?)://|(?=.*\.))(?P<host>[\w.-]+(?::\d+)?)/(?P<topic>[\w-]{1,64})/?",
-    re.ASCII | re.IGNORECASE,
-)
-
 HEARTBEAT_LABEL_TEXT = "Heartbeat URL"
 
 Fields = dict[str, str]
 
 TEST_FAILED_TEXT = "the test message could not be sent"
-NTFY_FAILED_TEXT = f"the address was taken for an ntfy topic, but {TEST_FAILED_TEXT}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,25 +160,24 @@ class SettingsPage:
         return "the test email was sent, and the target is saved. Check that the email has arrived"
 
     async def _add_service(self, fields: Fields) -> str:
-        url, is_ntfy_assumed = await self._convert_ntfy_address(fields.get("url", "").strip())
+        url, failure = await self._choose_url(fields.get("url", "").strip())
         # If the test fails, its hints refer to the converted URL, so the form must show that.
         fields["url"] = url
-        await self._test_and_save(url, NTFY_FAILED_TEXT if is_ntfy_assumed else TEST_FAILED_TEXT)
+        await self._test_and_save(url, failure)
         return "the test message was sent, and the target is saved. Check that it has arrived"
 
-    async def _convert_ntfy_address(self, text: str) -> tuple[str, bool]:
-        """Return the Apprise URL, and whether we assumed that `text` is an ntfy topic's address."""
-        match = _NTFY_ADDRESS_RE.fullmatch(text)
-        if match is None:
-            return text, False
+    async def _choose_url(self, text: str) -> tuple[str, str]:
+        """Return the Apprise URL for the entered text, and what to say if its test fails."""
+        conversion = convert_address(text)
+        if conversion is None:
+            return text, TEST_FAILED_TEXT
         # Apprise knows some addresses of this form: those of ntfy.sh, but also of other services.
-        web_url = text if match["scheme"] else f"https://{text}"
+        web_url = text if "://" in text else f"https://{text}"
         (result,) = await run_sender(self._settings, "check_web_address", web_url)
         if result.error is None:
-            return web_url, False
-        scheme = "ntfy" if text.lower().startswith("http://") else "ntfys"
-        # Without the mode, Apprise would send to ntfy.sh if it finds the host name invalid.
-        return f"{scheme}://{match['host']}/{match['topic']}?mode=private", True
+            return web_url, TEST_FAILED_TEXT
+        failure = f"the address was taken for {conversion.description}, but {TEST_FAILED_TEXT}"
+        return conversion.url, failure
 
     async def _test_and_save(self, url: str, failure: str = TEST_FAILED_TEXT) -> None:
         """Send a test message to `url` and save it, or raise `UserError`."""

@@ -487,9 +487,36 @@ def test_rejected_url_is_kept_only_in_its_field(admin, form, scheme):
     assert_no_secrets(before, after, later_page, str(admin.dashboard.events))
 
 
-def test_error_says_that_ntfy_was_assumed(admin):
-    error = form_error(admin.submit("service", url=f"http://127.0.0.1:{free_port()}/hook"))
-    assert "taken for an ntfy topic" in error
+@pytest.mark.parametrize(
+    ("path", "service"),
+    [
+        ("secret-token", "an ntfy topic"),
+        ("api/webhook/secret-token", "a webhook"),
+        ("message?token=secret-token", "a Gotify server"),
+    ],
+)
+def test_error_says_which_service_was_assumed(admin, path, service):
+    error = form_error(admin.submit("service", url=f"http://127.0.0.1:{free_port()}/{path}"))
+
+    assert f"taken for {service}" in error
+    assert admin.target_urls() == []
+    assert_no_secrets(error, str(admin.dashboard.events))
+
+
+@pytest.mark.parametrize(
+    ("path", "hint"),
+    [
+        ("webhook-test/abc", "production URL"),
+        ("webhook/abc?token=def", "jsons://HOST/PATH"),
+        ("api/webhook/", "jsons://HOST/PATH"),
+        ("message?token=abc&priority=5", "gotifys://HOST/TOKEN"),
+        ("webhook/abc,syslog://", "one service at a time"),
+    ],
+)
+def test_unclear_address_gets_a_hint(admin, monkeypatch, path, hint):
+    monkeypatch.setattr(delivery, "send", lambda url, message: None)
+    assert hint in form_error(admin.submit("service", url=f"https://nas/{path}"))
+    assert admin.target_urls() == []
 
 
 def test_hint_comes_before_the_librarys_error(admin):
@@ -507,9 +534,17 @@ def test_hint_comes_before_the_librarys_error(admin):
         ("https://ntfy.sh/pve", "https://ntfy.sh/pve"),
         ("ntfy://pve/other", "ntfy://pve/other"),
         ("https://notica.us/?abc123", "https://notica.us/?abc123"),
+        ("http://nas:8123/api/webhook/-Ab_1", "json://nas:8123/api/webhook/-Ab_1"),
+        ("HTTP://[::1]:5678/webhook/a/b", "json://[::1]:5678/webhook/a/b"),
+        ("example.org/n8n/webhook/pve", "jsons://example.org/n8n/webhook/pve"),
+        ("http://nas/message?token=Ab.1_-x", "gotify://nas/Ab.1_-x"),
+        ("https://nas/gotify/message?token=Ab1", "gotifys://nas/gotify/Ab1"),
+        ("https://nas/webhook", "ntfys://nas/webhook?mode=private"),
+        ("https://nas/message", "ntfys://nas/message?mode=private"),
+        ("https://ntfy.sh/message?token=tk_1", "https://ntfy.sh/message?token=tk_1"),
     ],
 )
-def test_only_an_ntfy_address_is_converted(admin, monkeypatch, entered, saved):
+def test_only_an_unknown_address_is_converted(admin, monkeypatch, entered, saved):
     monkeypatch.setattr(delivery, "send", lambda url, message: None)
     admin.submit("service", url=entered)
     assert admin.target_urls() == [saved]
