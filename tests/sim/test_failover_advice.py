@@ -56,7 +56,16 @@ def test_steps_appear_once_after_a_split(name, seed):
     assert "unreplicated changes" in after[-1].caution
 
 
-def test_steps_after_a_power_cut_have_at_most_90_words():
+@pytest.mark.parametrize("has_ha", [True, False])
+@pytest.mark.parametrize("fault", [PowerCut(FAULT_AT, 1), Split(FAULT_AT, ((1,), (2,)))])
+def test_only_proxmox_gets_the_rule_for_the_return(fault, has_ha):
+    *_, steps = watch_steps(Setup(token_ms=3_000, ha_guests=has_ha), fault, 0)
+
+    assert ("failback off" in steps[-1].text) == has_ha
+    assert ("back for three minutes" in steps[-1].text) == has_ha
+
+
+def test_steps_after_a_power_cut_have_at_most_115_words():
     *_, steps = watch_steps(SETUPS["tuned"], PowerCut(FAULT_AT, 1), 0)
     text = format_list(steps).replace("node 1", "pve1").replace("node 2", "pve2")
-    assert len(text.split()) <= 90
+    assert len(text.split()) <= 115

@@ -12,7 +12,7 @@ from thirdvote.api.shapes import Refused, Step
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.explain import manual
 from thirdvote.explain.cluster_state import OutageCause
-from thirdvote.explain.steps import StepAction, Steps
+from thirdvote.explain.steps import StepAction, Steps, capitalize
 
 RESTART_DAEMON_COMMAND = "systemctl restart corosync-qdevice"
 
@@ -56,7 +56,7 @@ def advise_on_stopped_proxmox_node(node: str, survivor: str) -> Steps:
     title = "after a fault or reboot, check the guests"
     check_guests = Step(title=title, host=survivor, command="ha-manager status")
     start, check_corosync = advise_on_unreachable_node(OutageCause.SHUT_DOWN, node)
-    return _with_replication_caution(start, node), check_guests, check_corosync
+    return _with_rejoin_warnings(start, node), check_guests, check_corosync
 
 
 def advise_on_failover(cause: OutageCause, failed: str, survivor: str) -> Steps:
@@ -67,7 +67,7 @@ def advise_on_failover(cause: OutageCause, failed: str, survivor: str) -> Steps:
     return (
         replace(_first_check_step(cause, failed), manual=manual.FAILED_NODE),
         _check_guests_step(failed, survivor),
-        _with_replication_caution(start, failed),
+        _with_rejoin_warnings(start, failed),
     )
 
 
@@ -84,7 +84,7 @@ def advise_on_proxmox_split(quorate: str, cut_off: str, survivor: str, *, is_plu
         host=survivor,
         command="corosync-cfgtool -s",
     )
-    repair = _with_replication_caution(REPAIR_NETWORK_STEP, cut_off)
+    repair = _with_rejoin_warnings(REPAIR_NETWORK_STEP, cut_off)
     return check_network, _check_guests_step(cut_off, survivor), repair
 
 
@@ -99,8 +99,8 @@ def _check_guests_step(absent: str, survivor: str) -> Step:
     )
 
 
-def _with_replication_caution(step: Step, absent: str) -> Step:
-    """Add the caution for a step that brings back a node whose guests may have failed over.
+def _with_rejoin_warnings(step: Step, absent: str) -> Step:
+    """Add the warnings for a step that brings back a node whose guests may have failed over.
 
     Usually only minutes of data are at stake, so the step does not say to disable replication.
     """
@@ -108,7 +108,16 @@ def _with_replication_caution(step: Step, absent: str) -> Step:
         f"if guests failed over, this erases their last unreplicated changes on {absent}. "
         "To keep those, read the manual first"
     )
-    return replace(step, caution=caution, manual=manual.BEFORE_REJOIN)
+    return replace(with_return_rule(step), caution=caution, manual=manual.BEFORE_REJOIN)
+
+
+def with_return_rule(step: Step) -> Step:
+    """Add the rule for the return of a Proxmox VE node, whose watchdog may start late."""
+    rule = (
+        "with HA, keep failback off, and migrate no VM to a node until it has been back for three "
+        "minutes ('The three-minute rule' in the manual)"
+    )
+    return replace(step, text=f"{step.text}. {capitalize(rule)}" if step.text else rule)
 
 
 def _first_check_step(cause: OutageCause, node: str) -> Step:

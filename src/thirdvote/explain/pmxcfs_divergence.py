@@ -36,7 +36,7 @@ from thirdvote.core.portable.grammar import has_or_have, is_or_are
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.explain import manual
 from thirdvote.explain.cluster_state import find_shut_down_nodes
-from thirdvote.explain.node_advice import REPAIR_NETWORK_STEP, fallback_step
+from thirdvote.explain.node_advice import REPAIR_NETWORK_STEP, fallback_step, with_return_rule
 from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.steps import StepAction, Steps, capitalize
 
@@ -180,7 +180,8 @@ def advise_next_step(cluster: Cluster, *, is_split: bool) -> Steps:
         return DOUBTFUL_TAKEOVER_STEPS
     if lost:
         # A lost node is often only restarting, so the takeover comes last.
-        return *_advise_starting(cluster, lost), *_advise_taking_over(cluster, lost)
+        *first_steps, start = _advise_starting(cluster, lost)
+        return *first_steps, with_return_rule(start), *_advise_taking_over(cluster, lost)
     if confirmed := _find_confirmed_nodes(cluster):
         leave_off = Step(
             title=f"leave {format_nodes_of(cluster, confirmed)} off",
@@ -203,7 +204,7 @@ def _advise_choosing(cluster: Cluster) -> Steps:
         loss=LOST_CHANGES_WARNING.format(old="the released node"),
     )
     return (
-        REPAIR_NETWORK_STEP,
+        with_return_rule(REPAIR_NETWORK_STEP),
         Step(
             title="choose the node to give up, and make sure that no HA guest is running on it",
             caution="such a guest would run on two nodes and corrupt its disk",
@@ -237,7 +238,7 @@ def _advise_after_takeover(cluster: Cluster) -> Steps:
         "still need it",
         manual=manual.SAVE_CONFIGURATION,
     )
-    return *protect_disks, start_step
+    return *protect_disks, with_return_rule(start_step)
 
 
 def advise_on_newer_disks(cluster: Cluster | Absent) -> Steps:
@@ -319,6 +320,7 @@ def advise_start_order(cluster: Absent) -> Steps:
         second_step = _mark_step(cluster, stale)
     else:
         second_step = Step(title=f"start {others} when {newest} {has_or_have(cluster.last)} quorum")
+        second_step = with_return_rule(second_step)
     return first_step, *advise_on_newer_disks(cluster), second_step, fallback_step(newest, others)
 
 

@@ -244,6 +244,8 @@ PRESENT_REMARKS = (
     "(if you use replication, )?save the disks that you need, wait three minutes",
     "then turn replication and HA on again|replication or a migration overwrites them",
     "rejoining replaces its configuration, so save it beforehand if you still need it",
+    "with HA, keep failback off",
+    "migrate no VM to a node until it has been back for three minutes .*",
     "do this even if N is only restarting",
     "after a fault or reboot, check the guests",
     "before you start N, (check whether pve[12] must be rebooted|open the dashboard)",

@@ -144,6 +144,12 @@ def get_request(host, step):
 
 
 class TestTakeover:
+    def test_rule_for_the_return_precedes_the_start(self, host):
+        before_start, _ = " ".join(take_over(host).split()).split("You can now start")
+
+        assert "failback is off" in before_start
+        assert "back for three minutes" in before_start
+
     def test_copy_is_marked_while_pve_cluster_is_stopped(self, host):
         output = take_over(host)
 
@@ -366,7 +372,7 @@ class TestReplication:
     def test_ha_resumes_only_after_the_wait_for_the_watchdog(self, host):
         host.set(ha_config="vm:100\n\tstate started")
 
-        before_wait, after_wait = take_over(host).split("back for three minutes")
+        before_wait, after_wait = take_over(host).split("back for three minutes", 1)
 
         assert "3. Start the other node" in before_wait
         assert "ha-manager set vm:100 --state started" in after_wait

@@ -65,7 +65,7 @@ def read_steps(page):
     return re.search('<ol class="steps".*?</ol>', page, re.DOTALL)[0]
 
 
-def test_first_night_has_at_most_60_words_of_steps(admin):
+def test_first_night_has_at_most_85_words_of_steps(admin):
     """Commands are copied rather than read, so they do not count."""
     live_state = admin.dashboard.context.live_state
     live_state.set_node_names("office", build_node_names("pve1", "pve2"))
@@ -73,7 +73,7 @@ def test_first_night_has_at_most_60_words_of_steps(admin):
     text = re.sub(r'(?s)<div class="command">.*?</div>|<.*?>', " ", steps)
 
     assert "unreplicated changes" in text
-    assert len(text.split()) <= 60
+    assert len(text.split()) <= 85
 
 
 def test_first_night_needs_a_login_and_one_button(admin):
