@@ -1,4 +1,4 @@
-"""Runs an arbitrator for a week on fast clocks, and checks that nothing grows and that its clusters
+"""Runs an arbitrator for a day on fast clocks, and checks that nothing grows and that its clusters
 get their votes.
 """
 
@@ -45,9 +45,10 @@ from thirdvote.errors import UserError
 # From Debian's package `libfaketime`. The dynamic loader expands $LIB.
 FAKETIME_LIBRARY = "/usr/$LIB/faketime/libfaketimeMT.so.1"
 
-# With these defaults, a simulated week takes 1 hour and 41 minutes.
-DEFAULT_HOURS = 168.0
-DEFAULT_SPEED = 100.0
+# A simulated day takes 58 minutes. Faster clocks shorten the dashboard's timeouts so much that its
+# reads of the history fail on two slow cores.
+DEFAULT_HOURS = 24.0
+DEFAULT_SPEED = 25.0
 DEFAULT_CLUSTERS = 8
 
 # In real time.
@@ -77,7 +78,7 @@ RETENTION_LIMITS = {"history_events": 4_000, "history_per_cluster": 100, "dashbo
 IO_TIMEOUT_LIMITS = ("before_init_s", "control_idle_s", "ipc_idle_s")
 
 # This error is counted, but does not fail the run. Reloading the certificates times out after three
-# simulated minutes, which are less than two real seconds, and the old ones then stay in use.
+# simulated minutes, which are only a few real seconds, and the old ones then stay in use.
 CERTIFICATE_TIMEOUT = re.compile(r"thirdvote\.certificates\S* has not answered within")
 
 
