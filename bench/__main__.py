@@ -22,7 +22,7 @@ from bench.performance_tables import FORMATTERS
 from bench.results import QNETD, SERVERS, Results
 from bench.run import FULL_PLAN, QUICK_PLAN, Run
 from bench.servers import BenchError, is_qnetd_installed
-from bench.targets import TARGET_MET, evaluate_targets
+from bench.targets import find_faults
 
 PARTS: dict[str, Callable[[Run], Awaitable[None]]] = {
     "scale": scale.measure,
@@ -44,21 +44,17 @@ def _log(message: str) -> None:
     print(message, file=sys.stderr, flush=True)
 
 
-async def _run_parts(run: Run, parts: list[str]) -> bool:
-    """Run each part, and return whether all of them finished without an exception."""
-    is_complete = True
+async def _run_parts(run: Run, parts: list[str]) -> None:
     for part in parts:
         started_at = time.monotonic()
         try:
             await PARTS[part](run)
         except Exception as error:
             # Continue, so that one failure does not discard the results of the other parts.
-            is_complete = False
             run.record_failure(f"{part}: {error or type(error).__name__}")
             if not isinstance(error, BenchError):
                 traceback.print_exc()
         _log(f"{part} took {time.monotonic() - started_at:.0f} s")
-    return is_complete
 
 
 def _measure_baseline_latency() -> dict[str, str]:
@@ -116,24 +112,22 @@ def main() -> int:
             environment |= _measure_baseline_latency()
         results = Results(environment)
         run = Run(plan, servers, results, Path(directory), _log)
-        is_complete = run_event_loop(_run_parts(run, arguments.only or default_parts))
+        run_event_loop(_run_parts(run, arguments.only or default_parts))
 
+    published = Results.from_json(PERFORMANCE_PATH.read_text(encoding="utf-8"))
+    is_full_run = not (arguments.quick or arguments.only)
+    faults = [*run.faults, *find_faults(results, published, is_full_run=is_full_run)]
     if arguments.write:
         if arguments.only:
-            stored = Results.from_json(PERFORMANCE_PATH.read_text(encoding="utf-8"))
-            results = stored.merged_with(results)
+            results = published.merged_with(results)
         PERFORMANCE_PATH.write_text(results.to_json(), encoding="utf-8")
         draw_charts(results, IMAGE_DIRECTORY)
         documents.main()
 
     print("\n\n".join(formatter(results) for formatter in FORMATTERS.values()))
-    unmet_targets = [target for target in evaluate_targets(results) if target.state != TARGET_MET]
-    for target in unmet_targets:
-        _log(
-            f"{target.state}: {target.description}, {target.server}: {target.value}, "
-            f"at most {target.limit}"
-        )
-    return 1 if unmet_targets or not is_complete else 0
+    for message in faults:
+        _log(f"fault: {message}")
+    return 1 if faults else 0
 
 
 if __name__ == "__main__":

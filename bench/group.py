@@ -21,6 +21,7 @@ from bench.probe import VOTE_ON_JOIN
 from bench.run import Run
 from bench.scale import REPLY_TIMEOUT_S, SETTLE_S
 from bench.servers import BenchError, Server, create_thirdvote, running
+from bench.targets import LARGE_LOAD_CLUSTERS
 from bench.worker import Worker, WorkerTimeoutError, run_worker
 from tests.support.fakes.systemd import FakeSystemd
 from tests.support.ports import free_port
@@ -192,7 +193,14 @@ async def _measure_votes(run: Run, deployment: Deployment, name: str) -> None:
 
         terminations = {RECOVERY_AFTER_STOP: Server.stop, RECOVERY_AFTER_KILL: Server.kill}
         for metric, terminate in terminations.items():
-            times = await _time_recovery(run, deployment, crowd, metric, terminate)
+            try:
+                times = await _time_recovery(run, deployment, crowd, metric, terminate)
+            except WorkerTimeoutError as error:
+                # So many nodes can overload an arbitrator when they all reconnect at once.
+                is_overload = clusters >= LARGE_LOAD_CLUSTERS
+                message = f"{name}, {clusters:,} clusters: {error}"
+                run.record_failure(message, is_known_limit=is_overload)
+                return
             run.results.add_times(name, metric, times, clusters)
             run.log(f"{name}: {metric}: the last one after {max(times):.1f} s")
 

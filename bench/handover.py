@@ -23,6 +23,7 @@ from bench.handover_table import (
     DEFAULT_NODES,
     DETECTION,
     FAULTS,
+    RATIOS_TITLE,
     SERVERS,
     THIRDVOTE_NODES,
     TOKEN_TIMEOUTS_MS,
@@ -301,14 +302,15 @@ def main() -> int:
     report = Report(results)
     tables = report.build_tables()
     print("\n\n".join(f"{title}\n\n{format_markdown(table)}" for title, table in tables.items()))
+    published = json.loads(HANDOVER_PATH.read_text(encoding="utf-8"))["tables"]
+    faults = list(report.find_faults(published[RATIOS_TITLE]))
     if arguments.write:
         save_tables(tables)
     _log(f"took {time.monotonic() - started_at:.0f} s")
 
-    missed_targets = list(report.find_missed_targets())
-    for message in missed_targets:
-        _log(f"missed: {message}")
-    return 1 if missed_targets else 0
+    for message in faults:
+        _log(f"fault: {message}")
+    return 1 if faults else 0
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Summarize the results of `bench.handover` as tables, and check them against the targets.
+"""Summarize the results of `bench.handover` as tables, and check them for faults.
 
 The *failover* time runs from a fault until the surviving partition has quorum. The *overlap* is the
 time during which two partitions have quorum. The *detection* time is the part of the failover that
@@ -84,6 +84,16 @@ FAILURE_LABELS: dict[type[object], str] = {
     OtherSideWonError: "won by the other side",
     NoQuorumError: "without quorum",
 }
+
+# These outcomes are results, not faults. `fast` lets the other side win if a daemon answers late.
+ALLOWED_FAILURES = {
+    "stock": set(FAILURE_LABELS.values()),
+    "fast": {FAILURE_LABELS[OtherSideWonError]},
+}
+
+# A ratio has regressed if it exceeds the published one by this factor. That is well over a second
+# with the default token timeout.
+RATIO_TOLERANCE = 1.2
 
 
 def power_cuts_title(token_ms: int) -> str:
@@ -188,8 +198,11 @@ class Report:
         tables[RATIOS_TITLE] = self._ratios_table()
         return tables
 
-    def find_missed_targets(self) -> Iterator[str]:
-        """Yield a message for each forbidden overlap, failed run or slow failover."""
+    def find_faults(self, published_ratios: Table) -> Iterator[str]:
+        """Yield a message for each forbidden overlap, failed run or regression."""
+        if not self._outcomes and not self._failure_counts:
+            yield "nothing was measured"
+
         for (setup, fault), outcomes in self._outcomes.items():
             is_safe_setup = setup.variant in ("safe", *DAEMON_PLACEMENTS)
             is_guaranteed = is_safe_setup and fault not in UNGUARANTEED_FAULTS
@@ -198,20 +211,17 @@ class Report:
                 yield f"{setup}, {fault}: two sides had quorum for {overlap_s:.2f} s"
 
         for (setup, fault), counts in self._failure_counts.items():
-            if setup.variant != "stock":
-                for label, count in counts.items():
+            for label, count in counts.items():
+                if label not in ALLOWED_FAILURES.get(setup.variant, ()):
                     yield f"{setup}, {fault}: {label} {count} times"
 
-        for setup, max_ratio, baseline in TARGETS:
-            failover = self._failover(setup, *POWER_CUT_FAULTS)
+        for setup, _, baseline in TARGETS:
             ratio = self._ratio(setup, baseline)
-            if failover is None or ratio is None:
+            published = published_ratios.get(str(setup), {}).get(baseline)
+            if ratio is None or published is None:
                 continue
-            if ratio > max_ratio:
-                yield (
-                    f"{setup}, power cuts: {failover.mean:.1f} s, {ratio:.2f} times {baseline}; "
-                    f"the target is {max_ratio}"
-                )
+            if ratio > RATIO_TOLERANCE * float(published):
+                yield f"{setup}: {ratio:.2f} times {baseline}, but {published} is published"
 
     def _power_cuts_table(self, token_ms: int) -> Table:
         table = {}

@@ -29,8 +29,10 @@ from bench.machine import extract_version
 from bench.performance_tables import (
     COMPARED_SERVERS,
     FORMATTERS,
+    TARGETS_HEADER,
     format_table,
-    format_target_summary,
+    format_target_row,
+    list_target_rows,
 )
 from bench.process import MIB
 from bench.results import THIRDVOTE_SAFE, Results
@@ -221,18 +223,19 @@ def _format_trimmed_range(sorted_times: list[float]) -> str:
     return f"{sorted_times[outlier_count]:.1f} to {sorted_times[-1 - outlier_count]:.1f}"
 
 
-def _format_handover_targets() -> str:
+def _format_targets() -> str:
+    """Format one table with the targets for failover, speed and memory."""
     ratios = _load_handover_table(RATIOS_TITLE)
-    misses = []
+    rows = []
     for setup, max_ratio, baseline in TARGETS:
-        label = f"{SETUP_LABELS[setup.node_type, setup.variant]}, `token: {setup.token_ms}`"
+        details = f"{SETUP_LABELS[setup.node_type, setup.variant]}, `token: {setup.token_ms}`"
+        label = f"failover, compared with {baseline} ({details})"
         ratio = ratios.get(str(setup), {}).get(baseline)
-        if ratio is None:
-            misses.append(f"{label}: not measured.")
-        elif float(ratio) > max_ratio:
-            misses.append(f"{label}: {ratio} times {baseline}, with a limit of {max_ratio:g}.")
-    summary = format_target_summary("python -m bench.handover", len(TARGETS), misses)
-    return f"{summary}\n\n{format_note(_list_handover_versions(RATIOS_TITLE))}"
+        rows.append(format_target_row(label, float(ratio) if ratio else None, max_ratio))
+    results = _load_performance()
+    table = format_table(TARGETS_HEADER, [*rows, *list_target_rows(results)])
+    versions = [*_list_handover_versions(RATIOS_TITLE), *results.split_by_version()]
+    return f"{table}\n\n{format_note(versions)}"
 
 
 def _format_pauses() -> str:
@@ -295,7 +298,8 @@ PARTS: dict[str, Callable[[], str]] = {
     "handover-runs": _format_handover_runs,
     "handover-summary": partial(_format_handover, _format_handover_summary),
     "steps": _format_steps,
-    "handover-targets": _format_handover_targets,
+    # This replaces the table of `FORMATTERS`, which lacks the targets for failover.
+    "targets": _format_targets,
     "pauses": _format_pauses,
     "apart": partial(_format_servers, APART_PATH),
     "packet-loss": partial(_format_servers, PACKET_LOSS_PATH),

@@ -15,7 +15,7 @@ from bench.results import (
     THIRDVOTE_STOCK,
     Results,
 )
-from bench.targets import TARGET_MET, evaluate_targets
+from bench.targets import evaluate_targets
 
 MISSING = "–"
 NOT_MEASURED_TEXT = "Not measured this time."
@@ -29,6 +29,8 @@ SERVER_LABELS = {
 # The tables show only the default policy. The charts and the targets also cover `stock`.
 COMPARED_SERVERS = (QNETD, THIRDVOTE_SAFE)
 COMPARISON_HEADER = ("corosync-qnetd", "thirdvote")
+
+TARGETS_HEADER = ("", "measured", "target", "met")
 
 MEMORY_LABELS = {
     idle.TOTAL_MEMORY: "idle",
@@ -206,26 +208,24 @@ def _group_table(results: Results) -> str:
     return format_table(["", *group.DEPLOYMENT_NAMES], rows)
 
 
-def format_target_summary(command: str, target_count: int, misses: Sequence[str]) -> str:
-    """Format how many targets a benchmark meets, with a list item for each miss."""
-    if not misses:
-        return f"`{command}` meets all {target_count} of its targets."
-    met_count = target_count - len(misses)
-    summary = f"`{command}` meets {met_count} of its {target_count} targets, and misses these:"
-    return "\n".join([summary, "", *(f"- {miss}" for miss in misses)])
+def format_target_row(label: str, value: float | None, limit: float) -> list[str]:
+    """Return the cells for `TARGETS_HEADER`."""
+    if value is None:
+        return [label, MISSING, f"{limit:g}", MISSING]
+    return [label, format_number(value), f"{limit:g}", "yes" if value <= limit else "**No**"]
 
 
-def _targets_summary(results: Results) -> str:
-    targets = evaluate_targets(results)
-    misses = []
-    for target in targets:
-        label = f"{target.description} ({SERVER_LABELS[target.server]})"
-        if target.value is None:
-            misses.append(f"{label}: not measured.")
-        elif target.state != TARGET_MET:
-            value = format_number(target.value)
-            misses.append(f"{label}: {value}, with a limit of {target.limit:g}. {target.cause}")
-    return format_target_summary("make bench", len(targets), misses)
+def list_target_rows(results: Results) -> list[list[str]]:
+    return [
+        format_target_row(
+            f"{target.description} ({SERVER_LABELS[target.server]})", target.value, target.limit
+        )
+        for target in evaluate_targets(results)
+    ]
+
+
+def _targets_table(results: Results) -> str:
+    return format_table(TARGETS_HEADER, list_target_rows(results))
 
 
 def _environment_list(results: Results) -> str:
@@ -237,7 +237,7 @@ def _environment_list(results: Results) -> str:
 # Keyed by the name in the `<!-- make docs: NAME -->` marker.
 FORMATTERS: dict[str, Callable[[Results], str]] = {
     "about": _environment_list,
-    "targets": _targets_summary,
+    "targets": _targets_table,
     "one-cluster": _one_cluster_table,
     "latency": _latency_table,
     "restart": _restart_table,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from contextlib import closing
 
+from bench.results import QNETD
 from bench.run import Run
 from bench.scale import REPLY_TIMEOUT_S
 from bench.servers import Server, create_server, running
@@ -75,7 +76,8 @@ def _record_recovery(run: Run, server: Server, metric: str, times: list[float | 
     if timeout_count := times.count(None):
         run.record_failure(
             f"{server.name}: {metric}: {timeout_count:,} of {len(times):,} were not back "
-            f"{timeout_s:.0f} s after a restart"
+            f"{timeout_s:.0f} s after a restart",
+            is_known_limit=server.name == QNETD,
         )
     capped_times = [timeout_s if seconds is None else seconds for seconds in times]
     run.results.add_times(server.name, metric, capped_times, run.plan.restart_clusters)

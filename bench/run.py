@@ -98,12 +98,17 @@ class Run:
     results: Results
     directory: Path
     log: Callable[[str], None]
+    # The failures that make the run fail.
+    faults: list[str] = field(default_factory=list)
     _path_numbers: Iterator[int] = field(default_factory=itertools.count)
 
     def allocate_path(self) -> Path:
         """Return an unused path in the run's directory, without creating it."""
         return self.directory / str(next(self._path_numbers))
 
-    def record_failure(self, message: str) -> None:
+    def record_failure(self, message: str, *, is_known_limit: bool = False) -> None:
+        """Record an unfinished measurement, which is a fault unless it shows a known limit."""
         self.log(message)
         self.results.failures.append(message)
+        if not is_known_limit:
+            self.faults.append(message)

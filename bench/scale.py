@@ -7,6 +7,7 @@ import asyncio
 from bench.machine import keep_cpus_awake
 from bench.probe import ECHO
 from bench.process import cpu_time_s, resident_bytes
+from bench.results import QNETD
 from bench.run import Run
 from bench.servers import Server, create_server, running
 from bench.worker import Worker, WorkerTimeoutError, run_worker
@@ -39,7 +40,8 @@ async def _measure_growing_load(run: Run, server: Server, crowd: Worker) -> None
             )
             await sample(run, server, clusters)
         except WorkerTimeoutError as error:
-            run.record_failure(f"{server.name}, {clusters:,} clusters: {error}")
+            message = f"{server.name}, {clusters:,} clusters: {error}"
+            run.record_failure(message, is_known_limit=server.name == QNETD)
             return
 
 

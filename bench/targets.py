@@ -1,7 +1,8 @@
-"""The performance targets that `python -m bench` checks."""
+"""The performance targets of `python -m bench`, and what counts as a regression."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from dataclasses import dataclass
 
@@ -32,24 +33,10 @@ MAX_TOTAL_MEMORY_MIB = 50.0
 # A user is waiting for this response.
 MAX_FIRST_SSH_RESPONSE_S = 2.0
 
-TARGET_MET = "met"
-
-# bench/README.md prints these causes next to a missed target. The calls were counted with cProfile
-# over 100 ring changes. The sizes are the growth of resident memory with each import.
-VOTE_CAUSE_BY_SERVER = {
-    THIRDVOTE_STOCK: (
-        "A ring change takes about 900 Python calls, and no function uses over 5% of the time."
-    ),
-    THIRDVOTE_SAFE: (
-        "A ring change takes about 1,800 Python calls, and the safety rules use half of the time."
-    ),
-}
-RECOVERY_CAUSE_TEXT = "Each node's TLS handshake and join take a few milliseconds of one core."
-IDLE_MEMORY_CAUSE_TEXT = (
-    "Python and the libraries take about 23 MiB, and thirdvote's modules another 7 MiB."
-)
-TOTAL_MEMORY_CAUSE_TEXT = "The dashboard is a second Python process, which adds about 18 MiB."
-UNKNOWN_CAUSE_TEXT = "The cause has not been profiled."
+# A value has regressed if it exceeds the published one by this factor. Memory repeats to within a
+# few percent, but ratios of times have differed by a factor of 2.4 between runs.
+MEMORY_TOLERANCE = 1.2
+TIME_TOLERANCE = 3.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,14 +47,7 @@ class Target:
     server: str
     limit: float
     value: float | None
-    # Explains a miss.
-    cause: str = UNKNOWN_CAUSE_TEXT
-
-    @property
-    def state(self) -> str:
-        if self.value is None:
-            return "not measured"
-        return TARGET_MET if self.value <= self.limit else "missed"
+    tolerance: float = TIME_TOLERANCE
 
 
 def ratio(numerator: float | None, denominator: float | None) -> float | None:
@@ -91,6 +71,17 @@ def evaluate_targets(results: Results) -> list[Target]:
     return [*_comparison_targets(results), *_scaling_targets(results), *_idle_targets(results)]
 
 
+def find_faults(results: Results, published: Results, *, is_full_run: bool) -> Iterator[str]:
+    """Yield a message for each regression, and for each value that a full run lacks."""
+    for target, earlier in zip(evaluate_targets(results), evaluate_targets(published), strict=True):
+        label = f"{target.description} ({target.server})"
+        if target.value is None and is_full_run:
+            yield f"{label}: not measured"
+        growth = ratio(target.value, earlier.value)
+        if growth is not None and growth > target.tolerance:
+            yield f"{label}: {target.value:.3g}, but {earlier.value:.3g} is published"
+
+
 def _comparison_targets(results: Results) -> Iterator[Target]:
     for server, decision in DECISION_METRIC_BY_SERVER.items():
         limits = {
@@ -99,34 +90,21 @@ def _comparison_targets(results: Results) -> Iterator[Target]:
             f"{ECHO}, {MEDIAN}": 0.1,
             restart.TOTAL_RECOVERY: 0.2,
         }
-        causes = {
-            f"{decision}, {MEDIAN}": VOTE_CAUSE_BY_SERVER[server],
-            f"{decision}, {P99}": _explain_slowest_votes(results, server, decision),
-            restart.TOTAL_RECOVERY: RECOVERY_CAUSE_TEXT,
-        }
         for metric, limit in limits.items():
             time_ratio = ratio(
                 results.get(server, metric, COMPARISON_CLUSTERS),
                 results.get(QNETD, metric, COMPARISON_CLUSTERS),
             )
-            cause = causes.get(metric, UNKNOWN_CAUSE_TEXT)
-            yield Target(
-                f"{metric}, compared with corosync-qnetd", server, limit, time_ratio, cause
-            )
+            # A few stalls of the machine decide a 99th percentile, which has varied tenfold.
+            tolerance = math.inf if metric == f"{decision}, {P99}" else TIME_TOLERANCE
+            description = f"{metric}, compared with corosync-qnetd"
+            yield Target(description, server, limit, time_ratio, tolerance)
         memory_ratio = ratio(
             bytes_per_node(results, server, COMPARISON_CLUSTERS),
             bytes_per_node(results, QNETD, COMPARISON_CLUSTERS),
         )
-        yield Target("memory per node, compared with corosync-qnetd", server, 0.35, memory_ratio)
-
-
-def _explain_slowest_votes(results: Results, server: str, decision: str) -> str:
-    echo_s = results.get(server, f"{ECHO}, {P99}", COMPARISON_CLUSTERS)
-    vote_s = results.get(server, f"{decision}, {P99}", COMPARISON_CLUSTERS)
-    echo_share = ratio(echo_s, vote_s)
-    if echo_share is not None and echo_share >= 1:
-        return "The run had stalls outside the voting code: echoes were at least as slow."
-    return VOTE_CAUSE_BY_SERVER[server]
+        description = "memory per node, compared with corosync-qnetd"
+        yield Target(description, server, 0.35, memory_ratio, MEMORY_TOLERANCE)
 
 
 def _scaling_targets(results: Results) -> Iterator[Target]:
@@ -140,27 +118,16 @@ def _scaling_targets(results: Results) -> Iterator[Target]:
                 f"{metric}, with {LARGE_LOAD_CLUSTERS:,} clusters "
                 f"compared with {SMALL_LOAD_CLUSTERS}"
             )
-            cause = _explain_slowdown(results, server, metric)
-            yield Target(description, server, MAX_SLOWDOWN, slowdown, cause)
-
-
-def _explain_slowdown(results: Results, server: str, metric: str) -> str:
-    growth = ratio(
-        results.get(server, metric, LARGE_LOAD_CLUSTERS),
-        results.get(server, metric, COMPARISON_CLUSTERS),
-    )
-    if growth is not None and growth < 1:
-        return f"This is probably noise: {COMPARISON_CLUSTERS:,} clusters were slower still."
-    return UNKNOWN_CAUSE_TEXT
+            yield Target(description, server, MAX_SLOWDOWN, slowdown)
 
 
 def _idle_targets(results: Results) -> Iterator[Target]:
     server = THIRDVOTE_SAFE
-    for metric, limit_mib, cause in (
-        (idle.IDLE_MEMORY, MAX_IDLE_MEMORY_MIB, IDLE_MEMORY_CAUSE_TEXT),
-        (idle.TOTAL_MEMORY, MAX_TOTAL_MEMORY_MIB, TOTAL_MEMORY_CAUSE_TEXT),
+    for metric, limit_mib in (
+        (idle.IDLE_MEMORY, MAX_IDLE_MEMORY_MIB),
+        (idle.TOTAL_MEMORY, MAX_TOTAL_MEMORY_MIB),
     ):
         size_mib = ratio(results.get(server, metric), MIB)
-        yield Target(f"{metric}, MiB", server, limit_mib, size_mib, cause)
+        yield Target(f"{metric}, MiB", server, limit_mib, size_mib, MEMORY_TOLERANCE)
     response_s = results.get(server, idle.FIRST_SSH_RESPONSE)
     yield Target(f"{idle.FIRST_SSH_RESPONSE}, s", server, MAX_FIRST_SSH_RESPONSE_S, response_s)

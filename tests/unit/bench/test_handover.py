@@ -21,7 +21,6 @@ from bench.handover_table import (
     SERVERS,
     THIRDVOTE_NODES,
     TOKEN_TIMEOUTS_MS,
-    TUNED_NODES,
     UNGUARANTEED_FAULTS,
     VARIANTS_BY_NODES,
     Report,
@@ -47,6 +46,8 @@ CABLE_PULLED = "node 1 isolated (cable)"
 STOCK, SAFE, FAST = (Setup(DEFAULT_TOKEN_MS, DEFAULT_NODES, server) for server in SERVERS)
 THIRDVOTE_ON_BOTH = Setup(DEFAULT_TOKEN_MS, THIRDVOTE_NODES, "on both")
 
+PUBLISHED_RATIOS = {str(SAFE): {"corosync-qnetd": "1.25"}, str(FAST): {DETECTION: "1.25"}}
+
 
 def fake_result(setup, fault_name, handover_s, *, overlap_s=0.0, detected_s=6.0, failed=False):
     """Return the (setup, result) pair of one run."""
@@ -69,8 +70,8 @@ def fake_result(setup, fault_name, handover_s, *, overlap_s=0.0, detected_s=6.0,
     return setup, Result(plan, fault, outcome, error=None, logs="")
 
 
-def find_missed_targets(*results):
-    return list(Report(list(results)).find_missed_targets())
+def find_faults(*results):
+    return list(Report(list(results)).find_faults(PUBLISHED_RATIOS))
 
 
 def test_power_cut_table_is_built_for_each_token_timeout():
@@ -116,13 +117,13 @@ def test_each_fault_has_a_row():
     ]
 
 
-def test_failed_run_is_reported_and_misses_the_target():
+def test_failed_run_is_reported_and_is_a_fault():
     result = fake_result(SAFE, NODE_2_POWER_CUT, handover_s=0.0, failed=True)
 
     table = Report([result]).build_tables()[power_cuts_title(DEFAULT_TOKEN_MS)]
 
     assert table["thirdvote"][POWER_CUT_COLUMN] == "–, 1 failed"
-    assert find_missed_targets(result) == [f"{SAFE}, {NODE_2_POWER_CUT}: failed 1 times"]
+    assert find_faults(result) == [f"{SAFE}, {NODE_2_POWER_CUT}: failed 1 times"]
 
 
 @pytest.mark.parametrize(
@@ -147,57 +148,57 @@ def test_failed_run_says_who_had_quorum(quorate_ids, label, monkeypatch):
 
     row = report.build_tables()[all_faults_title(DEFAULT_TOKEN_MS)]["split"]
     assert list(row.values()) == [f"–, 1 {label}"]
-    assert list(report.find_missed_targets()) == [f"{FAST}, split: {label} 1 times"]
+    failed = replace(result, error=raised.value)
+    assert find_faults((SAFE, failed)) == [f"{SAFE}, split: {label} 1 times"]
+    assert bool(find_faults((FAST, failed))) == (label != "won by the other side")
+    assert bool(find_faults((STOCK, failed))) == (label == "failed")
 
 
 @pytest.mark.parametrize("setup", [SAFE, THIRDVOTE_ON_BOTH], ids=str)
-def test_overlap_misses_the_target(setup):
+def test_overlap_is_a_fault(setup):
     result = fake_result(setup, "split", handover_s=6.5, overlap_s=0.15)
-    assert find_missed_targets(result) == [f"{setup}, split: two sides had quorum for 0.15 s"]
+    assert find_faults(result) == [f"{setup}, split: two sides had quorum for 0.15 s"]
 
 
 def test_fast_handover_may_overlap():
     result = fake_result(FAST, "split", handover_s=6.5, overlap_s=0.15)
-    assert find_missed_targets(result) == []
+    assert find_faults(result) == []
 
 
 @pytest.mark.parametrize("fault_name", sorted(UNGUARANTEED_FAULTS))
 @pytest.mark.parametrize("setup", [SAFE, THIRDVOTE_ON_BOTH], ids=str)
 def test_fault_without_guarantee_may_overlap(setup, fault_name):
     result = fake_result(setup, fault_name, handover_s=6.5, overlap_s=28.0)
-    assert find_missed_targets(result) == []
+    assert find_faults(result) == []
 
 
 @pytest.mark.parametrize(
-    ("setup", "stock_s", "good_s", "slow_s", "missed"),
+    ("result", "status"),
     [
-        (SAFE, 10.0, 13.9, 14.2, "14.2 s, 1.42 times corosync-qnetd; the target is 1.4"),
-        (
-            Setup(DEFAULT_TOKEN_MS, TUNED_NODES, "safe"),
-            10.0,
-            13.9,
-            14.2,
-            "14.2 s, 1.42 times corosync-qnetd; the target is 1.4",
-        ),
-        (THIRDVOTE_ON_BOTH, 6.2, 6.5, 6.7, "6.7 s, 1.08 times corosync-qnetd; the target is 1.05"),
-        (
-            THIRDVOTE_ON_BOTH,
-            10.0,
-            7.1,
-            7.5,
-            "7.5 s, 1.25 times Corosync's own detection; the target is 1.2",
-        ),
-        (FAST, 10.0, 7.7, 8.1, "8.1 s, 1.35 times Corosync's own detection; the target is 1.3"),
+        (fake_result(SAFE, NODE_2_POWER_CUT, handover_s=14.9), 0),
+        (fake_result(SAFE, NODE_2_POWER_CUT, handover_s=15.1), 1),
+        (fake_result(FAST, NODE_2_POWER_CUT, handover_s=8.9), 0),
+        (fake_result(FAST, NODE_2_POWER_CUT, handover_s=9.1), 1),
+        (fake_result(SAFE, "split", handover_s=6.5, overlap_s=0.15), 1),
+        (fake_result(SAFE, "split", handover_s=0.0, failed=True), 1),
     ],
-    ids=["safe", "safe, tuned", "our daemon vs. qnetd", "our daemon vs. detection", "fast"],
+    ids=["miss", "regression", "fast miss", "fast regression", "overlap", "broken"],
 )
-def test_slow_failover_misses_the_target(setup, stock_s, good_s, slow_s, missed):
-    stock = fake_result(setup.with_qnetd, NODE_2_POWER_CUT, handover_s=stock_s)
-    good = fake_result(setup, NODE_2_POWER_CUT, handover_s=good_s)
-    slow = fake_result(setup, NODE_2_POWER_CUT, handover_s=slow_s)
+def test_exit_status_reports_only_faults(result, status, tmp_path, monkeypatch):
+    """A regression starts at 1.5 times the stock server's 10 s, or the detection's 6 s."""
+    path = tmp_path / "handover.json"
+    path.write_text(json.dumps({"tables": {RATIOS_TITLE: PUBLISHED_RATIOS}}))
+    stock = fake_result(STOCK, NODE_2_POWER_CUT, handover_s=10.0)
+    monkeypatch.setattr(handover, "HANDOVER_PATH", path)
+    monkeypatch.setattr(handover, "get_nodes_skip_reason", lambda: None)
+    monkeypatch.setattr(handover, "measure", lambda token_ms, arguments: [stock, result])
+    monkeypatch.setattr("sys.argv", ["handover", "--token", "3000"])
 
-    assert find_missed_targets(stock, good) == []
-    assert find_missed_targets(stock, slow) == [f"{setup}, power cuts: {missed}"]
+    assert handover.main() == status
+
+
+def test_run_without_results_is_a_fault():
+    assert find_faults() == ["nothing was measured"]
 
 
 @pytest.mark.parametrize(("handover_s", "stored"), [(14.0, "1.40"), (14.01, "1.41")])
@@ -211,17 +212,17 @@ def test_stored_ratio_exceeds_the_limit_only_if_missed(handover_s, stored):
     assert ratios[str(SAFE)] == {"corosync-qnetd": stored}
 
 
-def test_target_averages_the_power_cuts_of_both_nodes():
-    """The limit is 1.4 times the stock server's 10 s."""
+def test_ratio_averages_the_power_cuts_of_both_nodes():
+    """A regression starts at 1.5 times the stock server's 10 s."""
     results = [
         fake_result(STOCK, NODE_2_POWER_CUT, handover_s=10.0),
-        fake_result(SAFE, NODE_1_POWER_CUT, handover_s=15.0),
+        fake_result(SAFE, NODE_1_POWER_CUT, handover_s=16.0),
         fake_result(SAFE, NODE_2_POWER_CUT, handover_s=12.0),
     ]
-    slow = fake_result(SAFE, NODE_1_POWER_CUT, handover_s=16.0)
+    slow = fake_result(SAFE, NODE_1_POWER_CUT, handover_s=18.0)
 
-    assert find_missed_targets(*results) == []
-    assert len(find_missed_targets(*results, slow)) == 1
+    assert find_faults(*results) == []
+    assert len(find_faults(*results, slow)) == 1
 
 
 @pytest.mark.parametrize(("runs", "expected_phases"), [(1, [0.5]), (5, [0.1, 0.3, 0.5, 0.7, 0.9])])

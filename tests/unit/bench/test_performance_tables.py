@@ -10,7 +10,6 @@ from bench.process import MIB
 from bench.restart import HEALTHY_RECOVERY
 from bench.results import QNETD, THIRDVOTE_SAFE, THIRDVOTE_STOCK, Results
 from bench.scale import MEMORY
-from bench.targets import IDLE_MEMORY_CAUSE_TEXT
 from tests.style.tree import ROOT
 
 pytestmark = pytest.mark.slow
@@ -36,16 +35,15 @@ def test_row_compares_qnetd_with_the_default_policy():
     assert "| 5,000 | – | 150 / 150 / 150 µs |" in rows
 
 
-def test_summary_lists_only_missed_targets_with_their_cause():
+def test_table_has_met_and_missed_targets():
     results = Results()
     results.add(THIRDVOTE_SAFE, idle.IDLE_MEMORY, 40 * MIB)
     results.add(THIRDVOTE_SAFE, idle.TOTAL_MEMORY, 45 * MIB)
 
-    summary = FORMATTERS["targets"](results)
+    table = FORMATTERS["targets"](results)
 
-    assert "meets 1 of its" in summary
-    assert f"40.0, with a limit of 32. {IDLE_MEMORY_CAUSE_TEXT}" in summary
-    assert idle.TOTAL_MEMORY not in summary
+    assert "| 40.0 | 32 | **No** |" in table
+    assert "| 45.0 | 50 | yes |" in table
 
 
 @pytest.mark.parametrize("table", ["one-cluster", "ledger", "beside", "dashboard"])

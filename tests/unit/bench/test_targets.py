@@ -2,7 +2,9 @@
 
 import pytest
 
+from bench import __main__ as command
 from bench import idle, restart, scale
+from bench.performance_tables import list_target_rows
 from bench.probe import ECHO, VOTE_AFTER_PEER_STOP, VOTE_AFTER_RING_CHANGE
 from bench.process import MIB
 from bench.results import MEDIAN, P99, QNETD, THIRDVOTE_SAFE, THIRDVOTE_STOCK, Results
@@ -12,8 +14,6 @@ from bench.targets import (
     MAX_IDLE_MEMORY_MIB,
     MAX_TOTAL_MEMORY_MIB,
     SMALL_LOAD_CLUSTERS,
-    TARGET_MET,
-    evaluate_targets,
 )
 
 pytestmark = pytest.mark.slow
@@ -46,18 +46,74 @@ def make_results(*, ratio, slowdown=1.0, idle_mib=30.0):
 
 
 def evaluate_states(results):
-    return {target.state for target in evaluate_targets(results)}
+    return {row[-1] for row in list_target_rows(results)}
 
 
 def test_results_within_all_limits_meet_every_target():
     results = make_results(ratio=0.05, slowdown=1.4, idle_mib=32.0)
-    assert evaluate_states(results) == {TARGET_MET}
+    assert evaluate_states(results) == {"yes"}
 
 
 def test_each_target_can_be_missed():
     results = make_results(ratio=0.36, slowdown=1.51, idle_mib=32.1)
-    assert evaluate_states(results) == {"missed"}
+    assert evaluate_states(results) == {"**No**"}
 
 
 def test_missing_results_are_reported_as_not_measured():
-    assert evaluate_states(Results()) == {"not measured"}
+    assert evaluate_states(Results()) == {"–"}
+
+
+@pytest.fixture
+def run_bench(tmp_path, monkeypatch):
+    """Return a function that runs the command with fake results, and returns its exit status."""
+    path = tmp_path / "performance.json"
+    path.write_text(make_results(ratio=0.5, idle_mib=40.0).to_json())
+    monkeypatch.setattr(command, "PERFORMANCE_PATH", path)
+    monkeypatch.setattr(command, "_measure_baseline_latency", dict)
+    monkeypatch.setattr(command, "raise_file_limit", lambda: None)
+    monkeypatch.setattr(command, "draw_charts", lambda results, directory: None)
+    monkeypatch.setattr(command.documents, "main", lambda: None)
+
+    def run_with(results, *options, then=lambda run: None):
+        async def fake_part(run):
+            run.results.values |= results.values
+            then(run)
+
+        monkeypatch.setattr(command, "PARTS", {"fake": fake_part})
+        monkeypatch.setattr("sys.argv", ["bench", *options])
+        return command.main()
+
+    return run_with
+
+
+@pytest.mark.parametrize(
+    ("changes", "status"),
+    [
+        ({}, 0),
+        ({"slowdown": 2.9, "idle_mib": 47.0}, 0),
+        ({"slowdown": 3.1}, 1),
+        ({"idle_mib": 49.0}, 1),
+        ({"ratio": 0.61}, 1),
+    ],
+)
+def test_regression_fails_but_a_missed_target_does_not(run_bench, changes, status):
+    results = make_results(**{"ratio": 0.5, "idle_mib": 40.0, **changes})
+    assert run_bench(results, "--write") == status
+
+
+def test_missing_value_fails_only_a_full_run(run_bench):
+    assert run_bench(Results()) == 1
+    assert run_bench(Results(), "--only", "fake") == 0
+
+
+@pytest.mark.parametrize(
+    ("then", "status"),
+    [
+        (lambda run: 1 / 0, 1),
+        (lambda run: run.record_failure("timed out"), 1),
+        (lambda run: run.record_failure("timed out", is_known_limit=True), 0),
+    ],
+    ids=["crash", "timeout", "known limit"],
+)
+def test_broken_measurement_fails(run_bench, then, status):
+    assert run_bench(make_results(ratio=0.5), then=then) == status
