@@ -12,7 +12,7 @@ import statistics
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from importlib.metadata import PackageNotFoundError, version
@@ -22,6 +22,8 @@ from bench.process import KIB
 from thirdvote import __version__
 
 GIB = 1 << 30
+
+INVOCATION_FIELDS = ("command", "version", "date", "machine", "system")
 
 # While this file is open, the kernel limits the CPUs' wake-up latency to the value written to it.
 CPU_LATENCY_PATH = "/dev/cpu_dma_latency"
@@ -56,10 +58,13 @@ def describe_invocation(module: str) -> str:
     """Return a line with this process's command (without `--write`), version, date and machine."""
     arguments = [argument for argument in sys.argv[1:] if argument != "--write"]
     details = describe_environment(shlex.join(["python", "-m", module, *arguments]), Path("/"))
-    return (
-        f"{details['command']}, thirdvote {details['version']}, {details['date']}, "
-        f"{details['machine']}, {details['system']}"
-    )
+    return format_invocation(details)
+
+
+def format_invocation(details: Mapping[str, str]) -> str:
+    """Join the `INVOCATION_FIELDS` of a result of `describe_environment`."""
+    command, *conditions = (details[name] for name in INVOCATION_FIELDS)
+    return f"{command}, thirdvote {', '.join(conditions)}"
 
 
 def extract_version(invocation: str) -> str:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from dataclasses import replace
 from functools import cache, partial
 from itertools import chain
 from pathlib import Path
+from statistics import mode
 from typing import Any
 
 from bench import idle, soak_report
@@ -25,7 +27,7 @@ from bench.handover_table import (
     format_markdown,
     power_cuts_title,
 )
-from bench.machine import extract_version
+from bench.machine import INVOCATION_FIELDS, extract_command, extract_version, format_invocation
 from bench.performance_tables import (
     COMPARED_SERVERS,
     FORMATTERS,
@@ -36,7 +38,6 @@ from bench.performance_tables import (
 )
 from bench.process import MIB
 from bench.results import THIRDVOTE_SAFE, Results
-from bench.versions import append_note, format_note, label_cell
 from tests.e2e.lab.settings import QUICK_TOKEN_MS
 from thirdvote.core.portable.quorum_device import DEFAULT_TOKEN_MS
 
@@ -45,6 +46,8 @@ ABUSE_PATH = RESULTS_DIRECTORY / "abuse.json"
 APART_PATH = RESULTS_DIRECTORY / "apart.json"
 HANDOVER_PATH = RESULTS_DIRECTORY / "handover.json"
 LOOP_TURNS_PATH = RESULTS_DIRECTORY / "loop_turns.json"
+# The runs of the benchmarks without `--write`. Whoever copies a result into the page edits this.
+OTHER_RUNS_PATH = RESULTS_DIRECTORY / "other_runs.json"
 PACKET_LOSS_PATH = RESULTS_DIRECTORY / "packet_loss.json"
 PAUSES_PATH = RESULTS_DIRECTORY / "pauses.json"
 PERFORMANCE_PATH = RESULTS_DIRECTORY / "performance.json"
@@ -81,56 +84,66 @@ def _load_json(path: Path) -> Any:
     return json.loads(path.read_text(encoding="utf-8"))
 
 
-@cache
 def _load_performance() -> Results:
     return Results.from_json(PERFORMANCE_PATH.read_text(encoding="utf-8"))
 
 
-def _load_handover_table(title: str, version: str | None = None) -> Table:
-    """Return a stored table, optionally with only the cells that were measured with one version."""
-    stored = _load_json(HANDOVER_PATH)
-    versions = stored["versions"][title]
-    return {
-        label: {
-            column: text
-            for column, text in row.items()
-            if version in (None, versions[label][column])
-        }
-        for label, row in stored["tables"][title].items()
+def _load_handover_table(title: str) -> Table:
+    return _load_json(HANDOVER_PATH)["tables"][title]
+
+
+def _load_abuse_results() -> dict[str, Any]:
+    return {name: run for table in _load_json(ABUSE_PATH).values() for name, run in table.items()}
+
+
+def _list_runs() -> list[str]:
+    """Return the line of `format_invocation` for each published run."""
+    stored_results = [
+        *map(_load_json, (APART_PATH, PACKET_LOSS_PATH, PAUSES_PATH, LOOP_TURNS_PATH)),
+        *_load_json(STEPS_PATH).values(),
+        *_load_abuse_results().values(),
+    ]
+    runs = {
+        *(result["run"] for result in stored_results),
+        *chain.from_iterable(_load_json(HANDOVER_PATH)["runs"].values()),
+        format_invocation(_load_performance().environment),
+        format_invocation(_load_json(SOAK_PATH)["environment"]),
+        *_load_json(OTHER_RUNS_PATH),
     }
+    return sorted(runs)
 
 
-def _list_handover_versions(*titles: str) -> list[str]:
-    """Return the versions in these tables, or by default in all of them."""
-    tables = _load_json(HANDOVER_PATH)["versions"]
-    rows = [row for title in titles or tables for row in tables[title].values()]
-    return sorted({version for row in rows for version in row.values()})
+def _find_usual_conditions() -> str:
+    """Return the version, date and machine that the most runs share."""
+    return mode(run.removeprefix(f"{extract_command(run)}, ") for run in _list_runs())
 
 
-def _format_handover(formatter: Callable[[str | None], str]) -> str:
-    """Format a table of failover times with its versions."""
-    parts = {version: formatter(version) for version in _list_handover_versions()}
-    return append_note(formatter(None), parts)
+def _format_conditions() -> str:
+    return f"Measured, unless [Method](#method) says otherwise, with {_find_usual_conditions()}."
+
+
+def _format_runs() -> str:
+    """List the commands, with their version, date and machine only if one of these is unusual."""
+    usual_suffix = f", {_find_usual_conditions()}"
+    return "\n".join(f"- {run.removesuffix(usual_suffix)}" for run in _list_runs())
 
 
 def _format_performance(name: str) -> str:
-    """Format a part of the results of `python -m bench` with its versions."""
-    formatter = FORMATTERS[name]
+    return FORMATTERS[name](_load_performance())
+
+
+def _format_about() -> str:
+    """Describe the run of `python -m bench`, without what the list of runs has."""
     results = _load_performance()
-    text = formatter(results)
-    empty_text = formatter(Results())
-    parts = {version: formatter(part) for version, part in results.split_by_version().items()}
-    parts = {version: part for version, part in parts.items() if part != empty_text}
-    if not parts:
-        return text
-    if text.startswith("|"):
-        return append_note(text, parts)
-    return f"{text}\n\n{format_note(parts)}"
+    details = {
+        name: text for name, text in results.environment.items() if name not in INVOCATION_FIELDS
+    }
+    return FORMATTERS["about"](replace(results, environment=details))
 
 
-def _format_power_cuts(version: str | None) -> str:
-    default_table = _load_handover_table(power_cuts_title(DEFAULT_TOKEN_MS), version)
-    quick_table = _load_handover_table(power_cuts_title(QUICK_TOKEN_MS), version)
+def _format_power_cuts() -> str:
+    default_table = _load_handover_table(power_cuts_title(DEFAULT_TOKEN_MS))
+    quick_table = _load_handover_table(power_cuts_title(QUICK_TOKEN_MS))
     rows = []
     for label in dict.fromkeys([*MAIN_SETUPS, *default_table]):
         cells = [
@@ -145,30 +158,22 @@ def _format_power_cuts(version: str | None) -> str:
     )
 
 
-def _format_all_faults(version: str | None) -> str:
-    table = _load_handover_table(all_faults_title(QUICK_TOKEN_MS), version)
+def _format_all_faults() -> str:
+    table = _load_handover_table(all_faults_title(QUICK_TOKEN_MS))
     return format_markdown(table, ALL_FAULTS_COLUMNS)
 
 
-def _format_handover_runs() -> str:
-    """List the runs behind the failover figures."""
-    runs = dict.fromkeys(chain.from_iterable(_load_json(HANDOVER_PATH)["runs"].values()))
-    return "\n".join(f"- {run}" for run in runs)
-
-
-def _format_mean_failover(setup_label: str, version: str | None = None) -> str:
+def _format_mean_failover(setup_label: str) -> str:
     """Format the mean failover after a power cut, at Corosync's default token timeout."""
-    power_cuts = _load_handover_table(power_cuts_title(DEFAULT_TOKEN_MS), version)
+    power_cuts = _load_handover_table(power_cuts_title(DEFAULT_TOKEN_MS))
     # Keep only the mean of a cell such as "8.0 (7.0 to 9.0)".
     return power_cuts[setup_label].get(POWER_CUT_COLUMN, MISSING).split()[0]
 
 
-def _format_handover_summary(version: str | None) -> str:
+def _format_handover_summary() -> str:
     """Format the most important faults, at Corosync's default token timeout."""
-    all_faults = _load_handover_table(all_faults_title(DEFAULT_TOKEN_MS), version)
-    rows = [
-        ["a node loses power", *(_format_mean_failover(setup, version) for setup in MAIN_SETUPS)]
-    ]
+    all_faults = _load_handover_table(all_faults_title(DEFAULT_TOKEN_MS))
+    rows = [["a node loses power", *(_format_mean_failover(setup) for setup in MAIN_SETUPS)]]
     for fault, label in SUMMARY_LABELS_BY_FAULT.items():
         rows.append([label, *(all_faults[fault].get(setup, MISSING) for setup in MAIN_SETUPS)])
     return format_table(["fault", *MAIN_SETUPS[:-1], "`thirdvote node`"], rows)
@@ -180,7 +185,7 @@ def _format_apart_cells() -> list[str]:
         f"{values['the vote moved to the other node']} of {values['restarts']}"
         for values in stored["servers"].values()
     )
-    return [f"{qnetd} times", label_cell(thirdvote, extract_version(stored["run"]))]
+    return [f"{qnetd} times", f"{thirdvote} (v{extract_version(stored['run'])})"]
 
 
 def _format_failover_cells() -> list[str]:
@@ -189,21 +194,20 @@ def _format_failover_cells() -> list[str]:
     thirdvote = _format_mean_failover(SETUP_LABELS[TUNED_NODES, "safe"])
     versions = _load_json(HANDOVER_PATH)["versions"][power_cuts_title(DEFAULT_TOKEN_MS)]
     version = versions[SETUP_LABELS[TUNED_NODES, "safe"]][POWER_CUT_COLUMN]
-    return [f"{qnetd} s ({tuned_qnetd} s if tuned)", label_cell(f"{thirdvote} s", version)]
+    return [f"{qnetd} s ({tuned_qnetd} s if tuned)", f"{thirdvote} s (v{version})"]
 
 
 def _format_memory_cells() -> list[str]:
     sizes = [_load_performance().get(server, idle.TOTAL_MEMORY) for server in COMPARED_SERVERS]
     qnetd, thirdvote = (MISSING if size is None else f"{size / MIB:.0f} MiB" for size in sizes)
     version = _load_performance().get_version(THIRDVOTE_SAFE, idle.TOTAL_MEMORY)
-    return [qnetd, label_cell(thirdvote, version)]
+    return [qnetd, f"{thirdvote} (v{version})"]
 
 
 def _format_steps() -> str:
     """Format how long after a ring change Corosync decides on quorum."""
     header = [
         "",
-        "version",
         "failovers",
         "lost node loses quorum, s after the ring change",
         "surviving node gains quorum, s after the ring change",
@@ -212,8 +216,7 @@ def _format_steps() -> str:
     for name, run in _load_json(STEPS_PATH).items():
         lost_range = _format_trimmed_range(run["lost"])
         survivor_range = _format_trimmed_range(run["survivor"])
-        version = extract_version(run["run"])
-        rows.append([name, version, str(len(run["survivor"])), lost_range, survivor_range])
+        rows.append([name, str(len(run["survivor"])), lost_range, survivor_range])
     return format_table(header, rows)
 
 
@@ -232,42 +235,36 @@ def _format_targets() -> str:
         label = f"failover, compared with {baseline} ({details})"
         ratio = ratios.get(str(setup), {}).get(baseline)
         rows.append(format_target_row(label, float(ratio) if ratio else None, max_ratio))
-    results = _load_performance()
-    table = format_table(TARGETS_HEADER, [*rows, *list_target_rows(results)])
-    versions = [*_list_handover_versions(RATIOS_TITLE), *results.split_by_version()]
-    return f"{table}\n\n{format_note(versions)}"
+    return format_table(TARGETS_HEADER, [*rows, *list_target_rows(_load_performance())])
 
 
 def _format_pauses() -> str:
     """Format how long a lone node is inquorate when the arbitrator pauses."""
-    stored = _load_json(PAUSES_PATH)
-    timeouts = stored["timeouts"]
+    timeouts = _load_json(PAUSES_PATH)["timeouts"]
     pauses = list(next(iter(timeouts.values())))
     header = ["`timeout`", *(f"pause of {pause} s" for pause in pauses)]
     rows = []
     for timeout_ms, cells in timeouts.items():
         rows.append([f"`{timeout_ms}`", *(cells[pause] for pause in pauses)])
-    return format_table(header, rows) + f"\n\n{stored['run']}"
+    return format_table(header, rows)
 
 
 def _format_servers(path: Path) -> str:
     """Format stored results with a column for each server, and a row for each metric."""
-    stored = _load_json(path)
-    servers = stored["servers"]
+    servers = _load_json(path)["servers"]
     rows = []
     for metric in next(iter(servers.values())):
         rows.append([metric, *(values[metric] for values in servers.values())])
-    return format_table(["", *servers], rows) + f"\n\n{stored['run']}"
+    return format_table(["", *servers], rows)
 
 
 def _format_loop_turns() -> str:
     """Format the longest turn of the event loop for each phase and fleet."""
-    stored = _load_json(LOOP_TURNS_PATH)
-    fleets = stored["fleets"]
+    fleets = _load_json(LOOP_TURNS_PATH)["fleets"]
     rows = []
     for phase in next(iter(fleets.values())):
         rows.append([phase, *(f"{1_000 * turns[phase]:.0f}" for turns in fleets.values())])
-    return format_table(["longest turn, ms", *fleets], rows) + f"\n\n{stored['run']}"
+    return format_table(["longest turn, ms", *fleets], rows)
 
 
 def _format_soak() -> str:
@@ -275,17 +272,15 @@ def _format_soak() -> str:
 
 
 def _format_abuse_summary() -> str:
-    runs = {name: run for table in _load_json(ABUSE_PATH).values() for name, run in table.items()}
+    runs = _load_abuse_results()
     failed = {name: run["failures"] for name, run in runs.items() if run["failures"]}
     slowest = max(runs, key=lambda name: runs[name]["longest_echo_s"])
     loads = [run["load"] for run in runs.values()]
-    environments = sorted({f"{run['version']} on {run['environment']}" for run in runs.values()})
     lines = [
         f"{len(runs) - len(failed)} of {len(runs)} runs passed",
         *(f"Failed: {name} ({'; '.join(failures)})" for name, failures in failed.items()),
         f"The longest echo took {runs[slowest]['longest_echo_s']:.1f} s: {slowest}",
         f"The machine's load average was between {min(loads):.0f} and {max(loads):.0f}",
-        *(f"Measured with thirdvote {environment}" for environment in environments),
     ]
     return "\n".join(f"- {line}." for line in lines)
 
@@ -293,13 +288,15 @@ def _format_abuse_summary() -> str:
 # Keyed by the name in the `<!-- make docs: NAME -->` marker.
 PARTS: dict[str, Callable[[], str]] = {
     **{name: partial(_format_performance, name) for name in FORMATTERS},
-    "power-cuts": partial(_format_handover, _format_power_cuts),
-    "all-faults": partial(_format_handover, _format_all_faults),
-    "handover-runs": _format_handover_runs,
-    "handover-summary": partial(_format_handover, _format_handover_summary),
-    "steps": _format_steps,
-    # This replaces the table of `FORMATTERS`, which lacks the targets for failover.
+    # These two replace their namesakes in `FORMATTERS`, which describe `python -m bench` alone.
+    "about": _format_about,
     "targets": _format_targets,
+    "conditions": _format_conditions,
+    "runs": _format_runs,
+    "power-cuts": _format_power_cuts,
+    "all-faults": _format_all_faults,
+    "handover-summary": _format_handover_summary,
+    "steps": _format_steps,
     "pauses": _format_pauses,
     "apart": partial(_format_servers, APART_PATH),
     "packet-loss": partial(_format_servers, PACKET_LOSS_PATH),

@@ -74,14 +74,6 @@ class Results:
         """Return the version of thirdvote in the run that measured a value."""
         return self.rerun_versions.get(metric, {}).get(server, self.environment["version"])
 
-    def split_by_version(self) -> dict[str, Results]:
-        """Return the values that were measured with each version of thirdvote."""
-        parts: dict[str, Results] = {}
-        for (server, metric, clusters), value in self.values.items():
-            part = parts.setdefault(self.get_version(server, metric), Results())
-            part.add(server, metric, value, clusters)
-        return parts
-
     def merged_with(self, newer: Results) -> Results:
         """Return a copy in which the values of a newer, partial run replace the old ones."""
         # The newer run gets one entry, under its command, that lists what was different.

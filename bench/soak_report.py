@@ -153,12 +153,12 @@ def _format_growth(growth: Growth, unit: str, factor: int = 1) -> str:
 
 
 def _format_run(data: SoakData) -> str:
-    """Format the command that repeats the run, its length, version and its excused delays."""
+    """Format the command that repeats the run, its length and its excused delays."""
     parameters = data["about"]
     options = " ".join(f"--{name} {parameters[name]:g}" for name in ("clusters", "speed", "hours"))
     return (
         f"`python -m bench.soak {options} --seed {parameters['seed']}` simulated "
-        f"{data['series'][HOURS][-1]:.0f} hours with thirdvote {data['environment']['version']}. "
+        f"{data['series'][HOURS][-1]:.0f} hours. "
         f"It counted {data['excused']:,} late votes or lost connections "
         "while the CPUs were overloaded."
     )

@@ -17,15 +17,15 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from bench import documents
 from bench.machine import describe_invocation
+from bench.measurements import STEPS_PATH
 from tests.e2e.lab.arbitrator import ThirdvoteArbitrator
 from tests.e2e.lab.faults import isolated, split
 from tests.e2e.lab.fleet import Plan, Result, run_in_parallel
 from tests.e2e.lab.requirements import get_nodes_skip_reason
 from tests.e2e.lab.scene import Fault
 from tests.e2e.lab.settings import Settings
-
-STEPS_PATH = Path(__file__).with_name("figures") / "steps.json"
 
 DEFAULT_PARALLEL_CLUSTERS = 16
 
@@ -147,6 +147,7 @@ def main() -> int:
     print(json.dumps(rows, indent=1))
     if arguments.write:
         _save(arguments, rows)
+        documents.main()
     return 0
 
 

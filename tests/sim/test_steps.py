@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from bench.steps import STEPS_PATH
+from bench.measurements import STEPS_PATH
 from thirdvote.sim.faults import happen
 from thirdvote.sim.schedule import ARBITRATOR, Schedule, Setup, Split
 from thirdvote.sim.world import World
