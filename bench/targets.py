@@ -37,6 +37,8 @@ MAX_FIRST_SSH_RESPONSE_S = 2.0
 # few percent, but ratios of times have differed by a factor of 2.4 between runs.
 MEMORY_TOLERANCE = 1.2
 TIME_TOLERANCE = 3.0
+# With `COMPARISON_CLUSTERS`, corosync-qnetd's own times vary, and the ratios have differed by 3.8.
+COMPARISON_TOLERANCE = 5.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +98,7 @@ def _comparison_targets(results: Results) -> Iterator[Target]:
                 results.get(QNETD, metric, COMPARISON_CLUSTERS),
             )
             # A few stalls of the machine decide a 99th percentile, which has varied tenfold.
-            tolerance = math.inf if metric == f"{decision}, {P99}" else TIME_TOLERANCE
+            tolerance = math.inf if metric == f"{decision}, {P99}" else COMPARISON_TOLERANCE
             description = f"{metric}, compared with corosync-qnetd"
             yield Target(description, server, limit, time_ratio, tolerance)
         memory_ratio = ratio(

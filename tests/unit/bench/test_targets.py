@@ -101,6 +101,13 @@ def test_regression_fails_but_a_missed_target_does_not(run_bench, changes, statu
     assert run_bench(results, "--write") == status
 
 
+@pytest.mark.parametrize(("factor", "status"), [(4.9, 0), (5.1, 1)])
+def test_losing_ground_to_qnetd_fails(run_bench, factor, status):
+    results = make_results(ratio=0.5, idle_mib=40.0)
+    results.values[QNETD, "echo, median", 1_000] /= factor
+    assert run_bench(results) == status
+
+
 def test_missing_value_fails_only_a_full_run(run_bench):
     assert run_bench(Results()) == 1
     assert run_bench(Results(), "--only", "fake") == 0
