@@ -193,13 +193,17 @@ async def _measure_votes(run: Run, deployment: Deployment, name: str) -> None:
 
         terminations = {RECOVERY_AFTER_STOP: Server.stop, RECOVERY_AFTER_KILL: Server.kill}
         for metric, terminate in terminations.items():
-            try:
-                times = await _time_recovery(run, deployment, crowd, metric, terminate)
-            except WorkerTimeoutError as error:
-                # So many nodes can overload an arbitrator when they all reconnect at once.
-                is_overload = clusters >= LARGE_LOAD_CLUSTERS
-                message = f"{name}, {clusters:,} clusters: {error}"
-                run.record_failure(message, is_known_limit=is_overload)
+            times = await _time_recovery(run, deployment, crowd, terminate)
+            node_count = 2 * clusters
+            if len(times) < node_count:
+                # So many nodes can overload an arbitrator when they all reconnect at once, but
+                # even then some of them get through.
+                is_overload = clusters >= LARGE_LOAD_CLUSTERS and bool(times)
+                run.record_failure(
+                    f"{name}, {clusters:,} clusters: {metric}: {node_count - len(times):,} of "
+                    f"{node_count:,} were not back after {plan.group_timeout_s:.0f} s",
+                    is_known_limit=is_overload,
+                )
                 return
             run.results.add_times(name, metric, times, clusters)
             run.log(f"{name}: {metric}: the last one after {max(times):.1f} s")
@@ -209,10 +213,9 @@ async def _time_recovery(
     run: Run,
     deployment: Deployment,
     crowd: Worker,
-    metric: str,
     terminate: Callable[[Server], Awaitable[None]],
 ) -> list[float]:
-    """Terminate the leader, and return for each node the seconds until it has the vote again."""
+    """Terminate the leader, and return the seconds to the vote for each node that got it back."""
     leader = deployment.find_leader()
     timeout_s = run.plan.group_timeout_s
     started_at = time.monotonic()
@@ -220,10 +223,4 @@ async def _time_recovery(
     await terminate(leader)
     await deployment.on_leader_exit()
     result = await crowd.read_result("back", timeout_s + REPLY_TIMEOUT_S)
-    timestamps = result["whole"]
-    if timeout_count := timestamps.count(None):
-        raise WorkerTimeoutError(
-            f"{metric}: {timeout_count:,} of {len(timestamps):,} were not back "
-            f"after {timeout_s:.0f} s"
-        )
-    return [granted_at - started_at for granted_at in timestamps]
+    return [granted_at - started_at for granted_at in result["whole"] if granted_at is not None]

@@ -212,7 +212,9 @@ class Report:
 
         for (setup, fault), counts in self._failure_counts.items():
             for label, count in counts.items():
-                if label not in ALLOWED_FAILURES.get(setup.variant, ()):
+                is_allowed = label in ALLOWED_FAILURES.get(setup.variant, ())
+                # The ratios depend on the power cuts, which every setup must survive.
+                if not is_allowed or fault in POWER_CUT_FAULTS:
                     yield f"{setup}, {fault}: {label} {count} times"
 
         for setup, _, baseline in TARGETS:

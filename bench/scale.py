@@ -22,6 +22,9 @@ SETTLE_S = 1.0
 # The timeout for a reply, in addition to any time that the command is meant to take.
 REPLY_TIMEOUT_S = 60.0
 
+# From this load on, corosync-qnetd can be too slow for the timeouts of the plan.
+QNETD_OVERLOAD_CLUSTERS = 1_000
+
 
 async def measure(run: Run) -> None:
     """Measure each server at each of the plan's cluster counts."""
@@ -41,7 +44,8 @@ async def _measure_growing_load(run: Run, server: Server, crowd: Worker) -> None
             await sample(run, server, clusters)
         except WorkerTimeoutError as error:
             message = f"{server.name}, {clusters:,} clusters: {error}"
-            run.record_failure(message, is_known_limit=server.name == QNETD)
+            is_overload = server.name == QNETD and clusters >= QNETD_OVERLOAD_CLUSTERS
+            run.record_failure(message, is_known_limit=is_overload)
             return
 
 

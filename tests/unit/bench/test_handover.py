@@ -23,6 +23,7 @@ from bench.handover_table import (
     TOKEN_TIMEOUTS_MS,
     UNGUARANTEED_FAULTS,
     VARIANTS_BY_NODES,
+    NoQuorumError,
     Report,
     Setup,
     all_faults_title,
@@ -195,6 +196,11 @@ def test_exit_status_reports_only_faults(result, status, tmp_path, monkeypatch):
     monkeypatch.setattr("sys.argv", ["handover", "--token", "3000"])
 
     assert handover.main() == status
+
+
+def test_baseline_without_quorum_after_a_power_cut_is_a_fault():
+    _, result = fake_result(STOCK, NODE_2_POWER_CUT, handover_s=0.0, failed=True)
+    assert find_faults((STOCK, replace(result, error=NoQuorumError())))
 
 
 def test_run_without_results_is_a_fault():
