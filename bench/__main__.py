@@ -117,7 +117,9 @@ def main() -> int:
     published = Results.from_json(PERFORMANCE_PATH.read_text(encoding="utf-8"))
     is_full_run = not (arguments.quick or arguments.only)
     faults = [*run.faults, *find_faults(results, published, is_full_run=is_full_run)]
-    if arguments.write:
+    if arguments.write and arguments.only and results.failures:
+        faults.append("nothing was saved, because old values would pass for those of this run")
+    elif arguments.write:
         if arguments.only:
             results = published.merged_with(results)
         PERFORMANCE_PATH.write_text(results.to_json(), encoding="utf-8")

@@ -17,11 +17,8 @@ PAGES = ("README.md", "docs/*.md", "bench/*.md")
 TABLE = re.compile(rf"(<!-- make docs: ({'|'.join(PARTS)}) -->\n).*?(<!-- end -->)", re.DOTALL)
 ROW = re.compile(rf"^(\| \[({'|'.join(ROWS)})\][^|]*\|).*", re.MULTILINE)
 
-# The first letter of a table cell, a list item or a column's name in italics, unless it starts the
-# name of a program.
-FIRST_LETTER = re.compile(
-    r"(?:(?<=\| )|(?<=^- )|(?<= \*))(?!thirdvote|corosync-)[a-z]", re.MULTILINE
-)
+# The first letter of a table cell or a list item, unless it starts the name of a program.
+FIRST_LETTER = re.compile(r"(?:(?<=\| )|(?<=^- ))(?!thirdvote|corosync-)[a-z]", re.MULTILINE)
 
 
 def _format_part(name: str) -> str:

@@ -46,7 +46,7 @@ ABUSE_PATH = RESULTS_DIRECTORY / "abuse.json"
 APART_PATH = RESULTS_DIRECTORY / "apart.json"
 HANDOVER_PATH = RESULTS_DIRECTORY / "handover.json"
 LOOP_TURNS_PATH = RESULTS_DIRECTORY / "loop_turns.json"
-# The runs of the benchmarks without `--write`. Whoever copies a result into the page edits this.
+# The runs of the benchmarks that have no `--write` option. This file is edited by hand.
 OTHER_RUNS_PATH = RESULTS_DIRECTORY / "other_runs.json"
 PACKET_LOSS_PATH = RESULTS_DIRECTORY / "packet_loss.json"
 PAUSES_PATH = RESULTS_DIRECTORY / "pauses.json"
@@ -103,14 +103,14 @@ def _list_runs() -> list[str]:
         *_load_json(STEPS_PATH).values(),
         *_load_abuse_results().values(),
     ]
-    runs = {
-        *(result["run"] for result in stored_results),
+    runs = [
         *chain.from_iterable(_load_json(HANDOVER_PATH)["runs"].values()),
+        *(result["run"] for result in stored_results),
         format_invocation(_load_performance().environment),
         format_invocation(_load_json(SOAK_PATH)["environment"]),
         *_load_json(OTHER_RUNS_PATH),
-    }
-    return sorted(runs)
+    ]
+    return list(dict.fromkeys(runs))
 
 
 def _find_usual_conditions() -> str:

@@ -127,9 +127,7 @@ def _parse_arguments() -> argparse.Namespace:
         default=DEFAULT_PARALLEL_CLUSTERS,
         help="clusters at the same time (default: %(default)s)",
     )
-    parser.add_argument(
-        "--write", action="store_true", help="put the times into bench/figures/steps.json"
-    )
+    parser.add_argument("--write", action="store_true", help="update bench/README.md")
     return parser.parse_args()
 
 

@@ -124,3 +124,12 @@ def test_missing_value_fails_only_a_full_run(run_bench):
 )
 def test_broken_measurement_fails(run_bench, then, status):
     assert run_bench(make_results(ratio=0.5), then=then) == status
+
+
+def test_unfinished_partial_run_is_not_saved(run_bench):
+    def overload(run):
+        run.record_failure("timed out", is_known_limit=True)
+
+    published = command.PERFORMANCE_PATH.read_text()
+    assert run_bench(Results(), "--only", "fake", "--write", then=overload) == 1
+    assert command.PERFORMANCE_PATH.read_text() == published
