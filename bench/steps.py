@@ -18,9 +18,9 @@ from pathlib import Path
 from typing import Any
 
 from bench import documents
+from bench.handover import ARBITRATOR_FACTORIES
 from bench.machine import describe_invocation
 from bench.measurements import STEPS_PATH
-from tests.e2e.lab.arbitrator import ThirdvoteArbitrator
 from tests.e2e.lab.faults import isolated, split
 from tests.e2e.lab.fleet import Plan, Result, run_in_parallel
 from tests.e2e.lab.requirements import get_nodes_skip_reason
@@ -53,13 +53,15 @@ def _build_faults(node_count: int) -> tuple[Fault, Fault]:
 def _build_plans(arguments: argparse.Namespace) -> Iterator[Plan]:
     """Distribute the runs over the clusters, each of which alternates between the two faults."""
     settings = Settings(token_ms=arguments.token, timeout_ms=arguments.timeout)
+    # The rule for HA guests is off, because a node that has just returned would still be stale.
+    arbitrator = ARBITRATOR_FACTORIES["safe"]
     cluster_count = min(arguments.runs, arguments.at_once)
     for index in range(cluster_count):
         runs = len(range(index, arguments.runs, cluster_count))
         faults = _build_faults(arguments.nodes)
         schedule = tuple(faults[(index + run) % 2] for run in range(runs))
         name = f"cluster {index + 1}"
-        yield Plan(name, settings, arguments.nodes, ThirdvoteArbitrator, schedule, PAUSE_RANGE_S)
+        yield Plan(name, settings, arguments.nodes, arbitrator, schedule, PAUSE_RANGE_S)
 
 
 def _extract_delays(result: Result) -> dict[str, Any]:
@@ -138,10 +140,9 @@ def main() -> int:
         return 1
     with tempfile.TemporaryDirectory(prefix="thirdvote-steps-") as directory:
         results = run_in_parallel(_build_plans(arguments), Path(directory), _log_result)
-    rows = [_extract_delays(result) for result in results if result.outcome is not None]
-    if not rows:
-        # Every run has failed, so this raises the error of the first.
-        results[0].expect()
+    for result in results:
+        result.expect_safe()
+    rows = [_extract_delays(result) for result in results]
     print(json.dumps(rows, indent=1))
     if arguments.write:
         _save(arguments, rows)
