@@ -164,6 +164,9 @@ def main() -> int:
         document = {"run": describe_invocation("bench.apart"), "servers": summaries}
         APART_PATH.write_text(json.dumps(document, indent=1) + "\n", encoding="utf-8")
         documents.main()
+    if any(restart.moved for restart in restarts["safe"]):
+        print("fault: thirdvote moved the vote to the other node", file=sys.stderr)
+        return 1
     return 0
 
 

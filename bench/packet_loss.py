@@ -49,6 +49,8 @@ DEAD_LINK_S = 50
 # A node with HA guests fences itself after this long without quorum.
 WATCHDOG_S = 60
 
+OVERLAPS_LABEL = "both nodes had quorum, although split"
+
 
 class Outcome(NamedTuple):
     """The result of one trial. The last two fields are about the healthy node."""
@@ -111,7 +113,7 @@ def _summarize(outcomes: Sequence[Outcome]) -> dict[str, str]:
     return {
         "trials": str(len(outcomes)),
         "the cluster split": str(sum(trial.has_split for trial in outcomes)),
-        "both nodes had quorum, although split": str(len(overlaps)),
+        OVERLAPS_LABEL: str(len(overlaps)),
         "longest overlap, s": f"{max(overlaps, default=0):.1f}",
         f"the healthy node lacked quorum for {WATCHDOG_S} s in a row": str(outages),
         "the healthy node lacked quorum at the end": str(waits),
@@ -149,6 +151,10 @@ def main() -> int:
         document = {"run": describe_invocation("bench.packet_loss"), "servers": summaries}
         PACKET_LOSS_PATH.write_text(json.dumps(document, indent=1) + "\n", encoding="utf-8")
         documents.main()
+    # With one link, an overlap is a known exception to the guarantee.
+    if int(summaries["thirdvote, two links"][OVERLAPS_LABEL]):
+        print(f"fault: thirdvote, two links: {OVERLAPS_LABEL}", file=sys.stderr)
+        return 1
     return 0
 
 

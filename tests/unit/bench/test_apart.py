@@ -1,8 +1,9 @@
-"""Tests for the outage calculation of `bench.apart`."""
+"""Tests for `bench.apart`."""
 
 import pytest
 
-from bench.apart import time_without_quorum
+from bench import apart
+from bench.apart import Restart, time_without_quorum
 from tests.e2e.lab.watch import Change, State
 
 pytestmark = pytest.mark.slow
@@ -27,3 +28,12 @@ def test_outage_is_the_time_with_no_quorate_node():
 def test_ongoing_outage_lasts_until_the_end():
     changes = [*START, Change(12.0, 1, INQUORATE)]
     assert time_without_quorum(changes, end=15.0) == 3.0
+
+
+@pytest.mark.parametrize(("mover", "status"), [("stock", 0), ("safe", 1)])
+def test_run_fails_only_if_thirdvote_moves_the_vote(mover, status, monkeypatch):
+    monkeypatch.setattr(apart, "get_nodes_skip_reason", lambda: None)
+    monkeypatch.setattr(apart, "measure", lambda server, *_: [Restart(server == mover, 1.0)])
+    monkeypatch.setattr("sys.argv", ["apart"])
+
+    assert apart.main() == status
