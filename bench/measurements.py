@@ -119,7 +119,7 @@ def _find_usual_conditions() -> str:
 
 
 def _format_conditions() -> str:
-    return f"Measured, unless [Method](#method) says otherwise, with {_find_usual_conditions()}."
+    return f"Unless [Method](#method) says otherwise, the rest used {_find_usual_conditions()}."
 
 
 def _format_runs() -> str:
