@@ -7,6 +7,8 @@ The first byte of an input selects the parser. The invariants are:
 - Whatever thirdvote writes parses back to the same value.
 """
 
+import re
+
 from tests.stress.fuzz.engine import Target
 from tests.stress.fuzz.error_checks import check_error
 from tests.stress.fuzz.mutate import dictionary_mutator
@@ -72,7 +74,8 @@ def _check_url(text):
         check_error(error)
         return
     assert join_url.parse(url.text) == url
-    assert url.token.text in text
+    # Like a browser, `urlsplit` ignores tabs and line breaks.
+    assert url.token.text in re.sub(r"[\t\r\n]", "", text)
 
 
 def _check_request(line):
@@ -116,6 +119,7 @@ def seeds():
     """Return sample texts for each parser."""
     confs = [text.encode() for text in ALL_CONFS.values()]
     urls = [join_url.JoinUrl(host, 5481, TOKEN).text.encode() for host in HOSTS]
+    urls.append(urls[0][:-10] + b"\t" + urls[0][-10:])
     return [
         bytes((kind,)) + data
         for kind, texts in ((CONF, confs), (URL, urls), (REQUEST, LINES))
