@@ -7,8 +7,6 @@ The first byte of an input selects the parser. The invariants are:
 - Whatever thirdvote writes parses back to the same value.
 """
 
-import re
-
 from tests.stress.fuzz.engine import Target
 from tests.stress.fuzz.error_checks import check_error
 from tests.stress.fuzz.mutate import dictionary_mutator
@@ -74,8 +72,8 @@ def _check_url(text):
         check_error(error)
         return
     assert join_url.parse(url.text) == url
-    # Like a browser, `urlsplit` ignores tabs and line breaks.
-    assert url.token.text in re.sub(r"[\t\r\n]", "", text)
+    # The parser ignores whitespace, which mail programs insert.
+    assert url.token.text in "".join(text.split())
 
 
 def _check_request(line):
