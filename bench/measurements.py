@@ -198,9 +198,10 @@ def _format_failover_cells() -> list[str]:
 
 
 def _format_memory_cells() -> list[str]:
-    sizes = [_load_performance().get(server, idle.TOTAL_MEMORY) for server in COMPARED_SERVERS]
+    results = _load_performance()
+    sizes = [results.get(server, idle.TOTAL_MEMORY) for server in COMPARED_SERVERS]
     qnetd, thirdvote = (MISSING if size is None else f"{size / MIB:.0f} MiB" for size in sizes)
-    version = _load_performance().get_version(THIRDVOTE_SAFE, idle.TOTAL_MEMORY)
+    version = results.get_version(THIRDVOTE_SAFE, idle.TOTAL_MEMORY)
     return [qnetd, f"{thirdvote} (v{version})"]
 
 

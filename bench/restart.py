@@ -5,9 +5,8 @@ from __future__ import annotations
 import time
 from contextlib import closing
 
-from bench.results import QNETD
 from bench.run import Run
-from bench.scale import QNETD_OVERLOAD_CLUSTERS, REPLY_TIMEOUT_S
+from bench.scale import REPLY_TIMEOUT_S, is_known_overload
 from bench.servers import Server, create_server, running
 from bench.worker import Worker, WorkerTimeoutError, run_worker
 from tests.support.fakes.systemd import FakeSystemd
@@ -74,11 +73,10 @@ def _record_recovery(run: Run, server: Server, metric: str, times: list[float | 
     """
     timeout_s = run.plan.restart_timeout_s
     if timeout_count := times.count(None):
-        is_overload = server.name == QNETD and run.plan.restart_clusters >= QNETD_OVERLOAD_CLUSTERS
         run.record_failure(
             f"{server.name}: {metric}: {timeout_count:,} of {len(times):,} were not back "
             f"{timeout_s:.0f} s after a restart",
-            is_known_limit=is_overload,
+            is_known_limit=is_known_overload(server, run.plan.restart_clusters),
         )
     capped_times = [timeout_s if seconds is None else seconds for seconds in times]
     run.results.add_times(server.name, metric, capped_times, run.plan.restart_clusters)

@@ -26,6 +26,11 @@ REPLY_TIMEOUT_S = 60.0
 QNETD_OVERLOAD_CLUSTERS = 1_000
 
 
+def is_known_overload(server: Server, clusters: int) -> bool:
+    """Return whether a timeout under this load is a known limit, rather than a fault."""
+    return server.name == QNETD and clusters >= QNETD_OVERLOAD_CLUSTERS
+
+
 async def measure(run: Run) -> None:
     """Measure each server at each of the plan's cluster counts."""
     for name in run.servers:
@@ -44,8 +49,7 @@ async def _measure_growing_load(run: Run, server: Server, crowd: Worker) -> None
             await sample(run, server, clusters)
         except WorkerTimeoutError as error:
             message = f"{server.name}, {clusters:,} clusters: {error}"
-            is_overload = server.name == QNETD and clusters >= QNETD_OVERLOAD_CLUSTERS
-            run.record_failure(message, is_known_limit=is_overload)
+            run.record_failure(message, is_known_limit=is_known_overload(server, clusters))
             return
 
 
