@@ -1,16 +1,18 @@
-"""Smoke tests that run the benchmarks against real arbitrators, with a minimal workload."""
+"""Tests of what the benchmarks record, mostly with real arbitrators and a minimal workload."""
 
 import asyncio
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 
 from bench import group, idle, restart, scale
 from bench.probe import ECHO, VOTE_AFTER_PEER_STOP, VOTE_AFTER_RING_CHANGE, VOTE_ON_JOIN
 from bench.process import combined_bytes, process_tree
-from bench.results import MEDIAN, THIRDVOTE_STOCK, Results
+from bench.results import MEDIAN, QNETD, THIRDVOTE_STOCK, Results
 from bench.run import QUICK_PLAN, Run
 from bench.servers import create_thirdvote, running
+from bench.worker import WorkerTimeoutError
 from tests.support.servers.etcd import needs_etcd
 
 pytestmark = pytest.mark.slow
@@ -61,3 +63,40 @@ def test_group_records_ledger_join_and_failover_metrics(tmp_path):
         assert run.results.get(deployment, group.SERIAL_RATE)
         for metric in (VOTE_ON_JOIN, group.RECOVERY_AFTER_STOP, group.RECOVERY_AFTER_KILL):
             assert run.results.get(deployment, f"{metric}, {MEDIAN}", clusters=1)
+
+
+@pytest.mark.parametrize(
+    ("name", "clusters", "fault_count"),
+    [(QNETD, 1_000, 0), (QNETD, 100, 2), (THIRDVOTE_STOCK, 1_000, 2)],
+)
+async def test_only_qnetd_may_time_out_under_a_large_load(tmp_path, name, clusters, fault_count):
+    plan = replace(MINIMAL_PLAN, scale_timeouts_s={clusters: 1.0}, restart_clusters=clusters)
+    run = Run(plan, (name,), Results(), tmp_path, log=lambda text: None)
+    server = create_thirdvote(tmp_path / "never started", name=name)
+    crowd = AsyncMock()
+    crowd.call.side_effect = WorkerTimeoutError
+
+    await scale._measure_growing_load(run, server, crowd)
+    restart._record_recovery(run, server, restart.HEALTHY_RECOVERY, [1.0, None])
+
+    assert len(run.results.failures) == 2
+    assert len(run.faults) == fault_count
+
+
+@pytest.mark.parametrize(
+    ("large_load", "recovery_times", "fault_count"),
+    [(1, [1.0], 0), (1, [], 1), (2, [1.0], 1)],
+    ids=["overload", "no node is back", "small load"],
+)
+async def test_only_an_overload_excuses_missing_nodes(
+    tmp_path, monkeypatch, large_load, recovery_times, fault_count
+):
+    monkeypatch.setattr(group, "LARGE_LOAD_CLUSTERS", large_load)
+    monkeypatch.setattr(group, "_time_recovery", AsyncMock(return_value=recovery_times))
+    run = Run(MINIMAL_PLAN, (), Results(), tmp_path, log=lambda text: None)
+
+    async with group._run_standalone(run) as deployment:
+        await group._measure_votes(run, deployment, group.STANDALONE)
+
+    assert len(run.results.failures) == 1
+    assert len(run.faults) == fault_count
