@@ -32,8 +32,12 @@ def test_ongoing_outage_lasts_until_the_end():
 
 @pytest.mark.parametrize(("mover", "status"), [("stock", 0), ("safe", 1)])
 def test_run_fails_only_if_thirdvote_moves_the_vote(mover, status, monkeypatch):
+    def measure(server, *_):
+        """Only one of three restarts moves the vote."""
+        return [Restart(False, 1.0), Restart(server == mover, 1.0), Restart(False, 1.0)]
+
     monkeypatch.setattr(apart, "get_nodes_skip_reason", lambda: None)
-    monkeypatch.setattr(apart, "measure", lambda server, *_: [Restart(server == mover, 1.0)])
-    monkeypatch.setattr("sys.argv", ["apart"])
+    monkeypatch.setattr(apart, "measure", measure)
+    monkeypatch.setattr("sys.argv", ["apart", "--at-once", "1"])
 
     assert apart.main() == status
