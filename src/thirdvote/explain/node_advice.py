@@ -16,6 +16,8 @@ from thirdvote.explain.steps import StepAction, Steps, capitalize
 
 RESTART_DAEMON_COMMAND = "systemctl restart corosync-qdevice"
 
+MIGRATION_WAIT_TEXT = "migrate VMs only after five minutes with the nodes connected and HA running"
+
 CHECK_NETWORK_STEP = Step(title="check the network between the nodes", manual=manual.SPLIT)
 REPAIR_NETWORK_STEP = Step(title="repair the network between the nodes", manual=manual.SPLIT)
 
@@ -113,10 +115,7 @@ def _with_rejoin_warnings(step: Step, absent: str) -> Step:
 
 def with_return_rule(step: Step) -> Step:
     """Add the rule for the return of a Proxmox VE node, whose watchdog may start late."""
-    rule = (
-        "with HA, keep failback off, and migrate no VM to a node until it has been back for three "
-        "minutes ('The three-minute rule' in the manual)"
-    )
+    rule = f"with HA, keep failback off, and {MIGRATION_WAIT_TEXT} ('Migrating VMs' in the manual)"
     return replace(step, text=f"{step.text}. {capitalize(rule)}" if step.text else rule)
 
 

@@ -272,7 +272,7 @@ def advise_on_resuming_replication(cluster: Cluster, returned: Collection[int]) 
         return ()
     step = Step(
         # HA may migrate VMs back at once, but is slow to start a returned node's watchdog.
-        title="save the disks that you need, wait three minutes, "
+        title="save the disks that you need, wait five minutes, "
         "then turn replication and HA on again",
         caution="replication or a migration overwrites them",
     )

@@ -101,7 +101,7 @@ def test_marked_rejoin_is_healthy_with_replication_hint():
     assert rejoined.health == Health.GOOD
     assert rejoined.hazard is None
     assert "turn replication and HA on again" in rejoined.to_do
-    assert "three minutes" in rejoined.to_do
+    assert "five minutes" in rejoined.to_do
 
 
 @pytest.mark.parametrize("stopped", [False, True])
