@@ -400,7 +400,7 @@ def _summarize_all_online(
     """Summarize a cluster with one partition and no lost node."""
     online = describe_online_nodes(len(setup.votes))
     if not has_quorum:
-        return Health.BAD, f"{online}, but have no quorum"
+        return Health.BAD, f"{online}, but {has_or_have(setup.votes)} no quorum"
 
     if cluster.missing:
         missing = cluster.missing
@@ -421,7 +421,7 @@ def _summarize_all_online(
         if denied[0].why != ReasonCode.LEDGER_FAILS:
             sentence += f": {denied[0].because}"
         return Health.ODD, sentence
-    return Health.GOOD, f"{online} and have the arbitrator's vote"
+    return Health.GOOD, f"{online} and {has_or_have(setup.votes)} the arbitrator's vote"
 
 
 def _find_problems(

@@ -666,3 +666,8 @@ def test_node_that_has_just_connected_is_not_lost():
     """The node has not reported its membership yet."""
     assert assess_cluster(build_cluster(build_node(1, members=()))).lost == (2,)
     assert assess_cluster(build_cluster(build_node(1), build_node(2, members=()))).lost == ()
+
+
+def test_only_node_is_described_in_the_singular():
+    condition = assess_cluster(build_cluster(build_node(1, members=[1], configured=[1])))
+    assert condition.sentence.startswith("its only node is online and has the arbitrator's vote")
