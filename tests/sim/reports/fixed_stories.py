@@ -90,6 +90,11 @@ FIXED_STORIES = {
         (Kind.SHUTDOWN, 2, 90, 2_700), *_repeat(Kind.POWER_CUT, 1, 100)
     ),
     "reboots": write_story(*_repeat(Kind.SHUTDOWN, 2, 150), may_be_off=False, is_pasted=False),
+    "arbitrator is cut off": write_story((Kind.UNPLUG, ARBITRATOR, 90, 600)),
+    "arbitrator is cut off at night": write_story(
+        (Kind.SHUTDOWN, 2, 90, 1_000), (Kind.UNPLUG, ARBITRATOR, 200, 600)
+    ),
+    "both nodes fail": write_story((Kind.POWER_CUT, 1, 90, 600), (Kind.POWER_CUT, 2, 90, 600)),
     "network blips": write_story(*_repeat(Kind.UNPLUG, ARBITRATOR, 100), is_pasted=False),
     "restarts": write_story(*_repeat(Kind.STOP, ARBITRATOR, 5), is_pasted=False),
     "restarts at night": write_story(

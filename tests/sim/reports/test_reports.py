@@ -112,6 +112,26 @@ def test_bad_cable_is_one_incident_with_no_early_all_clear(record):
     assert not any("is back" in text for text in texts)
 
 
+@pytest.mark.parametrize(
+    ("key", "has_rejoined"),
+    [
+        ("failover", True),
+        ("quick crash", True),
+        ("fence", True),
+        ("both nodes fail", True),
+        ("arbitrator is cut off", False),
+        ("arbitrator is cut off at night", False),
+        ("arbitrator reboots at night", False),
+        ("daemon stays stopped", False),
+    ],
+)
+def test_only_a_return_delays_migrations(record, key, has_rejoined):
+    *alerts, all_clear = record(key).messages
+    assert all_clear.is_good_news or all_clear.is_about_past
+    assert ("migrate VMs only after five minutes" in all_clear.text) == has_rejoined
+    assert not any("migrate" in alert.text for alert in alerts)
+
+
 def test_wait_ends_when_the_stale_node_is_shut_down(record):
     assert record("stale node is shut down").looks[-1].longest_without_quorum == "1 h"
 

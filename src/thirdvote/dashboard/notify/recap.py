@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from math import inf
 
-from thirdvote.api.shapes import ClusterView
+from thirdvote.api.shapes import ClusterView, ProblemKind
 from thirdvote.core.model.node_names import names_by_id
 from thirdvote.core.portable.grammar import is_or_are
+from thirdvote.dashboard.notify.alerts import Alert
 from thirdvote.dashboard.owner_time import TimeFormatter
 from thirdvote.explain.cluster_health import list_nodes_by_id
 from thirdvote.explain.history import incidents
@@ -25,6 +26,7 @@ WATCHDOG_S = 60.0
 _CAUSES = incidents.LOSSES | {IncidentKind.OFF, IncidentKind.AWAY, IncidentKind.SPLIT}
 _OUTAGE_CAUSES = _CAUSES | incidents.ARBITRATOR_ABSENCES
 _QUORUM_CHANGES = incidents.QUORUM_LOSSES | {IncidentKind.QUORATE}
+_DEPARTURES = incidents.FAILURES | {IncidentKind.SHUT_DOWN, IncidentKind.SPLIT}
 
 # History's words for these would be wrong in front of "at 03:10".
 _TEXTS = {
@@ -58,6 +60,15 @@ def select_entries(timeline: Timeline, since: float) -> list[TimelineEntry]:
     is_clear = regained and regained == changes[-1:]
     took_time = is_clear and regained[0].seconds >= IMMEDIATE_THRESHOLD_S
     return [latest, *lasting[-1:], *outcomes[-1:], *(regained if took_time else [])]
+
+
+def has_return(timeline: Timeline, resolved: Iterable[Alert]) -> bool:
+    """Return whether a node has probably rejoined the others, and not only the arbitrator."""
+    if not timeline:  # The history is off or unreadable.
+        return any(alert.kind in (ProblemKind.LOST, ProblemKind.SPLIT) for alert in resolved)
+    ended = {entry.kind for entry in timeline if entry.until != inf}
+    # If all nodes vanish at once, only their loss of quorum shows that they were apart.
+    return bool(ended & (_DEPARTURES | incidents.QUORUM_LOSSES))
 
 
 def _has_ended_within(entry: TimelineEntry, split: TimelineEntry) -> bool:
