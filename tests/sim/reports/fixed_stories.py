@@ -95,6 +95,9 @@ FIXED_STORIES = {
         (Kind.SHUTDOWN, 2, 90, 1_000), (Kind.UNPLUG, ARBITRATOR, 200, 600)
     ),
     "both nodes fail": write_story((Kind.POWER_CUT, 1, 90, 600), (Kind.POWER_CUT, 2, 90, 600)),
+    "nodes boot one after the other": write_story(
+        (Kind.POWER_CUT, 1, 90, 250), (Kind.POWER_CUT, 2, 90, 285)
+    ),
     "network blips": write_story(*_repeat(Kind.UNPLUG, ARBITRATOR, 100), is_pasted=False),
     "restarts": write_story(*_repeat(Kind.STOP, ARBITRATOR, 5), is_pasted=False),
     "restarts at night": write_story(

@@ -119,6 +119,7 @@ def test_bad_cable_is_one_incident_with_no_early_all_clear(record):
         ("quick crash", True),
         ("fence", True),
         ("both nodes fail", True),
+        ("nodes boot one after the other", True),
         ("arbitrator is cut off", False),
         ("arbitrator is cut off at night", False),
         ("arbitrator reboots at night", False),

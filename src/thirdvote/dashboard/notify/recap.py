@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from math import inf
 
-from thirdvote.api.shapes import ClusterView, ProblemKind
+from thirdvote.api.shapes import ClusterView
 from thirdvote.core.model.node_names import names_by_id
 from thirdvote.core.portable.grammar import is_or_are
-from thirdvote.dashboard.notify.alerts import Alert
 from thirdvote.dashboard.owner_time import TimeFormatter
 from thirdvote.explain.cluster_health import list_nodes_by_id
 from thirdvote.explain.history import incidents
@@ -26,7 +25,7 @@ WATCHDOG_S = 60.0
 _CAUSES = incidents.LOSSES | {IncidentKind.OFF, IncidentKind.AWAY, IncidentKind.SPLIT}
 _OUTAGE_CAUSES = _CAUSES | incidents.ARBITRATOR_ABSENCES
 _QUORUM_CHANGES = incidents.QUORUM_LOSSES | {IncidentKind.QUORATE}
-_DEPARTURES = incidents.FAILURES | {IncidentKind.SHUT_DOWN, IncidentKind.SPLIT}
+_DEPARTURES = incidents.FAILURES | {IncidentKind.SHUT_DOWN, IncidentKind.OFF, IncidentKind.SPLIT}
 
 # History's words for these would be wrong in front of "at 03:10".
 _TEXTS = {
@@ -62,13 +61,13 @@ def select_entries(timeline: Timeline, since: float) -> list[TimelineEntry]:
     return [latest, *lasting[-1:], *outcomes[-1:], *(regained if took_time else [])]
 
 
-def has_return(timeline: Timeline, resolved: Iterable[Alert]) -> bool:
-    """Return whether a node has probably rejoined the others, and not only the arbitrator."""
-    if not timeline:  # The history is off or unreadable.
-        return any(alert.kind in (ProblemKind.LOST, ProblemKind.SPLIT) for alert in resolved)
-    ended = {entry.kind for entry in timeline if entry.until != inf}
-    # If all nodes vanish at once, only their loss of quorum shows that they were apart.
-    return bool(ended & (_DEPARTURES | incidents.QUORUM_LOSSES))
+def has_reunion(timeline: Timeline, outage_at: float = inf) -> bool:
+    """Return whether the nodes were probably apart, and all that left before an outage are back."""
+    departures = [entry for entry in timeline if entry.kind in _DEPARTURES]
+    if any(entry.until == inf and entry.at < outage_at for entry in departures):
+        return False
+    # If all nodes vanish at once, only a loss of quorum shows that they were apart.
+    return bool(departures) or any(entry.kind in incidents.QUORUM_LOSSES for entry in timeline)
 
 
 def _has_ended_within(entry: TimelineEntry, split: TimelineEntry) -> bool:
