@@ -16,7 +16,9 @@ from thirdvote.explain.steps import StepAction, Steps, capitalize
 
 RESTART_DAEMON_COMMAND = "systemctl restart corosync-qdevice"
 
-MIGRATION_WAIT_TEXT = "migrate VMs only after five minutes with the nodes connected and HA running"
+MIGRATION_WAIT_TEXT = (
+    "migrate no VM until the nodes have been connected, with HA running, for five minutes"
+)
 
 CHECK_NETWORK_STEP = Step(title="check the network between the nodes", manual=manual.SPLIT)
 REPAIR_NETWORK_STEP = Step(title="repair the network between the nodes", manual=manual.SPLIT)

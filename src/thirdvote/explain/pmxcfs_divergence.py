@@ -272,8 +272,8 @@ def advise_on_resuming_replication(cluster: Cluster, returned: Collection[int]) 
         return ()
     step = Step(
         # HA may migrate VMs back at once, but is slow to start a returned node's watchdog.
-        title="save the disks that you need, wait five minutes, "
-        "then turn replication and HA on again",
+        title="save any needed disks, wait five minutes with HA running, "
+        "then restore replication and HA states",
         caution="replication or a migration overwrites them",
     )
     return (_add_replication_details(step, cluster, returned),)

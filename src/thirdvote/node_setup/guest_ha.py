@@ -62,7 +62,7 @@ class HaManager:
             return "stay down: HA is disarmed. Run `ha-manager crm-command arm-ha`"
         if state == "maintenance":
             command = f"ha-manager crm-command node-maintenance disable {node}"
-            remedy = f"When it has been back for five minutes, run `{command}`"
+            remedy = f"When it has been back, with HA running, for five minutes, run `{command}`"
             return f"stay down: {node} is in maintenance mode. {remedy}"
         for unit in _UNITS:
             if target.probe.has("inactive", unit) or target.probe.has("failed", unit):

@@ -100,7 +100,7 @@ def test_marked_rejoin_is_healthy_with_replication_hint():
     rejoined = assess_cluster(build_cluster(released=(2,), rejoined=(2,)))
     assert rejoined.health == Health.GOOD
     assert rejoined.hazard is None
-    assert "turn replication and HA on again" in rejoined.to_do
+    assert "restore replication and HA states" in rejoined.to_do
     assert "five minutes" in rejoined.to_do
 
 

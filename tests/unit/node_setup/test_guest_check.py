@@ -302,7 +302,7 @@ HA_CASES = [
     ([], {"state": "migrate"}, CLEAR),
     ([], {"pve2": "fence"}, UNKNOWN_HA),
     ([], {"pve2": "maintenance"}, "! all HA guests stay down: pve2 is in maintenance mode. "
-     "When it has been back for five minutes, "
+     "When it has been back, with HA running, for five minutes, "
      "run `ha-manager crm-command node-maintenance disable pve2`"),
     ([], {"state": "freeze", "disarm": {"mode": "freeze"}},
      "! all HA guests stay down: HA is disarmed. Run `ha-manager crm-command arm-ha`"),

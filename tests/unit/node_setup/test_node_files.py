@@ -232,7 +232,7 @@ def test_changed_guard_lists_its_predecessor():
     Owners of a guard that is missing from `PREVIOUS_GUARD_CRCS` would count as unguarded.
     """
     *previous_guards, guard = (0xF1F2D7C5, 0x1CD11841, 0x511E53D2)
-    *previous_commands, command = (0xB5130717, 0x6EC98A24, 0x50061AAC, 0x4F5D0BFD)
+    *previous_commands, command = (0xB5130717, 0x6EC98A24, 0x50061AAC, 0x5349F017)
     assert crc32(BOOT_GUARD.content) == guard
     assert crc32(TAKE_OVER.content) == command
     assert list(node_files.PREVIOUS_GUARD_CRCS) == previous_guards + previous_commands

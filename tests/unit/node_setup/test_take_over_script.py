@@ -148,7 +148,7 @@ class TestTakeover:
         before_start, _ = " ".join(take_over(host).split()).split("You can now start")
 
         assert "failback is off" in before_start
-        assert "five minutes with the nodes connected and HA running" in before_start
+        assert "connected, with HA running, for five minutes" in before_start
 
     def test_copy_is_marked_while_pve_cluster_is_stopped(self, host):
         output = take_over(host)
@@ -372,7 +372,7 @@ class TestReplication:
     def test_ha_resumes_only_after_the_wait_for_the_watchdog(self, host):
         host.set(ha_config="vm:100\n\tstate started")
 
-        before_wait, after_wait = take_over(host).split("Wait five minutes", 1)
+        before_wait, after_wait = take_over(host).split("HA running, for five minutes", 1)
 
         assert "3. Start the other node" in before_wait
         assert "ha-manager set vm:100 --state started" in after_wait
