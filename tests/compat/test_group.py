@@ -6,7 +6,7 @@ import pytest
 
 from tests.compat.archives import unpack
 from tests.compat.make_group_data import GROUP
-from tests.compat.releases import COMPAT_DIR, RELEASES
+from tests.compat.releases import COMPAT_DIR, RELEASES, release_cases
 from tests.support.fakes.raw_nodes import BOTH_NODES, connect_fake_nodes, get_vote, wait_for_vote
 from tests.support.servers.arbitrator_process import arbitrator_process, ring
 from tests.support.servers.etcd import needs_etcd, run_etcd
@@ -22,12 +22,9 @@ OLDEST, *INTERMEDIATE, LATEST = RELEASES[1:]
 
 # Each case waits about 40 s for its vote on the real clock.
 CASES = [
-    *(pytest.param(release, False, id=f"{release}-same") for release in RELEASES[1:]),
-    *(pytest.param(release, True, id=f"{release}-new") for release in (OLDEST, LATEST)),
-    *(
-        pytest.param(release, True, id=f"{release}-new", marks=pytest.mark.versions)
-        for release in INTERMEDIATE
-    ),
+    *release_cases(RELEASES[1:], "same"),
+    *release_cases((OLDEST, LATEST), "new"),
+    *(pytest.param(release, "new", marks=pytest.mark.versions) for release in INTERMEDIATE),
 ]
 
 
@@ -59,11 +56,11 @@ def fetch_event_names(arbitrator):
     return set()
 
 
-@pytest.mark.parametrize(("release", "is_new"), CASES)
-def test_group_from_earlier_release_keeps_its_state(recording, etcd, tmp_path, is_new):
+@pytest.mark.parametrize(("release", "member"), CASES)
+def test_group_from_earlier_release_keeps_its_state(recording, etcd, tmp_path, member):
     """Node 1 held the vote in the recording, and keeps it."""
     data = tmp_path / "a" / "data"
-    if is_new:
+    if member == "new":
         # A new member has only the group's key, and gets everything else from etcd.
         data.mkdir(parents=True)
         (recording / "data" / "group.key").rename(data / "group.key")

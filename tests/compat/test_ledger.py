@@ -11,7 +11,7 @@ from dataclasses import replace
 import pytest
 
 from tests.compat.archives import export_source
-from tests.compat.releases import RELEASES
+from tests.compat.releases import RELEASES, release_cases
 from tests.support import ledger_probe
 from tests.support.samples.ledgers import (
     WEB,
@@ -32,8 +32,6 @@ RELEASE_0_7 = "12f4095c"
 
 # The last release that does not know the key `unsynced`.
 RELEASE_0_9 = "cfd5c613"
-
-COMMITS = [release.partition("-")[2] for release in RELEASES]
 
 
 @pytest.fixture
@@ -60,9 +58,9 @@ def open_with_this_version(path):
     return verdict
 
 
-@pytest.mark.parametrize("commit", COMMITS)
-def test_ledger_of_a_release_is_trusted(commit, tmp_path):
-    source = export_source(commit, tmp_path / "release")
+@pytest.mark.parametrize("release", release_cases(RELEASES))
+def test_ledger_of_a_release_is_trusted(release, tmp_path):
+    source = export_source(release.partition("-")[2], tmp_path / "release")
     for ending in ("close", "kill"):
         path = tmp_path / f"{ending}.db"
         open_with_release(source, path, ending)

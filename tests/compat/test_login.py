@@ -7,7 +7,7 @@ import pytest
 
 from tests.compat.archives import unpack
 from tests.compat.make_data import BROWSER_HEADERS, COOKIE_FILE
-from tests.compat.releases import COMPAT_DIR, RELEASES_SINCE_0_7
+from tests.compat.releases import COMPAT_DIR, RELEASES_SINCE_0_7, release_cases
 from tests.support.ports import free_port
 from tests.support.servers.arbitrator_process import arbitrator_process
 from thirdvote.dashboard.owner_time import load_time_formatter
@@ -28,7 +28,7 @@ datetime.datetime = ShiftedDatetime
 """
 
 
-@pytest.fixture(params=RELEASES_SINCE_0_7)
+@pytest.fixture(params=release_cases(RELEASES_SINCE_0_7))
 def recorded(request, tmp_path):
     """The directory with a release's unpacked archive."""
     unpack((COMPAT_DIR / request.param / "data.tar.gz").read_bytes(), tmp_path)

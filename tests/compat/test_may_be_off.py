@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from tests.compat.archives import export_source, unpack
-from tests.compat.releases import COMPAT_DIR, RELEASES_SINCE_0_6
+from tests.compat.releases import COMPAT_DIR, RELEASES_SINCE_0_6, release_cases
 from tests.support.servers.arbitrator_process import arbitrator_process, ring
 from thirdvote.control_client import ControlClient
 
@@ -43,7 +43,7 @@ def test_switch_survives_backup_and_restore(directory, tmp_path):
     assert offline["may_be_off"] == [2]
 
 
-@pytest.mark.parametrize("release", RELEASES_SINCE_0_6)
+@pytest.mark.parametrize("release", release_cases(RELEASES_SINCE_0_6))
 def test_switch_survives_upgrade(release, tmp_path):
     unpack((COMPAT_DIR / release / "data.tar.gz").read_bytes(), tmp_path)
     with arbitrator_process(tmp_path) as arbitrator:
