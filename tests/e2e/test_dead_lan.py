@@ -16,8 +16,9 @@ TIMEOUT_S = 120
 
 
 @pytest.fixture
-def pair(real_nodes, tmp_path):
-    with running_cluster(Settings(timeout_ms=2_500), 2, ThirdvoteArbitrator, tmp_path) as cluster:
+def pair(real_nodes, tmp_path, certificates):
+    settings = Settings(timeout_ms=2_500)
+    with running_cluster(settings, 2, ThirdvoteArbitrator, tmp_path, certificates) as cluster:
         add_second_link(cluster)
         yield cluster
 

@@ -22,7 +22,7 @@ RING_TIMEOUT_S = 5
 FAILOVER_TIMEOUT_S = SYNC_TIMEOUT_S + 10
 
 
-def test_change_from_stock_to_safe_waits_for_killed_daemon(real_nodes, tmp_path):
+def test_change_from_stock_to_safe_waits_for_killed_daemon(real_nodes, tmp_path, certificates):
     """Corosync on node 1 keeps counting the vote for `sync_timeout`.
 
     No node is connected to the arbitrator when the setting changes.
@@ -35,7 +35,7 @@ def test_change_from_stock_to_safe_waits_for_killed_daemon(real_nodes, tmp_path)
 
     write_config("stock")
     create_arbitrator = partial(ThirdvoteArbitrator, options=("--config", str(config_path)))
-    with running_cluster(SETTINGS, 2, create_arbitrator, tmp_path) as cluster:
+    with running_cluster(SETTINGS, 2, create_arbitrator, tmp_path, certificates) as cluster:
         first, second = cluster.nodes
         start = time.monotonic()
         first.qdevice.kill()
