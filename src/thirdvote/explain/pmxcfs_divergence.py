@@ -274,7 +274,7 @@ def advise_on_resuming_replication(cluster: Cluster, returned: Collection[int]) 
         # HA may migrate VMs back at once, but is slow to start a returned node's watchdog.
         title="save any needed disks, wait five minutes with HA running, "
         "then restore replication and HA states",
-        caution="replication or a migration overwrites them",
+        caution="replication or a migration overwrites the disks",
     )
     return (_add_replication_details(step, cluster, returned),)
 

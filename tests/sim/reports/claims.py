@@ -242,7 +242,7 @@ PRESENT_REMARKS = (
     "they may have the newest data, which HA can then overwrite within seconds",
     "the takeover is complete, but replicated disks need protection",
     "(if you use replication, )?save any needed disks, wait five minutes with HA running",
-    "then restore replication and HA states|replication or a migration overwrites them",
+    "then restore replication and HA states|replication or a migration overwrites the disks",
     "rejoining replaces its configuration, so save it beforehand if you still need it",
     "with HA, keep failback off",
     "(with HA, )?migrate no VM until the nodes have been connected",
