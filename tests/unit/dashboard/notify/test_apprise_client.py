@@ -256,7 +256,6 @@ def test_failure_is_final_if_another_mailbox_succeeds(recipients):
         f"{MAIL}&to=admin@example.org,root@nas",
         f"{MAIL}&to=root@nas%20admin@example.org",
         f"{MAIL}&to=admin@example.org,root",
-        f"{MAIL}&to=admin@example.org;other@example.org",
         f"{MAIL}&to=admin@example.org&to=other@example.org",
         f"{MAIL}&to=admin@example.org&cc=other@example.org,root@nas",
         "mailto://127.0.0.1:1/admin@example.org/root?from=me@example.org",
@@ -267,6 +266,15 @@ def test_failure_is_final_if_another_mailbox_succeeds(recipients):
 )
 def test_recipient_that_apprise_skips_is_reported(url):
     assert find_url_error(url)
+
+
+def test_recipient_after_a_semicolon_is_reached_or_reported():
+    """Before version 2.5, apprise skips this recipient."""
+    with FakeSmtpServer() as smtp:
+        url = f"mailto://127.0.0.1:{smtp.port}?from=me@example.org&to=a@example.org;b@example.org"
+        assert send(url, MESSAGE) is None
+
+    assert len(smtp.messages) == (1 if find_url_error(url) else 2)
 
 
 @pytest.mark.parametrize(
