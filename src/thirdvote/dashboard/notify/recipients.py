@@ -30,14 +30,16 @@ def find_recipient_error(url: str, service: Any) -> str | None:
 
 
 def _find_skipped_address(url: str, service: Any) -> str | None:
-    accepted = {*(address for _name, address in service.targets), *service.cc, *service.bcc}
+    recipients = [*(address for _name, address in service.targets), *service.cc, *service.bcc]
+    # apprise 2.5 converts the domain to lower case.
+    accepted = {address.lower() for address in recipients}
     text = ",".join(unquote(addresses) for addresses in _ADDRESS_LIST_RE.findall(url))
     written: list[str] = []
     for entry in re.split(r"[,;]", _QUOTED_NAME_RE.sub("", text)):
         # An entry may have a name before its address, or several addresses with spaces between.
         written += _ADDRESS_RE.findall(entry) or entry.split()[:1]
     for position, address in enumerate(written, 1):
-        if address not in accepted:
+        if address.lower() not in accepted:
             # The address is not quoted, because users with read access can see this error.
             return (
                 f"recipient {position} would be skipped. Use addresses with a full domain, such "

@@ -4,7 +4,7 @@ apprise returns only whether a message was sent, and mostly judges by the HTTP s
 reads its log and wraps requests, in order to see the errors and the responses too. It changes no
 request. `smtp.py` does the same for email.
 
-It imports requests, which comes with apprise, so only the sending process may import it.
+It imports apprise and requests, so only the sending process may import it.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from http import HTTPStatus
 from typing import Any
 from urllib.parse import urlsplit
 
+import apprise
 from requests import ConnectTimeout, PreparedRequest, Response
 from requests.adapters import HTTPAdapter
 
@@ -164,6 +165,10 @@ def _send(self: HTTPAdapter, request: PreparedRequest, *args: Any, **kwargs: Any
     # A request without a body only looks something up, or follows a redirect.
     if request.body and attempt.false_success is None:
         attempt.false_success = _find_false_success(attempt.service_name, response)
+    is_slack_confirmation = attempt.service_name == "Slack" and response.content == b"ok"
+    if is_slack_confirmation and apprise.__version__ == "1.2.0":
+        # Debian 12's version compares these bytes with a string, and so would report a failure.
+        response._content = "ok"  # type: ignore[assignment]
     return response
 
 

@@ -1,19 +1,25 @@
 """Tests of what real apprise sends to each service, and of which responses count as a success."""
 
+import ast
 import io
 import json
 import socket
 import ssl
 from base64 import b64encode
 from dataclasses import replace
+from importlib import import_module
 from urllib.parse import parse_qsl
 
+import apprise
 import pytest
 import requests
 from requests import Response
 
+from tests.style.tree import PACKAGE
+from tests.support.admin_browser import AdminBrowser
 from tests.support.fakes.notification_servers import FakeSmtpServer
-from thirdvote.dashboard.notify import responses
+from tests.support.html_text import extract_text_lines
+from thirdvote.dashboard.notify import apprise_client, responses
 from thirdvote.dashboard.notify.apprise_client import find_url_error, redact, send
 from thirdvote.dashboard.notify.failures import Cause, Retry
 from thirdvote.dashboard.notify.messages import MessageItem, render
@@ -30,6 +36,7 @@ NTFY = "ntfys://ntfy.example.org/topic"
 GOTIFY = "gotifys://push.example.org/token"
 PUSHOVER = f"pover://{'u' * 30}@{'t' * 30}"
 TELEGRAM = f"tgram://123456789:{'t' * 35}"
+SLACK = f"slack://T1234ABCD/B1234ABCD/{'t' * 24}"
 WEBHOOK = "jsons://hooks.example.org/path"
 RELAY = "apprises://apprise.example.org/key"
 MAIL = "mailto://127.0.0.1:1?from=me@example.org"
@@ -41,6 +48,33 @@ API_URLS = [
     RELAY,
 ]
 WEB_PAGE = "<!DOCTYPE html>\n<html><body>Log in</body></html>"
+
+NTFY_REPLY = '{"id":"hwQ2YpKdmg","time":1798880400,"event":"message","topic":"topic"}'
+
+# The services that the manual or a hint names: what the owner enters, and the status and body with
+# which the service confirms a message. Long JSON bodies are shortened.
+CONFIRMATIONS = {
+    "ntfy.sh": ("ntfy.sh/topic", 200, NTFY_REPLY),
+    "ntfy": ("https://push.example.org/topic", 200, NTFY_REPLY),
+    "ntfy with a login": ("ntfys://me:secret@push.example.org/topic", 200, NTFY_REPLY),
+    "Gotify": ("https://push.example.org/message?token=Ab.c-d_e", 200, '{"id":25,"appid":5}'),
+    "Pushover": (PUSHOVER, 200, '{"status":1,"request":"647d2300-702c-4b38-8b2f-d56326ae460b"}'),
+    "Pushbullet": (f"pbul://o.{'t' * 32}", 200, '{"active":true,"iden":"ujpah72o0","type":"note"}'),
+    "Telegram": (f"{TELEGRAM}/-10042", 200, '{"ok":true,"result":{"message_id":7}}'),
+    "Home Assistant": ("hassios://home.example.org/header.payload.signature", 200, "[]"),
+    "Home Assistant webhook": ("http://home.example.org:8123/api/webhook/-Ab_c", 200, ""),
+    "n8n": ("https://n8n.example.org/webhook/path", 200, '{"message":"Workflow was started"}'),
+    "webhook": (WEBHOOK, 204, ""),
+    "Apprise API": (RELAY, 200, '{"error": null, "details": []}'),
+    "Apprise API 1": (f"{RELAY}?v=1", 200, "2027-01-02 09:00:00,000 [INFO] apprise: Sent Email."),
+    "Slack": (SLACK, 200, "ok"),
+    "Slack address": (SLACK.replace("slack://", "https://hooks.slack.com/services/"), 200, "ok"),
+    "Slack bot": ("slack://xoxb-1234-1234-token/alerts", 200, '{"ok":true,"channel":"C1234ABCD"}'),
+    "Discord": (f"https://discord.com/api/webhooks/{'1' * 19}/{'t' * 68}", 204, ""),
+    "Mattermost": (f"mmosts://chat.example.org/{'t' * 26}", 200, "ok"),
+    "Google Chat": ("gchat://space/key/token", 200, '{"name":"spaces/space/messages/7"}'),
+    "email": ("mailto://127.0.0.1:{port}?from=me@example.org&to=Jo@Example.org", 250, "ok"),
+}
 
 
 class FakeInternet:
@@ -71,6 +105,45 @@ def internet(apprise_log, monkeypatch):
     fake = FakeInternet()
     monkeypatch.setattr(responses, "_original_send", fake.send)
     return fake
+
+
+@pytest.mark.parametrize("service", CONFIRMATIONS)
+def test_confirmed_message_is_delivered_once(internet, in_process_sender, tmp_path, service):
+    address, status, body = CONFIRMATIONS[service]
+    internet.respond = lambda request: (status, {}, body)
+    admin = AdminBrowser(tmp_path)
+    with FakeSmtpServer() as smtp:
+        received = smtp.messages if service == "email" else internet.requests
+        response = admin.submit("service", url=address.format(port=smtp.port))
+        assert response.status_code == 200, "\n".join(extract_text_lines(response.text))
+        assert len(received) == 1
+
+        (url,) = admin.target_urls()
+        for item in (URGENT, ROUTINE, RECOVERY):
+            received.clear()
+            assert send(url, render([item], DASHBOARD_URL)) is None
+            assert len(received) == 1
+
+
+def find_compared_service_names():
+    """Return the strings that the source compares with a `service_name`, also those in tables."""
+    names = set()
+    for path in (PACKAGE / "dashboard" / "notify").glob("*.py"):
+        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+            if isinstance(node, ast.Compare) and ast.unparse(node.left).endswith("service_name"):
+                module = import_module(f"thirdvote.dashboard.notify.{path.stem}")
+                value = eval(ast.unparse(node.comparators[0]), vars(module))
+                names.update([value] if isinstance(value, str) else value)
+    return names | apprise_client._PUSH_OPTIONS.keys()
+
+
+def test_compared_service_names_exist_in_apprise():
+    installed = {str(plugin["service_name"]) for plugin in apprise.Apprise().details()["schemas"]}
+    known = {apprise_client.FORMER_SERVICE_NAMES.get(name, name) for name in installed}
+    compared = find_compared_service_names()
+
+    assert {"Telegram", "Mattermost"} <= compared
+    assert compared - known == set()
 
 
 @pytest.mark.parametrize(
@@ -231,6 +304,16 @@ def test_failure_is_final_if_another_chat_succeeds(internet, chats, is_final):
     assert (error.cause.retry is Retry.NEVER) is is_final
 
 
+@pytest.mark.parametrize(("channels", "is_final"), [("alerts/gone", True), ("gone", False)])
+def test_failure_is_final_if_another_channel_succeeds(internet, channels, is_final):
+    refusal = (404, {}, "channel_not_found")
+    internet.respond = lambda request: refusal if "#gone" in request.body else (200, {}, "ok")
+    error = send(f"{SLACK}/{channels}", MESSAGE)
+
+    assert "404" in error.text
+    assert (error.cause.retry is Retry.NEVER) is is_final
+
+
 @pytest.mark.parametrize(
     "recipients",
     [
@@ -283,6 +366,7 @@ def test_recipient_after_a_semicolon_is_reached_or_reported():
         MAIL,
         f"{MAIL}&to=Admin+pve@example.org,%20other@example.org&bcc=third@example.org",
         f"{MAIL}&to=Jo%20Doe%20%3Cjo@example.org%3E;format=text",
+        f"{MAIL}&to=Jo@Example.org&cc=other@EXAMPLE.ORG&bcc=third@example.Org",
         f"{TELEGRAM}/42/-43",
         f"{NTFY}/other",
         "ntfy://topic",
