@@ -108,4 +108,7 @@ OWNER_QUESTIONS = {
     "both nodes rebooted at the same time": "troubleshooting#nodes-have-restarted-by-themselves",
     "replace the network switch": "maintenance#restart-or-replace-the-network-switch",
     "Can't connect to qnetd host": "troubleshooting#the-vote-is-missing",
+    "migration": "high-availability#migrating-vms",
+    "live migration": "high-availability#migrating-vms",
+    "certificate revocation": "security#a-stolen-node",
 }

@@ -81,6 +81,13 @@ _SYNONYMS_TEXT = """
     spam noisy mute silence snooze: alert
     hacked compromised: stolen theft
     secure: security
+    revocation: revoke
+    suspension: suspend
+    resumption: resume
+    maintain: maintenance
+    diagnosis diagnostics: diagnose
+    addition: add
+    comparison: compare
     zabbix checkmk nagios icinga grafana: monitoring prometheus
 """
 
@@ -90,8 +97,14 @@ KNOWN_WORDS = _FILLERS | frozenset(WORD_RE.findall(_SYNONYMS_TEXT))
 # The endings that do not change the subject of a word, in the order in which they are removed.
 _ENDING_RES = (
     re.compile(r"(?<=..[^su])s$"),
-    re.compile(r"(?<=...)(?:ing|(?<!e)ed)$|(?<=....)(?:ation|ment|ure|ly)$|(?<=...[ct])ion$"),
+    re.compile(
+        r"(?<=...)(?:ing|(?<!e)ed)$|(?<=....)(?:ment|ly)$|(?<=...[ct])ion$|(?<=if)ication$"
+        r"|(?<=...[^e])at(?:e|ed|ely|ing|ion)$"  # This matches "migrated", but not "repeated".
+        r"|(?<=...[svw])al$"  # This matches "removal" and "renewal", but not "signal".
+    ),
     re.compile(r"(?<=...)(?:ie|[eiy])$"),
+    # This is what remains of -ure, -ured and -uration.
+    re.compile(r"(?<=....)ur$"),
     re.compile(r"(?<=..([a-z]))\1$"),
 )
 

@@ -63,6 +63,33 @@ def test_owners_words_find_their_section(question, answer):
     assert answer in find_first_three(question)
 
 
+@pytest.mark.parametrize(
+    ("noun", "verb"),
+    [
+        ("migrations", "migrating"),
+        ("replication", "replicated"),
+        ("installation", "install"),
+        ("repeats", "repeated"),
+        ("creation", "create"),
+        ("configuration", "configure"),
+        ("verification", "verify"),
+        ("removal", "remove"),
+        ("renewal", "renews"),
+        ("measurement", "measure"),
+        ("failure", "failed"),
+        ("suspension", "suspend"),
+    ],
+)
+async def test_noun_finds_its_verb(tmp_path, noun, verb):
+    [result] = await make_search(tmp_path, a=f"# A\n{verb}").submit(noun)
+    assert (verb, True) in result.excerpt
+
+
+@pytest.mark.parametrize(("typed", "other"), [("format", "form"), ("signal", "sign")])
+async def test_unrelated_word_is_not_found(tmp_path, typed, other):
+    assert await make_search(tmp_path, a=f"# A\n{other}").submit(typed) == []
+
+
 def test_id_finds_the_list_of_findings():
     page = (ROOT / "docs" / "findings.md").read_text(encoding="utf-8")
     ids = re.findall(r"^[-|] `([\w-]+)`", page, flags=re.MULTILINE)
