@@ -87,6 +87,7 @@ _SYNONYMS_TEXT = """
     maintain: maintenance
     diagnosis diagnostics: diagnose
     addition: add
+    choice: choose
     comparison: compare
     zabbix checkmk nagios icinga grafana: monitoring prometheus
 """
@@ -103,8 +104,7 @@ _ENDING_RES = (
         r"|(?<=...[svw])al$"  # This matches "removal" and "renewal", but not "signal".
     ),
     re.compile(r"(?<=...)(?:ie|[eiy])$"),
-    # This is what remains of -ure, -ured and -uration.
-    re.compile(r"(?<=....)ur$"),
+    re.compile(r"(?<=....)ur$"),  # This is what remains of -ure, -ured and -uration.
     re.compile(r"(?<=..([a-z]))\1$"),
 )
 
