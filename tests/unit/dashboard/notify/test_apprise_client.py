@@ -8,7 +8,7 @@ import ssl
 from base64 import b64encode
 from dataclasses import replace
 from importlib import import_module
-from urllib.parse import parse_qsl
+from urllib.parse import parse_qsl, urlsplit
 
 import apprise
 import pytest
@@ -71,7 +71,7 @@ CONFIRMATIONS = {
     "Slack address": (SLACK.replace("slack://", "https://hooks.slack.com/services/"), 200, "ok"),
     "Slack bot": ("slack://xoxb-1234-1234-token/alerts", 200, '{"ok":true,"channel":"C1234ABCD"}'),
     "Discord": (f"https://discord.com/api/webhooks/{'1' * 19}/{'t' * 68}", 204, ""),
-    "Mattermost": (f"mmosts://chat.example.org/{'t' * 26}", 200, "ok"),
+    "Mattermost": (f"mmosts://chat.example.org:8065/{'t' * 26}", 200, "ok"),
     "Google Chat": ("gchat://space/key/token", 200, '{"name":"spaces/space/messages/7"}'),
     "email": ("mailto://127.0.0.1:{port}?from=me@example.org&to=Jo@Example.org", 250, "ok"),
 }
@@ -123,6 +123,10 @@ def test_confirmed_message_is_delivered_once(internet, in_process_sender, tmp_pa
             received.clear()
             assert send(url, render([item], DASHBOARD_URL)) is None
             assert len(received) == 1
+
+    is_self_hosted = ".example.org" in address
+    if is_self_hosted:
+        assert f"{urlsplit(received[0].url).netloc}/" in address
 
 
 def find_compared_service_names():
