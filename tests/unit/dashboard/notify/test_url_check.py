@@ -20,6 +20,7 @@ EXAMPLES = {
     "=ADDRESS": "=admin@example.com",
     "BOT-TOKEN": "123456789:ABCdefGHIjklMNOpqrsTUVwxyz1234567890",
     "CHAT-ID": "42",
+    "PORT": "8065",
     "WEBHOOK-ID": "123456789012345678",
     "WEBHOOK-TOKEN": "a" * 68,
     "TOKEN-A": "T12345678",
