@@ -127,6 +127,16 @@ def test_signals_reach_the_program(switch_and_machines):
     assert exiting.wait() == 7
 
 
+def test_exiting_program_can_be_signalled(switch_and_machines):
+    """nsenter outlives the program for a moment."""
+    _, (first, _, _) = switch_and_machines
+    for _ in range(20):
+        program = first.start("sleeper", "sleep", "1000")
+        while program.running:
+            program.signal(signal.SIGKILL)
+        assert program.wait() == -signal.SIGKILL
+
+
 def test_power_off_ends_suspended_program(switch_and_machines):
     _, (first, _, _) = switch_and_machines
     program = first.start("sleeper", "sleep", "1000")

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.lab.namespaces import LabCommandError, wait_for_child_pid
+from tests.e2e.lab.namespaces import LabCommandError, signal_child, wait_for_child_pid
 
 ROOT = Path(__file__).parents[3]
 
@@ -213,8 +213,7 @@ class DebianHost:
 
     def end(self):
         """Kill the host, and remove its cgroup."""
-        if self._unshare.poll() is None:
-            os.kill(self.pid, signal.SIGKILL)
+        signal_child(self._unshare, self.pid, signal.SIGKILL)
         self._unshare.wait(BOOT_TIMEOUT_S)
         remove_cgroup(self._cgroup)
 

@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from tests.e2e.lab.namespaces import EXIT_TIMEOUT_S, wait_for_child_pid
+from tests.e2e.lab.namespaces import EXIT_TIMEOUT_S, signal_child, wait_for_child_pid
 from tests.e2e.lab.network import Switch
 from tests.e2e.lab.node import Node, corosync_conf
 from tests.e2e.lab.settings import QUICK_TOKEN_MS, Settings
@@ -87,8 +87,7 @@ class Caller:
         return [event for event in self.events if event.get("kind") == kind]
 
     def end(self):
-        if self._pid is not None and self._process.poll() is None:
-            os.kill(self._pid, signal.SIGKILL)
+        signal_child(self._process, self._pid, signal.SIGKILL)
         self._process.communicate(timeout=EXIT_TIMEOUT_S)
 
     def _format_tail(self):

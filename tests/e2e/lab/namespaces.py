@@ -76,7 +76,7 @@ class Program:
         """Send a signal to the daemon, unless it has exited."""
         if not self.running:
             return
-        os.kill(self.pid, number)
+        signal_child(self._nsenter, self.pid, number)
         if number in (signal.SIGSTOP, signal.SIGCONT):
             self.stopped = number is signal.SIGSTOP
         if number is signal.SIGSTOP:
@@ -157,10 +157,7 @@ class Namespaces:
 
     def kill(self):
         """Kill all processes in the namespaces at once."""
-        # unshare may have reaped the init process, and be about to exit itself.
-        with suppress(ProcessLookupError):
-            if self._unshare.poll() is None:
-                os.kill(self.pid, signal.SIGKILL)
+        signal_child(self._unshare, self.pid, signal.SIGKILL)
 
     def end(self):
         """Kill all processes, and wait until they are gone.
@@ -211,6 +208,14 @@ def run(command, *, environment=None, text=None, check=True):
             f"{' '.join(command)}: status {result.returncode}\n{result.stdout}{result.stderr}"
         )
     return result.stdout
+
+
+def signal_child(parent, pid, number):
+    """Send a signal to the child of nsenter or unshare, unless it has exited."""
+    if pid is not None and parent.poll() is None:
+        # The parent may have reaped its child, and be about to exit itself.
+        with suppress(ProcessLookupError):
+            os.kill(pid, number)
 
 
 def wait_for_child_pid(process):

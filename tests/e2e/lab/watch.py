@@ -17,7 +17,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from tests.e2e.lab.namespaces import wait_for_child_pid
+from tests.e2e.lab.namespaces import signal_child, wait_for_child_pid
 
 # A shorter overlap cannot be distinguished from none: Corosync notifies two machines at slightly
 # different times, and their monitors have to wait for a CPU.
@@ -283,8 +283,5 @@ class _Monitor:
         )
 
     def close(self):
-        if self._pid is not None and self._process.poll() is None:
-            # The monitor may have died with its machine, before nsenter has exited.
-            with suppress(ProcessLookupError):
-                os.kill(self._pid, signal.SIGKILL)
+        signal_child(self._process, self._pid, signal.SIGKILL)
         self._process.communicate()
