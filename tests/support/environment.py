@@ -23,6 +23,9 @@ FIXED_VARIABLES = {
     # The tests build the Debian package several times, and most of each build would be compression.
     "DPKG_DEB_COMPRESSOR_LEVEL": "0",
     "DEBIAN_FRONTEND": "noninteractive",
+    # Other tests write gigabytes to the same disk, and one fsync of 3 s deposes a group's leader.
+    # A killed etcd still keeps its data, because the lab's power cuts spare the page cache.
+    "ETCD_UNSAFE_NO_FSYNC": "true",
 }
 
 # These say where programs and temporary files are, or control the tests and their tools.
