@@ -56,3 +56,19 @@ def test_sighup_reloads_once_and_allows_a_restart(runner):
     assert runner.run(serve()) == ["reload"]
     assert runner.run(serve()) == []
     assert signals.block_for_exec()
+
+
+def test_handled_sighup_is_not_replayed(runner):
+    async def serve_twice():
+        loop = asyncio.get_running_loop()
+        first_calls = install_recording_handlers()
+        signal.raise_signal(signal.SIGHUP)
+        await wait_until(lambda: "reload" in first_calls)
+        signals.remove_handlers(loop)
+
+        second_calls = install_recording_handlers()
+        await asyncio.sleep(0)
+        signals.remove_handlers(loop)
+        return first_calls, second_calls
+
+    assert runner.run(serve_twice()) == (["reload"], [])
