@@ -178,6 +178,41 @@ def test_renewal_works_after_restore_on_new_host(lab, tmp_path):
     lab.wait(lambda: total_votes(lab) == [3, 3], "all votes are back")
 
 
+def test_revocation_is_repeated_as_restore_advises(lab, tmp_path):
+    """A cluster's key was stolen and replaced after the backup, so the restore makes it valid."""
+    arbitrator = lab.arbitrator
+    backup = tmp_path / "backup.tar.gz"
+    arbitrator.thirdvote("backup", backup)
+    stolen = valid_serial_numbers(arbitrator)
+    reconnect(lab, "enroll", "open", "--cluster", CLUSTER_NAME, "--replace")
+    arbitrator.stop_server()
+    shutil.rmtree(arbitrator.folder / "lib" / "thirdvote")
+    advice = arbitrator.thirdvote("restore", backup).replace("CLUSTER", CLUSTER_NAME)
+    arbitrator.start_server()
+    lab.wait(lambda: len(connected_nodes(lab)) == 2, "the nodes are back")
+    assert stolen & valid_serial_numbers(arbitrator)
+    revoke, enroll = re.findall(r"^  .*thirdvote ((?:ca revoke|enroll) .*)$", advice, re.MULTILINE)
+
+    arbitrator.thirdvote(*shlex.split(revoke))
+    lab.wait(lambda: total_votes(lab) == [2, 2], "the nodes lose the third vote")
+    reconnect(lab, *shlex.split(enroll))
+
+    assert not stolen & valid_serial_numbers(arbitrator)
+
+
+def valid_serial_numbers(arbitrator):
+    certificates = run_json(arbitrator, "ca", "list")
+    return {entry["serial_number"] for entry in certificates if entry["state"] == "valid"}
+
+
+def reconnect(lab, *enroll_command):
+    """Paste the line that this command prints, and wait for three votes."""
+    line = run_json(lab.arbitrator, *enroll_command)["join_command"]
+    output = run_pasted(lab, lab.nodes[0], line)
+    assert "done: " in output, f"{output}\n{lab.evidence()}"
+    lab.wait(lambda: total_votes(lab) == [3, 3], "all votes are back")
+
+
 def read_ca_key(host):
     return (host.data / "pki" / "ca.key").read_bytes()
 
