@@ -8,7 +8,6 @@ import pytest
 
 from scripts.release import package_files
 from thirdvote.cli.main import MODULES
-from thirdvote.core.settings import Settings
 from thirdvote.core.settings.options import OPTIONS
 from thirdvote.core.settings.sources import ConfigFile, resolve
 
@@ -24,19 +23,12 @@ def test_unedited_settings_file_changes_nothing():
 
 
 def test_settings_file_shows_the_real_defaults():
-    commented_lines = re.findall(
-        r"^#([a-z-]+ = .*)", package_files.build_settings_file(), re.MULTILINE
-    )
-    # Examples for clusters follow the global options.
-    option_lines = commented_lines[: len(OPTIONS)]
+    option_lines = re.findall(r"^#(\S.*)", package_files.build_settings_file(), re.MULTILINE)
     names = [line.split(" = ")[0] for line in option_lines]
     assert names == [option.name for option in OPTIONS]
 
-    lines_with_default = [
-        line
-        for line, option in zip(option_lines, OPTIONS, strict=True)
-        if option.format_value(Settings()) or option.name == "data"
-    ]
+    # The header says that only values in capitals are placeholders.
+    lines_with_default = [line for line in option_lines if not re.search(r'"[A-Z]+"$', line)]
     uncommented = resolve_file("\n".join(lines_with_default), default_data="/elsewhere")
     assert uncommented.settings == resolve_file(None).settings
 
@@ -45,6 +37,15 @@ def test_man_page_lists_every_command_and_option():
     page = package_files.build_man_page().replace("\\-", "-")
     assert [name for name in MODULES if f'.SS "thirdvote {name}' not in page] == []
     assert [option.name for option in OPTIONS if f".B --{option.name} " not in page] == []
+
+
+def test_man_page_has_the_manuals_exit_statuses():
+    section = package_files.build_man_page().partition(".SH EXIT STATUS")[2].partition(".SH")[0]
+    meanings = dict(re.findall(r"^\.B (\d+)\n(.*)", section, re.MULTILINE))
+
+    assert {"0", "1", "2", "3", "4", "6", "70", "75"} <= set(meanings)
+    assert "settings file" in meanings["1"]
+    assert "`doctor` exits with" in section
 
 
 @pytest.mark.skipif(shutil.which("groff") is None, reason="needs groff")
