@@ -118,7 +118,7 @@ def _last_commit_s(status: Status) -> float | None:
 ARBITRATOR_METRICS: tuple[MetricSpec[Status], ...] = (
     (
         "thirdvote_arbitrator_start_time_seconds",
-        "Start of the arbitrator",
+        "When the arbitrator started, in Unix time",
         lambda status: _parse_timestamp(status.started_at),
     ),
     (
@@ -128,12 +128,12 @@ ARBITRATOR_METRICS: tuple[MetricSpec[Status], ...] = (
     ),
     (
         "thirdvote_connections_limit",
-        "The largest possible number of connections",
+        "Maximum number of connections",
         lambda status: status.connections_max,
     ),
     (
         "thirdvote_refused_nodes",
-        "Nodes that are refused now, and keep trying",
+        "Nodes whose attempts to connect are being refused",
         _count_refused_nodes,
     ),
     (
@@ -158,12 +158,12 @@ ARBITRATOR_METRICS: tuple[MetricSpec[Status], ...] = (
     ),
     (
         "thirdvote_server_certificate_end_time_seconds",
-        "Expiry of the arbitrator's certificate",
+        "When the arbitrator's certificate expires, in Unix time",
         lambda status: _expiry_time(status.certificates.server),
     ),
     (
         "thirdvote_authority_end_time_seconds",
-        "Expiry of the CA certificate",
+        "When the CA certificate expires, in Unix time",
         lambda status: _expiry_time(status.certificates.authority),
     ),
 )
@@ -181,17 +181,17 @@ CLUSTER_METRICS: tuple[MetricSpec[ClusterView], ...] = (
     ),
     (
         "thirdvote_cluster_quorate",
-        "1: a partition has quorum",
+        "1: the arbitrator sees a partition with quorum",
         lambda view: any(partition.quorate for partition in view.condition.partitions),
     ),
     (
         "thirdvote_cluster_partitions",
-        "Partitions. More than 1: the cluster is split",
+        "Partitions that the arbitrator sees. More than 1 means that the cluster is split",
         lambda view: len(view.condition.partitions),
     ),
     (
         "thirdvote_cluster_may_fail_nodes",
-        "Further failures of any node that still leave quorum",
+        "How many more nodes can fail without a loss of quorum",
         lambda view: view.condition.may_fail,
     ),
     (
@@ -201,17 +201,17 @@ CLUSTER_METRICS: tuple[MetricSpec[ClusterView], ...] = (
     ),
     (
         "thirdvote_cluster_vote_waits",
-        "1: the vote will go to another partition, and waits until that is safe",
+        "1: the arbitrator is withholding its vote from a partition",
         lambda view: bool(view.cluster and view.cluster.waiting),
     ),
     (
         "thirdvote_cluster_handover_limit_seconds",
-        "Longest time until the other nodes take over, after a loss that makes them need the vote",
+        "Calculated limit on the failover time, excluding heuristics and waits of a stale node",
         lambda view: _time_bound(view, "after_failure_s"),
     ),
     (
         "thirdvote_cluster_overlap_limit_seconds",
-        "Longest time for which two partitions can have quorum",
+        "Calculated limit on how long two partitions can both have quorum",
         lambda view: _time_bound(view, "overlap_s"),
     ),
 )
@@ -222,10 +222,15 @@ NODE_METRICS: tuple[MetricSpec[NodeSample], ...] = (
         "1: the node is connected to the arbitrator",
         lambda sample: sample.node is not None,
     ),
-    ("thirdvote_node_member", "1: the node is in a partition, 0: it is lost", _is_member),
+    (
+        "thirdvote_node_member",
+        "1: the node is in a partition, 0: it is offline or cut off",
+        _is_member,
+    ),
     (
         "thirdvote_node_planned_off",
-        "1: the node may be off, and is shutting down, was shut down cleanly or is starting",
+        "1: the node is allowed to be off, and is shutting down, was shut down cleanly or is "
+        "starting",
         lambda sample: is_off_as_planned(sample.view, sample.node_id),
     ),
     (
@@ -241,29 +246,28 @@ NODE_METRICS: tuple[MetricSpec[NodeSample], ...] = (
     ),
     (
         "thirdvote_node_round_trip_seconds",
-        "Last round trip between the node and the arbitrator",
+        "Latest round-trip time between the node and the arbitrator",
         lambda sample: sample.node.round_trip_s if sample.node else None,
     ),
 )
 
 UP_METRIC = (
     "thirdvote_arbitrator_up",
-    "1: the arbitrator answers, 0: clusters and nodes are shown as they were last seen",
+    "1: the arbitrator responds, 0: clusters and nodes are shown as they were last seen",
 )
 PROBLEMS_METRIC = ("thirdvote_arbitrator_problems", "Problems of the arbitrator and its group")
 CLUSTERS_METRIC = ("thirdvote_clusters", "Clusters by health")
 OMITTED_CLUSTERS_METRIC = (
     "thirdvote_clusters_left_out",
-    "Clusters without metrics of their own in this answer, because there are too many",
+    "Clusters whose metrics are omitted from this response, because there are too many",
 )
 NODE_INFO_METRIC = (
     "thirdvote_node",
-    "The node's name for people. A label of the other metrics would end their series when a node "
-    "gets a new name",
+    "The node's display name. Other metrics omit it, so that their series survive a rename",
 )
 CERTIFICATE_EXPIRY_METRIC = (
     "thirdvote_node_certificate_end_time_seconds",
-    "Expiry of the node's certificate",
+    "When the node's certificate expires, in Unix time",
 )
 
 
@@ -298,11 +302,11 @@ def group_metrics(group: Group) -> Iterator[Metric]:
         ),
         ("thirdvote_group_has_leader", "1: there is a leader", group.leader is not None),
         ("thirdvote_group_term", "Increases with each change of leader", group.term or 0),
-        ("thirdvote_group_etcd_ok", "1: etcd answers and has a majority", is_etcd_ok),
+        ("thirdvote_group_etcd_ok", "1: etcd responds and has a majority", is_etcd_ok),
         ("thirdvote_group_etcd_members", "etcd members in the settings", len(group.etcd)),
         (
             "thirdvote_group_etcd_members_answering",
-            "etcd members that answer",
+            "etcd members that respond",
             sum(member.answers for member in group.etcd),
         ),
     )
@@ -395,12 +399,12 @@ def event_metrics_since_start(counters: EventCounters) -> Iterator[Metric]:
     )
     yield _histogram(
         "thirdvote_handover_wait_seconds",
-        "Time that the vote waited until it was safe",
+        "How long the arbitrator withheld its vote before granting it",
         counters.waits,
     )
     yield _histogram(
         "thirdvote_round_trip_seconds",
-        "Round trips between the arbitrator and all nodes",
+        "Round-trip times between the arbitrator and all nodes",
         counters.round_trips,
     )
 
