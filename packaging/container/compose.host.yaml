@@ -2,7 +2,7 @@
 #
 #   cp -i packaging/container/compose.host.yaml compose.override.yaml && docker compose up -d
 #
-# If it asks, you already have such a file: answer n, add these lines to your file, and run `docker compose up -d`.
+# If cp asks to overwrite an existing file, answer n, add these lines to your file, and run `docker compose up -d`.
 services:
   thirdvote:
     ports: !reset []

@@ -1,10 +1,10 @@
-# Gives the container its own IP address in the nodes' network. Its SSH can then use port 22, where `pvecm qdevice setup` looks for it.
+# Gives the container its own IP address in the nodes' network. Enrolment over SSH can then use port 22, as `pvecm qdevice setup` expects.
 # In the folder with compose.yaml, run:
 #
 #   cp -i packaging/container/compose.macvlan.yaml compose.override.yaml
 #
-# If it asks, you already have such a file: answer n, and add these lines to your file.
-# Set your network in it: interface, subnet, gateway and a free address. Then run `docker compose up -d`.
+# If cp asks to overwrite an existing file, answer n, and add these lines to your file.
+# In that file, enter your interface, subnet, gateway and a free address. Then run `docker compose up -d`.
 # The host itself cannot reach this address.
 services:
   thirdvote:

@@ -1,4 +1,4 @@
-# One arbitrator: never run more than one pod with this volume. docs/other-platforms.md explains how.
+# Deploys one arbitrator, as docs/other-platforms.md describes. Never run more than one pod with this volume.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -34,10 +34,10 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: thirdvote
-          image: thirdvote  # the name at which your cluster finds the image that you have built
+          image: thirdvote  # replace this with the image's name in your registry
           env:
             - name: THIRDVOTE_ENROLL_ADDRESS
-              value: ""  # the address of the service below, when it has one
+              value: ""  # enter the external address of the Service below, once it is assigned
           ports:
             - {name: vote, containerPort: 5403}
             - {name: enroll-ssh, containerPort: 2222}

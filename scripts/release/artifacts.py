@@ -20,10 +20,10 @@ ROOT = Path(__file__).parents[2]
 VERSION_LINE = re.compile(r'^__version__ = "(\d+\.\d+\.\d+)"$', re.MULTILINE)
 CHANGELOG_SECTION = re.compile(r"^## (\S+)\n+(.*?)\s*(?=^## |\Z)", re.MULTILINE | re.DOTALL)
 
-WITHOUT_IMAGE_HINT = "`make build deb` makes the files that need none"
+WITHOUT_IMAGE_HINT = "`make build deb` builds only the wheel, source archive and Debian package"
 
 BASE_IMAGE_HINT = (
-    "if the base image cannot be fetched, name one that this machine has: "
+    "if the base image cannot be fetched, use a local image: "
     f"BUILD_OPTIONS='--build-arg=BASE=IMAGE' make release. {WITHOUT_IMAGE_HINT}"
 )
 
@@ -37,16 +37,16 @@ DOCS_LINK = re.compile(r"\[([^\]]+)\]\((docs/[^)#]+)[^)]*\)")
 FILES_TEXT = """\
 ## Files
 
-| you have | take |
+| System | Download |
 |---|---|
 | Docker, a NAS | `thirdvote-VERSION-amd64.oci.tar` (`arm64` for ARM), and `compose.yaml`. \
 For a first start, put both into a new folder named `thirdvote`. \
 To update, put both into the folder that you used before, and replace the old `compose.yaml`. \
-Then `docker load -i thirdvote-VERSION-$(docker version -f '{{.Server.Arch}}').oci.tar \
+Then run `docker load -i thirdvote-VERSION-$(docker version -f '{{.Server.Arch}}').oci.tar \
 && docker compose up -d` |
-| Podman | the same image. Run it with the quadlet, as `docs/other-platforms.md` describes |
+| Podman | The same image. Run it with the quadlet, as `docs/other-platforms.md` describes |
 | Debian 12 or later | `thirdvote_VERSION_all.deb`: `apt install ./thirdvote_VERSION_all.deb` |
-| another Linux with Python 3.11 | `thirdvote-VERSION-py3-none-any.whl`: \
+| Other Linux systems with Python 3.11 or later | `thirdvote-VERSION-py3-none-any.whl`: \
 `pipx install --force thirdvote-VERSION-py3-none-any.whl` |
 | Home Assistant | `thirdvote-VERSION-home-assistant.tar.gz`, to unpack in `/addons` |
 
@@ -58,9 +58,9 @@ That command also installs the `*.conf` files, `thirdvote-start-after-upgrade` a
 `thirdvote-take-over` on the nodes that need them. \
 Download these only to install them by hand, as `docs/connecting-clusters.md` describes.
 
-`SHA256SUMS` has their checksums. Replace any earlier copy, \
+`SHA256SUMS` lists the checksums of the files. Replace any earlier copy, \
 then run `sha256sum -c --ignore-missing SHA256SUMS`.
-`*.cdx.json` lists what is in the image. \
+`*.cdx.json` lists the packages in the image. \
 The pages in `docs/` and the quadlet are in `thirdvote-VERSION.tar.gz`, the source archive.
 """
 
@@ -109,8 +109,8 @@ def check_releasable() -> tuple[str, str]:
         )
     if changed_files := _git("status", "--porcelain"):
         raise ReleaseError(
-            f"these files are changed, and would be in no commit:\n{changed_files}",
-            "commit them, or `git stash --include-untracked`",
+            f"these files have uncommitted changes:\n{changed_files}",
+            "commit them, or run `git stash --include-untracked`",
         )
 
     match = VERSION_LINE.search((ROOT / "src/thirdvote/__init__.py").read_text(encoding="utf-8"))
@@ -124,8 +124,8 @@ def check_releasable() -> tuple[str, str]:
     heading, changes = sections[0] if sections else ("", "")
     if heading != version or not changes:
         raise ReleaseError(
-            f"CHANGELOG.md does not begin with what is new in {version}",
-            f"write it there, below the title: ## {version}",
+            f"CHANGELOG.md does not begin with the changes in {version}",
+            f"add them at the top, under the heading ## {version}",
         )
 
     # A tag that contains HEAD does not count, so that a released commit can be built again.
@@ -135,7 +135,7 @@ def check_releasable() -> tuple[str, str]:
     newest = max(released, key=_parse_version, default="0")
     if _parse_version(version) <= _parse_version(newest):
         raise ReleaseError(
-            f"version {version} is not higher than {newest}, which is released",
+            f"version {version} is not higher than {newest}, which is already released",
             "raise it in src/thirdvote/__init__.py",
         )
     return version, changes
@@ -152,8 +152,8 @@ def _git(*arguments: str) -> str:
         ).stdout.strip()
     except subprocess.CalledProcessError as error:
         raise ReleaseError(
-            f"git does not know this commit: {error.stderr.strip()}",
-            f"a release is made in a git checkout. {WITHOUT_IMAGE_HINT}",
+            f"git cannot read this checkout: {error.stderr.strip()}",
+            f"run `make release` in a git checkout. {WITHOUT_IMAGE_HINT}",
         ) from None
 
 
