@@ -63,6 +63,11 @@ def test_name_is_optional_only_with_one_cluster(run, monkeypatch, short, full):
         run(short, story=())
 
 
+def test_may_be_off_is_turned_off_by_no(run):
+    assert run("may-be-off pve2").startswith("pve2 may be off\n")
+    assert run("may-be-off pve2 --no") == "no node may be off\n"
+
+
 def test_mistyped_cluster_is_not_taken_for_a_node(run):
     with pytest.raises(UserError, match="stroy is not known"):
         run("release stroy")

@@ -9,7 +9,9 @@ import socket
 import stat
 import threading
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -132,6 +134,24 @@ async def test_process_ends_with_its_parent(tmp_path):
     assert events[0]["text"] == f"ssh listens on {context.settings.enroll_ssh}"
     assert service.stopped
     assert not (tmp_path / "enroll.sock").exists()
+
+
+@pytest.mark.parametrize(("on_disk", "stops"), [("ours", False), ("", False), ("new", True)])
+async def test_process_stops_for_new_ca_but_not_unreadable_ca(
+    tmp_path, monkeypatch, on_disk, stops
+):
+    read_fingerprint = Mock(return_value="ours")
+    monkeypatch.setattr(server_certificates, "read_ca_fingerprint", read_fingerprint)
+    monkeypatch.setattr(process, "MAX_IDLE_POLL_S", 0.01)
+    events = []
+    context = replace(make_context(tmp_path, events), ca_fingerprint="ours")
+
+    async with running_server(context, [FakeService()]):
+        read_fingerprint.reset_mock()
+        read_fingerprint.return_value = on_disk
+        await wait_until(lambda: read_fingerprint.called)
+
+    assert any("authority was replaced" in event["text"] for event in events) is stops
 
 
 async def test_stuck_endpoint_does_not_block_shutdown(tmp_path, monkeypatch):
