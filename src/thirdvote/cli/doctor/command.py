@@ -44,7 +44,7 @@ from thirdvote.errors import UsageError
 @click.option(
     "--quick",
     is_flag=True,
-    help="check only whether the arbitrator on this host answers. "
+    help="check only whether the arbitrator on this host answers, and exit with 1 if not. "
     "Containers use this as their health check",
 )
 @control_options
