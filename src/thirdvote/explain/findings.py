@@ -44,15 +44,15 @@ class FindingKind(Enum):
 
     # The arbitrator and its host.
     ARBITRATOR_ANSWERS = ("arbitrator-answers", _OK)
-    """The arbitrator runs, and its port answers as it would answer a node."""
+    """The arbitrator runs, and its control socket answers."""
     ARBITRATOR_NOT_RUNNING = ("arbitrator-not-running", _FAILURE)
     """Nothing answers on the control socket, and no process holds the data directory."""
     DATA_NOT_IN_USE = ("data-not-in-use", _WARNING)
     """The running arbitrator uses another data directory than the one that was examined. Specify it
     with `--data`."""
     ARBITRATOR_HANGS = ("arbitrator-hangs", _FAILURE)
-    """A process holds the data directory and does not answer within 5 s. Restart it: the ledger has
-    recorded who has the vote."""
+    """A process holds the data directory, but its control socket is missing or does not answer
+    within 5 s. It may still be voting, so a restart can cost a lone node its quorum."""
     CONTROL_CLOSED = ("control-closed", _FAILURE)
     """The control socket belongs to another user. Run the command as that user or as root."""
     PORT_CLOSED = ("port-closed", _FAILURE)
@@ -63,7 +63,7 @@ class FindingKind(Enum):
     LISTENS_LOCALLY = ("listens-locally", _FAILURE)
     """The arbitrator listens on an address that only this host can reach."""
     VERSION_OLD = ("version-old", _NOTE)
-    """A newer version is installed than the one that is running. Restart the arbitrator when all
+    """Another version is installed than the one that is running. Restart the arbitrator when all
     nodes are connected."""
     TLS_NOT_REQUIRED = ("tls-not-required", _NOTE)
     """Nodes are admitted without a certificate, as with corosync-qnetd."""
@@ -74,8 +74,7 @@ class FindingKind(Enum):
         _WARNING,
         "the arbitrator has room for more connections again",
     )
-    """Nine tenths of the possible connections are in use. Raise LimitNOFILE or
-    limits.connections."""
+    """Nine tenths of the possible connections are in use. The limit to raise is shown."""
     OPEN_FILES_FEW = ("open-files-few", _NOTE)
     """The limit of open files leaves room for fewer than 256 connections."""
     ENROLMENT_NOT_RUNNING = ("enrolment-not-running", _WARNING)
@@ -94,7 +93,8 @@ class FindingKind(Enum):
     """A feature that votes do not depend on is off, because its setting has a mistake, or its
     server does not answer."""
     NOTIFICATIONS_DROPPED = ("notifications-dropped", _WARNING)
-    """Some notifications were never delivered. `thirdvote notify test` clears this warning."""
+    """Some notifications were never delivered. A successful `thirdvote notify test` clears this
+    warning."""
     DATA_MISSING = ("data-missing", _FAILURE)
     """There is no data directory, and no arbitrator runs."""
     DATA_OPEN = ("data-open", _WARNING)
@@ -148,7 +148,7 @@ class FindingKind(Enum):
         _WARNING,
         "a problem with the arbitrator's certificates is solved",
     )
-    """A certificate expires within 60 days."""
+    """A certificate expires within 60 days. `dashboard-certificate` is not checked."""
     CERTIFICATES_DOUBTFUL = (
         "certificates-doubtful",
         _WARNING,
@@ -163,8 +163,8 @@ class FindingKind(Enum):
 
     # A group of arbitrators that share one vote.
     ETCD_FAILING = ("etcd-failing", _FAILURE, "etcd works again")
-    """etcd does not answer or has no quorum. The leader stops after a few seconds, and no other
-    arbitrator can take over."""
+    """etcd has no quorum, or this host cannot use it. If this arbitrator is the leader, it stops
+    after a few seconds."""
     NO_ARBITRATOR_LEADS = ("no-arbitrator-leads", _FAILURE)
     """etcd works, but no arbitrator of the group is the leader. One may have left the group to vote
     alone."""
@@ -188,8 +188,8 @@ class FindingKind(Enum):
     """Some settings of this arbitrator do not apply, because they were changed later on another
     arbitrator of the group."""
     ARBITRATOR_CERTIFICATES_DIFFER = ("arbitrator-certificates-differ", _FAILURE)
-    """The arbitrators have certificates from different certificate authorities. After a change of
-    leader, nodes could not connect."""
+    """An arbitrator has another certificate authority, so nodes would refuse it, or it lacks the
+    group's current keys."""
 
     ARBITRATOR_ADDRESSES_DIFFER = ("arbitrator-addresses-differ", _WARNING)
     """The arbitrators of a group have no shared name or address. A cluster that knows only one of
@@ -201,7 +201,7 @@ class FindingKind(Enum):
 
     # Clusters, as the arbitrator sees them.
     NO_CLUSTER_CONNECTED = ("no-cluster-connected", _WARNING)
-    """No node is connected. The addresses at which nodes can reach this host are shown."""
+    """No cluster is connected or expected."""
     CLUSTER_AWAITED = ("cluster-awaited", _NOTE)
     """The arbitrator has just started, and no node of the cluster has connected again yet."""
     CLUSTER_AT_RISK = ("cluster-at-risk", _WARNING)
@@ -219,11 +219,10 @@ class FindingKind(Enum):
     NODE_NOT_CONNECTED = ("node-not-connected", _WARNING)
     """A configured node is not connected."""
     NODE_WITHOUT_VOTE = ("node-without-vote", _WARNING)
-    """The node is connected, but its side does not have the vote. The arbitrator's reason is
-    shown."""
+    """The cluster is split, or a node does not get the vote."""
     VOTE_WAITS = ("vote-waits", _WARNING)
-    """The vote is about to move, but has to wait, because a lost node may still have quorum through
-    it."""
+    """The cluster has no quorum, or is failing over. The wait may not end by itself, so run
+    `thirdvote status`."""
     TAKEOVER_UNFINISHED = ("takeover-unfinished", _WARNING)
     """A Proxmox VE node with a stale configuration must stay off until `thirdvote-take-over` has
     run on the node that took over."""
@@ -231,10 +230,10 @@ class FindingKind(Enum):
     """A Proxmox VE node has just rejoined after a takeover, which disabled the replication jobs."""
     GUEST_MAY_RUN_TWICE = ("guest-may-run-twice", _FAILURE)
     """A Proxmox VE node with a stale configuration has returned too early, so a guest may be
-    running on two nodes."""
+    running on two nodes. This is shown for only ten minutes."""
     NODE_REFUSED = ("node-refused", _WARNING)
-    """A node is refused and keeps trying: another cluster has the same name, or its certificate is
-    not accepted."""
+    """A node is refused, for example because another cluster has the same name, or its certificate
+    is not accepted."""
     OVERLAP_POSSIBLE = ("overlap-possible", _NOTE)
     """The cluster's policy allows quorum on two sides for some time. It needs fencing."""
     NODES_BEHIND_PROXY = ("nodes-behind-proxy", _NOTE)
@@ -282,7 +281,7 @@ class FindingKind(Enum):
     """The corosync.conf files of two nodes describe different clusters. The keys that differ are
     shown."""
     NO_DEVICE = ("no-device", _WARNING)
-    """There is no quorum device. With one, the cluster could survive the loss of more nodes."""
+    """There is no quorum device, although the cluster would be safer with one."""
     DEVICE_SECTION_INVALID = ("device-section-invalid", _FAILURE)
     """corosync-qdevice exits at startup because of an invalid key in quorum.device."""
     DEVICE_EXCLUDED = ("device-excluded", _FAILURE)
@@ -329,7 +328,7 @@ class FindingKind(Enum):
     """The arbitrator runs on a node of its own cluster or as a guest there, or nodes reach it
     through such a node: the cluster would lose two votes at once."""
     ARBITRATOR_ELSEWHERE = ("arbitrator-elsewhere", _WARNING)
-    """The node uses another arbitrator than the one on this host: the keys are different."""
+    """The node seems to use another arbitrator than the one on this host."""
 
     # A node's quorum device and its vote.
     DEVICE_VOTES = ("device-votes", _OK)
@@ -346,7 +345,8 @@ class FindingKind(Enum):
     DEVICE_CASTS_ALONE = ("device-casts-alone", _WARNING)
     """The device has no connection to the arbitrator and keeps voting, as 2nodelms and test do."""
     VOTE_REFUSED = ("vote-refused", _WARNING)
-    """The device is connected, but another side has the vote, or the heuristics failed."""
+    """The arbitrator refuses the vote. A node that was not examined may instead have lost its
+    connection."""
     HEURISTICS_FAIL = ("heuristics-fail", _WARNING)
     """The commands in quorum.device.heuristics fail."""
     DEVICE_SETTINGS_OLD = ("device-settings-old", _WARNING)
@@ -381,7 +381,7 @@ class FindingKind(Enum):
 
     # The connection from a node to the arbitrator.
     ARBITRATOR_REACHED = ("arbitrator-reached", _OK)
-    """The arbitrator answers over TLS and accepts the certificate. The round trip is shown."""
+    """The arbitrator answers and, with TLS, accepts the certificate. The round trip is shown."""
     NAME_UNKNOWN = ("name-unknown", _FAILURE)
     """The node cannot resolve quorum.device.net.host."""
     NAMES_DIFFER = ("names-differ", _WARNING)
@@ -408,7 +408,8 @@ class FindingKind(Enum):
     """The arbitrator's certificate is signed by an unknown certificate authority: the arbitrator
     was set up again, or it is another one."""
     SERVER_CERTIFICATE_ENDED = ("server-certificate-ended", _WARNING)
-    """The arbitrator's certificate has expired. Stock nodes accept it nevertheless."""
+    """The arbitrator's certificate has expired or is not valid yet. Stock nodes accept it
+    nevertheless."""
     SERVER_CERTIFICATE_WRONG = ("server-certificate-wrong", _FAILURE)
     """The server presents a certificate that is not an arbitrator's."""
     CERTIFICATE_REFUSED = ("certificate-refused", _FAILURE)
