@@ -176,7 +176,7 @@ CLUSTER_METRICS: tuple[MetricSpec[ClusterView], ...] = (
     ),
     (
         "thirdvote_cluster_guests_at_risk",
-        "1: a guest may be running on two nodes, or could if a node is started",
+        "1: starting a node could run a guest twice, or may have done so in the last 10 minutes",
         lambda view: bool(view.condition.warning),
     ),
     (
@@ -224,7 +224,7 @@ NODE_METRICS: tuple[MetricSpec[NodeSample], ...] = (
     ),
     (
         "thirdvote_node_member",
-        "1: the node is in a partition, 0: it is offline or cut off",
+        "1: the node is in a partition, even without quorum. If a lone node fails, it stays at 1",
         _is_member,
     ),
     (
