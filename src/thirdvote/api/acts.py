@@ -42,7 +42,7 @@ CLOSE_WINDOWS = Act(
     name="close-windows",
     method="DELETE",
     path="/enrolment/windows",
-    about="Closes one enrolment window or all of them, and ends their sessions",
+    about="Closes one enrolment window, or all windows and join tokens, and ends their sessions",
     parameters=(Parameter(name="window", about="The number of the window", kind=int, least=1),),
     answer=shapes.ClosedWindows,
 )
@@ -91,8 +91,8 @@ FORGET: Act[dict[str, Any]] = Act(
     name="forget",
     method="DELETE",
     path="/clusters/{cluster}",
-    about="Removes a cluster without connected nodes from the list. It is listed again when a "
-    "node connects",
+    about="Removes a cluster without connected nodes from the list, and forgets its node "
+    "names, reported timeouts and `may_be_off`. It is listed again when a node connects",
     parameters=(NAME,),
     problems={**NOT_DONE, **NO_CLUSTER},
 )
