@@ -52,7 +52,8 @@ class FindingKind(Enum):
     with `--data`."""
     ARBITRATOR_HANGS = ("arbitrator-hangs", _FAILURE)
     """A process holds the data directory, but its control socket is missing or does not answer
-    within 5 s. It may still be voting, so a restart can cost a lone node its quorum."""
+    within 5 s. If a node runs alone and still has quorum, start the other node first, because a
+    restart would end that quorum. Then restart the arbitrator."""
     CONTROL_CLOSED = ("control-closed", _FAILURE)
     """The control socket belongs to another user. Run the command as that user or as root."""
     PORT_CLOSED = ("port-closed", _FAILURE)
@@ -63,8 +64,8 @@ class FindingKind(Enum):
     LISTENS_LOCALLY = ("listens-locally", _FAILURE)
     """The arbitrator listens on an address that only this host can reach."""
     VERSION_OLD = ("version-old", _NOTE)
-    """Another version is installed than the one that is running. Restart the arbitrator when all
-    nodes are connected."""
+    """The running version is not the installed one. Restart the arbitrator when all nodes are
+    connected."""
     TLS_NOT_REQUIRED = ("tls-not-required", _NOTE)
     """Nodes are admitted without a certificate, as with corosync-qnetd."""
     TEST_ALGORITHM = ("test-algorithm", _WARNING)
@@ -163,8 +164,8 @@ class FindingKind(Enum):
 
     # A group of arbitrators that share one vote.
     ETCD_FAILING = ("etcd-failing", _FAILURE, "etcd works again")
-    """etcd has no quorum, or this host cannot use it. If this arbitrator is the leader, it stops
-    after a few seconds."""
+    """etcd has no quorum, or this host cannot use it. A leader then stops voting after a few
+    seconds. While etcd has no quorum, no other arbitrator can take over."""
     NO_ARBITRATOR_LEADS = ("no-arbitrator-leads", _FAILURE)
     """etcd works, but no arbitrator of the group is the leader. One may have left the group to vote
     alone."""
@@ -188,8 +189,8 @@ class FindingKind(Enum):
     """Some settings of this arbitrator do not apply, because they were changed later on another
     arbitrator of the group."""
     ARBITRATOR_CERTIFICATES_DIFFER = ("arbitrator-certificates-differ", _FAILURE)
-    """An arbitrator has another certificate authority, so nodes would refuse it, or it lacks the
-    group's current keys."""
+    """The arbitrators have different certificate authorities, so nodes could not connect after a
+    change of leader. Or an arbitrator lacks the group's current keys, and cannot take over."""
 
     ARBITRATOR_ADDRESSES_DIFFER = ("arbitrator-addresses-differ", _WARNING)
     """The arbitrators of a group have no shared name or address. A cluster that knows only one of
@@ -201,7 +202,7 @@ class FindingKind(Enum):
 
     # Clusters, as the arbitrator sees them.
     NO_CLUSTER_CONNECTED = ("no-cluster-connected", _WARNING)
-    """No cluster is connected or expected."""
+    """No cluster is connected, and none is listed as offline."""
     CLUSTER_AWAITED = ("cluster-awaited", _NOTE)
     """The arbitrator has just started, and no node of the cluster has connected again yet."""
     CLUSTER_AT_RISK = ("cluster-at-risk", _WARNING)
@@ -219,10 +220,10 @@ class FindingKind(Enum):
     NODE_NOT_CONNECTED = ("node-not-connected", _WARNING)
     """A configured node is not connected."""
     NODE_WITHOUT_VOTE = ("node-without-vote", _WARNING)
-    """The cluster is split, or a node does not get the vote."""
+    """The cluster is split, or a connected node does not have the vote."""
     VOTE_WAITS = ("vote-waits", _WARNING)
-    """The cluster has no quorum, or is failing over. The wait may not end by itself, so run
-    `thirdvote status`."""
+    """The cluster has no quorum, or is failing over. `thirdvote status` shows whether you have to
+    act."""
     TAKEOVER_UNFINISHED = ("takeover-unfinished", _WARNING)
     """A Proxmox VE node with a stale configuration must stay off until `thirdvote-take-over` has
     run on the node that took over."""
@@ -230,7 +231,7 @@ class FindingKind(Enum):
     """A Proxmox VE node has just rejoined after a takeover, which disabled the replication jobs."""
     GUEST_MAY_RUN_TWICE = ("guest-may-run-twice", _FAILURE)
     """A Proxmox VE node with a stale configuration has returned too early, so a guest may be
-    running on two nodes. This is shown for only ten minutes."""
+    running on two nodes. The finding disappears after ten minutes, even if the danger remains."""
     NODE_REFUSED = ("node-refused", _WARNING)
     """A node is refused, for example because another cluster has the same name, or its certificate
     is not accepted."""
@@ -328,7 +329,7 @@ class FindingKind(Enum):
     """The arbitrator runs on a node of its own cluster or as a guest there, or nodes reach it
     through such a node: the cluster would lose two votes at once."""
     ARBITRATOR_ELSEWHERE = ("arbitrator-elsewhere", _WARNING)
-    """The node seems to use another arbitrator than the one on this host."""
+    """The node seems to use a different arbitrator from the one on this host."""
 
     # A node's quorum device and its vote.
     DEVICE_VOTES = ("device-votes", _OK)
@@ -345,8 +346,8 @@ class FindingKind(Enum):
     DEVICE_CASTS_ALONE = ("device-casts-alone", _WARNING)
     """The device has no connection to the arbitrator and keeps voting, as 2nodelms and test do."""
     VOTE_REFUSED = ("vote-refused", _WARNING)
-    """The arbitrator refuses the vote. A node that was not examined may instead have lost its
-    connection."""
+    """The device does not have the vote, for example because another side has it. If `doctor` has
+    not examined that node itself, the device may simply be disconnected."""
     HEURISTICS_FAIL = ("heuristics-fail", _WARNING)
     """The commands in quorum.device.heuristics fail."""
     DEVICE_SETTINGS_OLD = ("device-settings-old", _WARNING)
@@ -381,7 +382,8 @@ class FindingKind(Enum):
 
     # The connection from a node to the arbitrator.
     ARBITRATOR_REACHED = ("arbitrator-reached", _OK)
-    """The arbitrator answers and, with TLS, accepts the certificate. The round trip is shown."""
+    """The arbitrator answers. If TLS is on, it also accepts the node's certificate. The round trip
+    is shown."""
     NAME_UNKNOWN = ("name-unknown", _FAILURE)
     """The node cannot resolve quorum.device.net.host."""
     NAMES_DIFFER = ("names-differ", _WARNING)

@@ -176,7 +176,8 @@ CLUSTER_METRICS: tuple[MetricSpec[ClusterView], ...] = (
     ),
     (
         "thirdvote_cluster_guests_at_risk",
-        "1: starting a node could run a guest twice, or may have done so in the last 10 minutes",
+        "1: a guest could run on two nodes if a node is started, or may already be doing so. "
+        "The latter is shown for only ten minutes",
         lambda view: bool(view.condition.warning),
     ),
     (
@@ -201,7 +202,7 @@ CLUSTER_METRICS: tuple[MetricSpec[ClusterView], ...] = (
     ),
     (
         "thirdvote_cluster_vote_waits",
-        "1: the arbitrator is withholding its vote from a partition",
+        "1: a partition is waiting until it can safely get the arbitrator's vote",
         lambda view: bool(view.cluster and view.cluster.waiting),
     ),
     (
@@ -224,7 +225,8 @@ NODE_METRICS: tuple[MetricSpec[NodeSample], ...] = (
     ),
     (
         "thirdvote_node_member",
-        "1: the node is in a partition, even without quorum. If a lone node fails, it stays at 1",
+        "1: the node is in a partition, with or without quorum, 0: it is lost. "
+        "The value stays at 1 if the only running node fails",
         _is_member,
     ),
     (
