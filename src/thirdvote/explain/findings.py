@@ -101,15 +101,16 @@ class FindingKind(Enum):
     DATA_OPEN = ("data-open", _WARNING)
     """Other users can change files of the arbitrator or read its certificate folder."""
     KEY_OPEN = ("key-open", _FAILURE)
-    """Other users can read a private key or use the control socket. If someone may have read a key,
-    run `thirdvote ca renew --all`."""
+    """Other users can read a private key, token or password, or use the control socket. If someone
+    may have done so, [replace the secrets](security.md#a-stolen-arbitrator)."""
     FILES_EXPOSED = ("files-exposed", _WARNING, "the arbitrator's files are private again")
     """Other users can or could read keys or passwords, or change the arbitrator's files."""
     DATA_OF_ANOTHER_USER = ("data-of-another-user", _FAILURE)
     """Files in the data directory belong to another user, often because the arbitrator was once
     started as root."""
     DATA_READ_ONLY = ("data-read-only", _FAILURE)
-    """Nothing can be written, so the arbitrator cannot give any vote that needs a new record."""
+    """Nothing can be written. Unless the arbitrator belongs to a group, it cannot give any vote
+    that needs a new record."""
     DATA_FULL = ("data-full", _FAILURE)
     """Less than 10 MiB is free."""
     DATA_NEARLY_FULL = ("data-nearly-full", _WARNING)
@@ -195,7 +196,7 @@ class FindingKind(Enum):
     ARBITRATOR_ADDRESSES_DIFFER = ("arbitrator-addresses-differ", _WARNING)
     """The arbitrators of a group have no shared name or address. A cluster that knows only one of
     them has no vote while another one leads. Or an arbitrator runs in a container that does not use
-    its host's network."""
+    its host's network. `doctor` lowers the level to `note`."""
     ETCD_GROWS = ("etcd-grows", _WARNING)
     """Nothing removes old revisions from the arbitrators' etcd, so it will be full in a few
     months."""
@@ -338,7 +339,8 @@ class FindingKind(Enum):
     """The device's daemon is not running. Corosync shows the flag NR if it was stopped, and NA if
     it was killed."""
     DEVICE_HANGS = ("device-hangs", _FAILURE)
-    """The device's daemon does not answer."""
+    """The device's daemon does not answer. If `doctor` has not examined that node itself, the
+    daemon may have crashed."""
     DEVICE_NOT_CONNECTED = ("device-not-connected", _FAILURE)
     """The device's daemon runs, but has no connection to the arbitrator."""
     DEVICE_WAITS = ("device-waits", _WARNING)
@@ -395,13 +397,14 @@ class FindingKind(Enum):
     """The name in quorum.device.net.host belongs to several arbitrators, and the node always tries
     the same one first."""
     CONNECTION_REFUSED = ("connection-refused", _FAILURE)
-    """The host answers, but no program listens on the port. The arbitrator is stopped or has a new
-    address, or Docker does not publish the port."""
+    """The connection is refused. The arbitrator is stopped or has a new address, a firewall rejects
+    the connection, or Docker does not publish the port."""
     CONNECTION_TIMED_OUT = ("connection-timed-out", _FAILURE)
     """The host does not answer within 6 s, or there is no route to it. It is down or has a new
     address, or the network is down."""
     NO_ARBITRATOR_ANSWERS = ("no-arbitrator-answers", _FAILURE)
-    """TCP works, but the program that answers is not an arbitrator."""
+    """TCP works, but no arbitrator responds. The arbitrator hangs, or another program uses the
+    port."""
     TLS_DIFFERS = ("tls-differs", _FAILURE)
     """One side requires TLS and the other has it off."""
     TLS_FAILS = ("tls-fails", _FAILURE)

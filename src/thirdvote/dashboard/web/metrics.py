@@ -248,7 +248,7 @@ NODE_METRICS: tuple[MetricSpec[NodeSample], ...] = (
     ),
     (
         "thirdvote_node_round_trip_seconds",
-        "Latest round-trip time between the node and the arbitrator",
+        "Latest round-trip time between a connected node and the arbitrator",
         lambda sample: sample.node.round_trip_s if sample.node else None,
     ),
 )
@@ -269,7 +269,7 @@ NODE_INFO_METRIC = (
 )
 CERTIFICATE_EXPIRY_METRIC = (
     "thirdvote_node_certificate_end_time_seconds",
-    "When the node's certificate expires, in Unix time",
+    "When a connected node's certificate expires, in Unix time. Updated every ten minutes",
 )
 
 
