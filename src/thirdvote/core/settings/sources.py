@@ -1,7 +1,7 @@
 """Combine flags, environment variables, the settings file and defaults into `Settings`.
 
-That is also their order of precedence. An invalid value is fatal only if voting depends on it.
-Otherwise the `OptionalFeature` that it belongs to is disabled, and the *invalid setting* is listed
+That is also their order of precedence. An invalid value is fatal unless it belongs to an
+`OptionalFeature`. In that case, the feature is disabled, and the *invalid setting* is listed
 in the result. The public API says "wrong" for "invalid", and its names are frozen. That is why the
 list is `Settings.wrong`, and each entry is a `WrongSetting`.
 
