@@ -110,7 +110,7 @@ REVOKE = Act(
     name="revoke",
     path="/certificates/revoke",
     about="Revokes a certificate, or all certificates of a cluster, as `thirdvote ca revoke` "
-    "does, and disconnects their nodes at once",
+    "does, and disconnects their nodes at once. Enrolment must be on",
     body=shapes.Revoke,
     answer=shapes.Revoked,
 )
