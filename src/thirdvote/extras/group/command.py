@@ -54,7 +54,7 @@ def check(url: str | None, **parameters: Any) -> int:
     URL is the value that you want to use for the setting `ledger`. Without URL, the command tests
     the current value. Nothing is changed. Run this test before you change the setting, because an
     arbitrator with a wrong URL cannot give its vote after a restart. The exit status is 0 if the
-    arbitrator can start with this value, and 1 otherwise.
+    arbitrator can start with this value.
     """
     settings = load_local_settings(parameters).settings
     ledger = url or settings.ledger
@@ -156,7 +156,7 @@ def remove(arbitrator: str, is_sure: bool, **parameters: Any) -> None:
     arbitrator must be off. If you start it again, it is listed again.
 
     If an arbitrator has left the group to vote alone, no other arbitrator can become the leader
-    until you remove the arbitrator that left.
+    until you remove the arbitrator that left. In that case, use its name, not its ID.
     """
     with control_client(parameters) as client:
         status = client.request({"command": "status"})["status"]
