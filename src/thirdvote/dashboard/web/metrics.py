@@ -176,8 +176,8 @@ CLUSTER_METRICS: tuple[MetricSpec[ClusterView], ...] = (
     ),
     (
         "thirdvote_cluster_guests_at_risk",
-        "1: a guest could run on two nodes if a node is started, or may already be doing so. "
-        "The latter is shown for only ten minutes",
+        "1: starting a node could make a guest run on two nodes. Once that may have happened, "
+        "the value stays at 1 for only ten minutes",
         lambda view: bool(view.condition.warning),
     ),
     (
