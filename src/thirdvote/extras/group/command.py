@@ -156,7 +156,7 @@ def remove(arbitrator: str, is_sure: bool, **parameters: Any) -> None:
     arbitrator must be off. If you start it again, it is listed again.
 
     If an arbitrator has left the group to vote alone, no other arbitrator can become the leader
-    until you remove the arbitrator that left. In that case, use its name, not its ID.
+    until you remove the arbitrator that left. In that case, only its name works.
     """
     with control_client(parameters) as client:
         status = client.request({"command": "status"})["status"]
