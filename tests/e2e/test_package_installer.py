@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.lab.debian import REQUIRED_SUITES, ROOT, debian_host, shared_root
+from tests.e2e.lab.debian import ROOT, debian_host, shared_root
 
 pytestmark = [
     pytest.mark.slow,
@@ -108,7 +108,7 @@ def assert_installed_but_off(host, *names):
         assert host.property("ActiveState", name) == "inactive"
 
 
-@pytest.mark.parametrize("suite", REQUIRED_SUITES)
+@pytest.mark.parametrize("suite", [pytest.param("bookworm", marks=pytest.mark.versions), "trixie"])
 def test_services_installed_without_systemd_stay_off(host):
     host.shell("mv /usr/bin/systemctl /; /packages fake-server; mv /systemctl /usr/bin")
     assert_installed_but_off(host, "fake-server", "fake-dependency")
