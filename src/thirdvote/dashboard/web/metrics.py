@@ -118,7 +118,7 @@ def _last_commit_s(status: Status) -> float | None:
 ARBITRATOR_METRICS: tuple[MetricSpec[Status], ...] = (
     (
         "thirdvote_arbitrator_start_time_seconds",
-        "When the arbitrator started, in Unix time",
+        "When the arbitrator started or, in a group, became the leader, in Unix time",
         lambda status: _parse_timestamp(status.started_at),
     ),
     (
@@ -176,8 +176,8 @@ CLUSTER_METRICS: tuple[MetricSpec[ClusterView], ...] = (
     ),
     (
         "thirdvote_cluster_guests_at_risk",
-        "1: starting a node could make a guest run on two nodes. Once that may have happened, "
-        "the value stays at 1 for only ten minutes",
+        "1: a guest may be running on two nodes (reported for only ten minutes), "
+        "or could if a node is started",
         lambda view: bool(view.condition.warning),
     ),
     (
