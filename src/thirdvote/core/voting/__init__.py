@@ -26,7 +26,7 @@ Terms:
                 no live rival.
     ledger      The durable record of holders, which tells a restarted arbitrator whom to wait for.
     echo        The heartbeat that a daemon sends. It withdraws its vote if we stop replying,
-                except corosync-qdevice under 2nodelms, or under lms with `wait_for_all`.
+                unless it has no lease and uses 2nodelms, or lms with `wait_for_all`.
     probe       A VOTE_INFO message that changes no vote, sent to test whether a node responds.
 
 Start with `state_machine`, and follow the reading order under "How a vote is decided" in

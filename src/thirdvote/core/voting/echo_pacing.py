@@ -1,7 +1,7 @@
 """Decide when to answer echo requests, the heartbeats of the qdevice protocol.
 
 A daemon withdraws its vote when an echo goes unanswered, so each reply extends that vote. (The
-exceptions are corosync-qdevice under 2nodelms, and under lms with wait_for_all.) Holding replies
+exception is a daemon without a lease under 2nodelms, or lms with wait_for_all.) Holding replies
 back therefore shortens the time for which a lost node stays quorate:
 
 * A reply is *delayed* while the cluster is fully connected. A node that is lost during the delay
