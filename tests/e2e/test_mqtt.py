@@ -100,7 +100,7 @@ async def test_state_follows_split_broker_restart_and_crash(tmp_path):
         return states.get("office", {}).get("quorum") == "ON" and HOSTILE_NAME in str(states)
 
     def is_republished(states):
-        return states.get("office", {}).get("problem") == "ON" and states["status"] == "online"
+        return states.get("office", {}).get("problem") == "ON" and states.get("status") == "online"
 
     authority = make_authority(tmp_path / "tls")
     certificate = authority.issue("localhost")
@@ -209,10 +209,8 @@ def is_closed(connection):
 async def test_deleted_device_returns_when_home_assistant_starts(broker, tmp_path):
     dashboard = create_mqtt_dashboard(tmp_path, broker, build_cluster())
     async with run_publisher(dashboard):
-        retained = await wait_for_retained(
-            broker, lambda retained: "office" in published_clusters(retained)
-        )
-        (topic,) = (topic for topic in retained if topic.endswith("office_problem/config"))
+        # A device's topics arrive one by one, so wait for the one that will be deleted.
+        (topic,) = await wait_for_retained(broker, bool, "homeassistant/+/+/office_problem/config")
         # An empty retained message deletes the topic.
         await asyncio.to_thread(broker.publish, topic, "", "-r")
 
