@@ -15,7 +15,7 @@ from thirdvote.extras.group.etcd_operations import Candidate, Group
 
 VERSIONS = [
     pytest.param(INSTALLED, marks=pytest.mark.promise, id="installed"),
-    "trixie",
+    pytest.param("trixie", marks=pytest.mark.versions),
     pytest.param("sid", marks=pytest.mark.versions),
 ]
 
