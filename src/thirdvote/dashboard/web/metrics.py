@@ -197,7 +197,7 @@ CLUSTER_METRICS: tuple[MetricSpec[ClusterView], ...] = (
     ),
     (
         "thirdvote_cluster_vote_holders",
-        "Nodes that may have quorum with a vote from the arbitrator",
+        "Nodes that may have quorum through the vote. 0 with `stock` handover",
         _count_holders,
     ),
     (
@@ -231,8 +231,7 @@ NODE_METRICS: tuple[MetricSpec[NodeSample], ...] = (
     ),
     (
         "thirdvote_node_planned_off",
-        "1: the node is allowed to be off, and is shutting down, was shut down cleanly or is "
-        "starting",
+        "1: the node is allowed to be off, and its absence counts as planned",
         lambda sample: is_off_as_planned(sample.view, sample.node_id),
     ),
     (
@@ -392,11 +391,13 @@ def event_metrics_since_start(counters: EventCounters) -> Iterator[Metric]:
         "thirdvote_decisions", "Decisions about which nodes get the vote", value=counters.decisions
     )
     yield CounterMetricFamily(
-        "thirdvote_refused_connections", "Refused connections", value=counters.refused
+        "thirdvote_refused_connections",
+        "Refused connections, up to the log's rate limit",
+        value=counters.refused,
     )
     yield CounterMetricFamily(
         "thirdvote_tls_failures",
-        "Connections refused because of TLS or a certificate",
+        "Failed TLS handshakes and rejected certificates",
         value=counters.tls_failures,
     )
     yield _histogram(
