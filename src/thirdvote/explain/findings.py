@@ -91,15 +91,16 @@ class FindingKind(Enum):
         _WARNING,
         "everything that is enabled in the arbitrator's settings works again",
     )
-    """A feature that votes do not depend on is off, because its setting has a mistake, or its
-    server does not answer."""
+    """A feature that votes do not depend on is off, because its setting has a mistake or its
+    server does not answer. Or a reload has failed, and the next start may fail too."""
     NOTIFICATIONS_DROPPED = ("notifications-dropped", _WARNING)
     """Some notifications were never delivered. A successful `thirdvote notify test` clears this
     warning."""
     DATA_MISSING = ("data-missing", _FAILURE)
     """There is no data directory, and no arbitrator runs."""
     DATA_OPEN = ("data-open", _WARNING)
-    """Other users can change files of the arbitrator or read its certificate folder."""
+    """Other users can change files of the arbitrator, or read the certificate folder of
+    corosync-qnetd."""
     KEY_OPEN = ("key-open", _FAILURE)
     """Other users can read a private key, token or password, or use the control socket. If someone
     may have done so, [replace the secrets](security.md#a-stolen-arbitrator)."""
