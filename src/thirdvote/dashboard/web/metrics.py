@@ -197,7 +197,7 @@ CLUSTER_METRICS: tuple[MetricSpec[ClusterView], ...] = (
     ),
     (
         "thirdvote_cluster_vote_holders",
-        "Nodes that may have quorum through the vote. 0 with `stock` handover",
+        "Nodes that may have quorum through the arbitrator's vote. 0 if `handover` is `stock`",
         _count_holders,
     ),
     (
@@ -231,7 +231,8 @@ NODE_METRICS: tuple[MetricSpec[NodeSample], ...] = (
     ),
     (
         "thirdvote_node_planned_off",
-        "1: the node is allowed to be off, and its absence counts as planned",
+        "1: the node is allowed to be off, and is shutting down, was shut down cleanly or is "
+        "starting. It can be 0 while no node is connected",
         lambda sample: is_off_as_planned(sample.view, sample.node_id),
     ),
     (
@@ -392,12 +393,12 @@ def event_metrics_since_start(counters: EventCounters) -> Iterator[Metric]:
     )
     yield CounterMetricFamily(
         "thirdvote_refused_connections",
-        "Refused connections, up to the log's rate limit",
+        "Refused connections. Those beyond the log's rate limit are not counted",
         value=counters.refused,
     )
     yield CounterMetricFamily(
         "thirdvote_tls_failures",
-        "Failed TLS handshakes and rejected certificates",
+        "Failed TLS handshakes and rejected certificates, except those beyond the log's rate limit",
         value=counters.tls_failures,
     )
     yield _histogram(
