@@ -10,6 +10,7 @@ from tests.compat.make_data import BROWSER_HEADERS, COOKIE_FILE
 from tests.compat.releases import COMPAT_DIR, RELEASES_SINCE_0_7, release_cases
 from tests.support.ports import free_port
 from tests.support.servers.arbitrator_process import arbitrator_process
+from tests.support.waiting import poll_until
 from thirdvote.dashboard.owner_time import load_time_formatter
 
 pytestmark = pytest.mark.slow
@@ -50,7 +51,12 @@ def test_login_grants_read_access_after_upgrade(recorded, monkeypatch):
         url = f"http://{address}/api/v1/clusters"
 
         assert browser.get(url).status_code == 401
-        assert browser.get(url, headers={"Cookie": cookie}).status_code == 200
+        headers = {"Cookie": cookie}
+        poll_until(
+            lambda: browser.get(url, headers=headers).status_code != 503,
+            "the dashboard has its first snapshot",
+        )
+        assert browser.get(url, headers=headers).status_code == 200
 
 
 def test_time_zone_of_login_applies_after_upgrade(recorded, monkeypatch):
