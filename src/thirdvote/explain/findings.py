@@ -241,8 +241,8 @@ class FindingKind(Enum):
     """The cluster's policy allows quorum on two sides for some time. It needs fencing."""
     NODES_BEHIND_PROXY = ("nodes-behind-proxy", _NOTE)
     """The nodes connect through a proxy, such as Docker's on a NAS or a load balancer. It hides
-    whether a lost node is off. NAT looks the same until the cluster has reported which of the two
-    it is."""
+    whether a lost node is off. NAT can look the same until the cluster has reported which of the
+    two it is."""
     STOCK_ARBITRATOR = ("stock-arbitrator", _NOTE)
     """This arbitrator is a corosync-qnetd."""
 
