@@ -104,7 +104,9 @@ def leave_group(data_dir: Path) -> str:
         membership.write(data_dir, replace(membership.read(data_dir) or state, has_left=True))
         return (
             "the ledger could not be taken over from etcd, so a new one begins: "
-            f"{error}. Make sure that no other arbitrator runs"
+            f"{error}. Make sure that no other arbitrator runs, or starts when its host returns, "
+            "because both nodes could get quorum. "
+            'See "Leave the group while etcd is down" in docs/redundant-arbitrators.md'
         )
     except (LedgerError, ValueError) as error:
         hint = getattr(error, "hint", None)
@@ -187,8 +189,8 @@ def _check_same_group(old_ledger: str, client: EtcdClient, new_ledger: str) -> N
         raise UserError(
             f"this arbitrator belongs to the group {quoted(old.group)}, "
             f"and the setting ledger names the group {quoted(new.group)}",
-            f"end the setting with /{old.group}. "
-            "To leave that group, start it once with ledger = sqlite",
+            f"end the setting with /{old.group}. To leave that group, "
+            'first follow "Return to a single arbitrator" in docs/redundant-arbitrators.md',
         )
     if set(old.endpoints) & set(new.endpoints):
         return

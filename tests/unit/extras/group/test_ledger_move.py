@@ -172,8 +172,10 @@ def test_leaving_without_etcd_discards_old_local_ledger(memory_etcd, member_data
     write_local_ledger(member_data / LEDGER_FILE, {WEB: NODE_1_RECORD})
     memory_etcd.error = EtcdError("etcd is down")
 
-    assert "a new one begins: etcd is down" in leave_group(member_data)
+    warning = leave_group(member_data)
 
+    assert "a new one begins: etcd is down" in warning
+    assert "or starts when its host returns" in warning
     assert membership.read(member_data).has_left
     assert not (member_data / LEDGER_FILE).exists()
 
@@ -206,9 +208,11 @@ def test_rejoining_returns_term_that_closed_group(memory_etcd, member_data):
 
 
 def test_member_rejects_url_of_another_group(member_data):
-    with pytest.raises(UserError, match="belongs to the group 'main'"):
+    with pytest.raises(UserError, match="belongs to the group 'main'") as raised:
         rejoin(member_data, "etcd://127.0.0.1/other")
 
+    # Only changing the setting is unsafe if the old group's etcd is down.
+    assert "sqlite" not in raised.value.hint
     assert membership.read(member_data).ledger == URL
 
 
