@@ -186,12 +186,11 @@ def _parse_timeout(text: str) -> int:
     return int(int(number) * _SECONDS_BY_UNIT.get(unit.lower(), 0.0))
 
 
-def find_conflicts(hosts: Sequence[Host], sync_timeout_ms: int) -> list[SbdConfig]:
-    """Return the SBD settings that conflict with this sync timeout, strictest first."""
+def find_configs(hosts: Sequence[Host]) -> list[SbdConfig]:
+    """Return the settings of the nodes that use SBD, strictest first."""
 
     def inspect(host: Host) -> SbdConfig | None:
         return parse_sbd_config(host.name, try_script(host, INSPECT_SCRIPT, *INSPECT_PATHS).text)
 
-    configs = map_hosts(hosts, inspect)
-    conflicts = [config for config in configs if config and config.conflicts_with(sync_timeout_ms)]
-    return sorted(conflicts, key=lambda config: config.watchdog_s)
+    configs = [config for config in map_hosts(hosts, inspect) if config]
+    return sorted(configs, key=lambda config: config.watchdog_s)
