@@ -13,6 +13,7 @@ import socket
 from collections.abc import Collection
 from dataclasses import dataclass
 
+from thirdvote.core.portable.bootstrap_command import REMOVE_HINT
 from thirdvote.core.portable.fault_tolerance import (
     FFSPLIT,
     LMS,
@@ -31,6 +32,7 @@ from thirdvote.core.portable.quorum_device import (
     can_lose_several_nodes,
     effective_token_ms,
 )
+from thirdvote.core.portable.quoting import format_command
 from thirdvote.errors import UserError
 from thirdvote.node_setup.corosync_conf import ConfError, ConfigDocument, ConfigMap
 
@@ -464,6 +466,28 @@ def explain_ffsplit_failure(config: ConfiguredCluster) -> str:
     names = ", ".join(node.label for node in offenders)
     return (
         f"ffsplit needs one vote for each node, but {names} {has_or_have(offenders)} another number"
+    )
+
+
+def advise_on_voteless_node(config: ConfiguredCluster) -> str:
+    """Return how to regain the quorum that `quorum_votes: 0` has cost an ffsplit cluster, or "".
+
+    Without quorum, neither a task nor Proxmox VE can change corosync.conf, so the command changes
+    only the running Corosync. Never advise it for a cluster without a device: only with one does
+    Corosync refuse it during a split, when it would give both sides quorum.
+    """
+    voteless = [node for node in config.nodes if not node.votes]
+    # With more than one vote left, the nodes still have quorum without the device.
+    if not voteless or config.node_votes != 1 or not explain_ffsplit_failure(config):
+        return ""
+    node = voteless[0]
+    command = format_command("corosync-quorumtool", "-n", node.node_id, "-v", 1)
+    return (
+        f"with quorum_votes: 0 for {node.label}, the device stops, and the cluster loses quorum. "
+        f"To regain it, run `{command}` while all nodes are up. Then set quorum_votes: 1 in "
+        "corosync.conf (on Proxmox VE: /etc/pve/corosync.conf), raise config_version, "
+        "run `corosync-cfgtool -R`, and connect the cluster again. "
+        f"Or, to keep the 0, disconnect the cluster: {REMOVE_HINT}"
     )
 
 

@@ -16,6 +16,7 @@ from thirdvote.node_setup.cluster import (
 )
 from thirdvote.node_setup.corosync_conf import ConfError
 from thirdvote.node_setup.join_common import JoinOptions
+from thirdvote.node_setup.running_cluster import QuorumStatus, check_membership
 
 # Node pve1 has two votes.
 UNEVEN = PROXMOX.replace("quorum_votes: 1", "quorum_votes: 2", 1)
@@ -253,6 +254,41 @@ def test_unstartable_device_needs_replace():
     ) as raised:
         join.check(uneven, JoinOptions("10.0.0.9"))
     assert "--replace" in raised.value.hint
+
+
+def parse_with_voteless_node(node_count=2, has_device=True):
+    """Parse `PROXMOX`, in which pve1 has been given `quorum_votes: 0`."""
+    text = with_nodes(PROXMOX, node_count)
+    if has_device:
+        choice = choose_device(parse_cluster(text), forced=False)
+        text = conf_edit.with_device(text, "10.0.0.9", choice)
+    return parse_cluster(text.replace("quorum_votes: 1", "quorum_votes: 0", 1))
+
+
+def get_hint_without_quorum(config):
+    """Return the hint of any task while all nodes are members, but have no quorum."""
+    members = dict.fromkeys(node.node_id for node in config.nodes)
+    quorum = QuorumStatus(1, False, 2, 1, 2, members, device_votes=None)
+    with pytest.raises(UserError, match="has no quorum") as raised:
+        check_membership(config, quorum, "pve1")
+    return raised.value.hint
+
+
+def test_voteless_node_gets_command_that_regains_quorum():
+    config = parse_with_voteless_node()
+    with pytest.raises(ConfError, match="does not start") as raised:
+        join.check(config, JoinOptions("10.0.0.9"))
+
+    assert "run `corosync-quorumtool -n 1 -v 1` while all nodes are up" in raised.value.hint
+    assert get_hint_without_quorum(config) == raised.value.hint
+
+
+@pytest.mark.parametrize(
+    "options", [{"has_device": False}, {"node_count": 4}], ids=["no device", "four nodes"]
+)
+def test_other_clusters_are_not_told_to_add_a_vote(options):
+    """Without a device, Corosync accepts the command during a split."""
+    assert "-v 1" not in get_hint_without_quorum(parse_with_voteless_node(**options))
 
 
 @pytest.mark.parametrize(
