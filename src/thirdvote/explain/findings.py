@@ -52,8 +52,7 @@ class FindingKind(Enum):
     with `--data`."""
     ARBITRATOR_HANGS = ("arbitrator-hangs", _FAILURE)
     """A process holds the data directory, but its control socket is missing or does not answer
-    within 5 s. Restart the arbitrator, but not while a node runs alone and still has quorum,
-    because that node would lose it."""
+    within 5 s."""
     CONTROL_CLOSED = ("control-closed", _FAILURE)
     """The control socket belongs to another user. Run the command as that user or as root."""
     PORT_CLOSED = ("port-closed", _FAILURE)
