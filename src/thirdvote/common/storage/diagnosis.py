@@ -184,6 +184,7 @@ def _advise_on_owner(data: Path, uid: int, cause: str) -> str:
     cause += f", but the arbitrator is user {uid}"
     if not _may_contain_data(data):
         cause = _LATE_DISK_HINT + cause
+    cause = deployment.missing_user_hint() + cause
     mount = find_mount(data)
     if mount is not None and mount.has_fixed_owners:
         return f"{cause}. Its file system ({mount.fs_type}) needs the mount option uid={uid}"
