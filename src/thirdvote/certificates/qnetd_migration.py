@@ -7,6 +7,7 @@ and its tools. Failures are raised as `UserError`.
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
@@ -54,6 +55,8 @@ class ImportResult:
     skipped: tuple[str, ...]
     # The directory with a copy of the previous files, if there were any.
     backup: Path | None
+    # The clusters with a certificate of the CA that was replaced.
+    stranded_clusters: tuple[str, ...] = ()
 
 
 class _ServerIdentity(NamedTuple):
@@ -93,6 +96,7 @@ def import_stock(
                 "add --force if no node is connected there yet, "
                 "or if you will connect all of them again. It makes a backup first",
             )
+        stranded = _find_stranded(pki, entries, now) if old_files and not is_same_ca else ()
         with files.atomic_update(pki.path) as staging:
             staged = PkiLayout(staging / pki.path.name)
             inventory.add(pki.path if is_same_ca else staged.path, entries, now)
@@ -111,7 +115,21 @@ def import_stock(
         created_server_certificate=server is None,
         skipped=tuple(skipped),
         backup=backup_dir,
+        stranded_clusters=stranded,
     )
+
+
+def _find_stranded(
+    pki: PkiLayout, imported: list[inventory.IssuedCertificate], now: datetime
+) -> tuple[str, ...]:
+    """Return the clusters with a usable certificate that is not among the imported ones."""
+    # Names prove nothing: corosync-qnetd still has a certificate for a cluster that has left it.
+    kept = {entry.fingerprint_sha256 for entry in imported}
+    usable = []
+    # A damaged directory may be the reason for the import.
+    with suppress(UserError):
+        usable = inventory.filter_usable(inventory.load(pki.path), now)
+    return tuple(sorted({old.cluster for old in usable if old.fingerprint_sha256 not in kept}))
 
 
 def _locate_database(source: Path) -> Path:
