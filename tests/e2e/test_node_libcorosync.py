@@ -12,7 +12,7 @@ import time
 import pytest
 
 from tests.e2e.lab.libcorosync_lab import Caller, bare_nodes
-from tests.e2e.lab.namespaces import LabCommandError
+from tests.e2e.lab.node import MachineHost
 from thirdvote.extras.node_daemon.corosync_services import (
     CALL_TIMEOUT_S,
     CMAP_CALL_TIMEOUT_S,
@@ -224,8 +224,8 @@ def test_reload_succeeds_once_new_ring_has_synced(nodes, callers):
     nodes.reload()
     stop_polling(first)
     split_nodes(nodes)
-    with pytest.raises(LabCommandError, match="CS_ERR_TRY_AGAIN"):
-        nodes.nodes[0].run("corosync-cfgtool", "-R")
+    # Since Corosync 3.1.9, the exit status does not show this error.
+    assert "CS_ERR_TRY_AGAIN" in MachineHost(nodes.nodes[0]).run("corosync-cfgtool", "-R").stderr
 
     nodes.configure()
     nodes.reload()
