@@ -150,7 +150,7 @@ class FindingKind(Enum):
         _WARNING,
         "a problem with the arbitrator's certificates is solved",
     )
-    """A certificate expires within 60 days. `dashboard-certificate` is not checked."""
+    """The CA, or a certificate that it has signed, expires within 60 days."""
     CERTIFICATES_DOUBTFUL = (
         "certificates-doubtful",
         _WARNING,
@@ -277,8 +277,8 @@ class FindingKind(Enum):
     CLUSTER_RENAMED = ("cluster-renamed", _WARNING)
     """The certificate is for the old cluster name, which Corosync uses until it is restarted."""
     NOT_ENCRYPTED = ("not-encrypted", _WARNING)
-    """The nodes do not encrypt their messages. The next version of Corosync does not start with
-    such a configuration."""
+    """corosync.conf does not turn on encryption between the nodes. Some builds of Corosync 3.2
+    require encryption."""
     CONF_DIFFERS = ("conf-differs", _FAILURE)
     """The corosync.conf files of two nodes describe different clusters. The keys that differ are
     shown."""
