@@ -484,9 +484,9 @@ def advise_on_voteless_node(config: ConfiguredCluster) -> str:
     command = format_command("corosync-quorumtool", "-n", node.node_id, "-v", 1)
     return (
         f"with quorum_votes: 0 for {node.label}, the device stops, and the cluster loses quorum. "
-        f"To regain it, run `{command}` while all nodes are up. Then set quorum_votes: 1 in "
-        "corosync.conf (on Proxmox VE: /etc/pve/corosync.conf), raise config_version, "
-        "run `corosync-cfgtool -R`, and connect the cluster again. "
+        f"To regain it, run `{command}` while all nodes are up and in contact. "
+        "Then set quorum_votes: 1 in corosync.conf (on Proxmox VE: /etc/pve/corosync.conf), "
+        "raise config_version, run `corosync-cfgtool -R`, and connect the cluster again. "
         f"Or, to keep the 0, disconnect the cluster: {REMOVE_HINT}"
     )
 
