@@ -10,15 +10,11 @@ from dataclasses import replace
 
 from thirdvote.api.shapes import Refused, Step
 from thirdvote.core.portable.quoting import format_command
-from thirdvote.explain import manual
+from thirdvote.explain import manual, migration_rule
 from thirdvote.explain.cluster_state import OutageCause
 from thirdvote.explain.steps import StepAction, Steps, capitalize
 
 RESTART_DAEMON_COMMAND = "systemctl restart corosync-qdevice"
-
-MIGRATION_WAIT_TEXT = (
-    "migrate no VM until the nodes have been connected, with HA running, for five minutes"
-)
 
 CHECK_NETWORK_STEP = Step(title="check the network between the nodes", manual=manual.SPLIT)
 REPAIR_NETWORK_STEP = Step(title="repair the network between the nodes", manual=manual.SPLIT)
@@ -117,7 +113,7 @@ def _with_rejoin_warnings(step: Step, absent: str) -> Step:
 
 def with_return_rule(step: Step) -> Step:
     """Add the rule for the return of a Proxmox VE node, whose watchdog may start late."""
-    rule = f"with HA, keep failback off, and {MIGRATION_WAIT_TEXT} ('Migrating VMs' in the manual)"
+    rule = migration_rule.BEFORE_RETURN_TEXT
     return replace(step, text=f"{step.text}. {capitalize(rule)}" if step.text else rule)
 
 

@@ -34,7 +34,7 @@ from thirdvote.api.shapes import Absent, Cluster, Hazard, Holder, LastResort, St
 from thirdvote.core.model.reasons import HA_GUEST_REASONS, ReasonCode
 from thirdvote.core.portable.grammar import has_or_have, is_or_are
 from thirdvote.core.portable.quoting import format_command
-from thirdvote.explain import manual
+from thirdvote.explain import manual, migration_rule
 from thirdvote.explain.cluster_state import find_shut_down_nodes
 from thirdvote.explain.node_advice import REPAIR_NETWORK_STEP, fallback_step, with_return_rule
 from thirdvote.explain.plan.plans import format_nodes_of
@@ -272,7 +272,7 @@ def advise_on_resuming_replication(cluster: Cluster, returned: Collection[int]) 
         return ()
     step = Step(
         # HA may migrate VMs back at once, but is slow to start a returned node's watchdog.
-        title="save any needed disks, wait five minutes with HA running, "
+        title=f"save any needed disks, {migration_rule.WAIT_TEXT}, "
         "then restore replication and HA states",
         caution="replication or a migration overwrites the disks",
     )
