@@ -297,6 +297,8 @@ def _show_outlook(view: ClusterView) -> None:
         output.line(("  the node setup may be incomplete", output.STYLE_WARNING))
     elif forecast := describe_next_failure(view):
         output.line(f"  {forecast}")
+    if reminder := banner.remind_of_migration_wait(view):
+        output.line(f"  {reminder}")
 
 
 def _describe_arbitrator(status: StatusResponse, group_details: Details) -> Details:

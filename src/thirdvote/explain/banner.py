@@ -1,14 +1,20 @@
-"""Summarize a cluster's condition in a state, a short headline and a second line."""
+"""Summarize a cluster's condition in a state, a short headline and the lines below it."""
 
 from __future__ import annotations
 
 from enum import StrEnum
+from math import inf
 
 from thirdvote.api.shapes import ClusterView, Health
+from thirdvote.explain import migration_rule
 from thirdvote.explain.failover_estimates import describe_next_failure
 from thirdvote.explain.offline_texts import OUTAGE_PREFIX
 from thirdvote.explain.plan.plans import format_nodes_of
-from thirdvote.explain.pmxcfs_divergence import find_awaited_holders
+from thirdvote.explain.pmxcfs_divergence import (
+    find_awaited_holders,
+    is_proxmox,
+    remind_of_replication,
+)
 from thirdvote.explain.situation import describe_situation, is_probably_down, is_taking_over
 
 
@@ -64,6 +70,20 @@ def second_line(view: ClusterView) -> str:
     if view.cluster.waiting:
         return f"the vote waits {view.cluster.waiting}"
     return describe_next_failure(view)
+
+
+def remind_of_migration_wait(view: ClusterView) -> str:
+    """Return the rule for migrations if a Proxmox VE node has recently joined, or else ""."""
+    condition = view.condition
+    if view.cluster is None or not is_proxmox(view.cluster) or len(condition.partitions) != 1:
+        return ""
+    # Other advice comes first, and may have further reasons not to migrate.
+    if condition.problems or condition.warning or remind_of_replication(view.cluster):
+        return ""
+    # The age of the connections would miss a healed split, because they outlast it.
+    ages_s = [node.membership_for_s for node in view.cluster.nodes]
+    newest_s = min((age_s for age_s in ages_s if age_s is not None), default=inf)
+    return migration_rule.format_reminder(newest_s) if newest_s < migration_rule.REMINDER_S else ""
 
 
 def _describe_awaited_nodes(view: ClusterView) -> str:

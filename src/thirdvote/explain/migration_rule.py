@@ -14,3 +14,16 @@ AFTER_RETURN_TEXT = f"With HA, {_RULE_TEXT}"
 
 # For the title of a step that has further parts.
 WAIT_TEXT = "wait five minutes with HA running"
+
+# How long Status shows the reminder. This is twice the wait, so that nobody takes the end of the
+# reminder for the end of the wait: the arbitrator cannot see when HA starts.
+REMINDER_S = 600.0
+
+
+def format_reminder(age_s: float) -> str:
+    """Return the reminder for Status, `age_s` after a node has connected."""
+    # A time that the browser counts up would run ahead on a stale page, or after a clock step.
+    when = "just now" if age_s < 60 else f"{age_s // 60:.0f} min ago"
+    return (
+        f"a node connected {when}. If you use HA, {WAIT_TEXT} on all nodes before you migrate a VM"
+    )

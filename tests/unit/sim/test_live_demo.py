@@ -58,6 +58,10 @@ def test_demo_opens_ready_for_a_failure(fetch, link):
     assert 'class="state pill good">Vote ready' in fetch(link)
 
 
+def test_demo_opens_without_the_migration_reminder(fetch, link):
+    assert 'id="migration"' not in fetch(link)
+
+
 def test_form_of_another_site_is_refused(fetch, link):
     fetch(link)
     assert fetch("/demo/act", b"", Origin="http://other.example").startswith("403")

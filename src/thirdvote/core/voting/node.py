@@ -93,6 +93,8 @@ class Node:
     config_list: tuple[NodeInfo, ...] | None = None
     config_version: int | None = None
     membership_list: tuple[NodeInfo, ...] | None = None
+    # Since when the node has reported the same members on this connection. No vote reads this.
+    members_since: float = 0.0
     # The current membership is not the first one that was reported on this connection.
     had_previous_membership: bool = False
     # The results of the heuristics that ran at the last ring change, and of the periodic ones.
@@ -300,6 +302,7 @@ class Node:
         self._detect_outage(now)
         members = frozenset(node.node_id for node in nodes)
         if members != self.view.membership_list:
+            self.members_since = now
             self.is_ring_after_outage = now < self.outage_ended_at + RECENT_OUTAGE_S
         self.had_previous_membership = self.membership_list is not None
         self.membership_list = nodes

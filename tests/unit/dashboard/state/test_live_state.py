@@ -149,7 +149,7 @@ async def test_ages_and_round_trips_are_not_changes():
     state, feed = make_feed("web")
     stream = feed.read(None, begins_with_state=False)
     await read_messages(stream)
-    node1 = build_node(1, last_heard_s=3.0, round_trip_s=0.5)
+    node1 = build_node(1, last_heard_s=3.0, membership_for_s=9.0, round_trip_s=0.5)
     state.set_cluster(
         "web",
         build_cluster(node1, build_node(2), name="web"),

@@ -236,6 +236,7 @@ def _environment() -> Environment:
         "has_quorum": has_quorum,
         "is_proxmox": is_proxmox,
         "rate_cluster": banner.rate_cluster,
+        "remind_of_migration_wait": banner.remind_of_migration_wait,
         "state_words": banner.STATE_WORDS,
         # Explanations
         "advise_on_proxy": advise_on_proxy,
