@@ -17,6 +17,9 @@ _ADDRESS_RE = re.compile(
     re.ASCII | re.IGNORECASE,
 )
 
+# The addresses of Healthchecks and Bark look like ntfy topics, but have hints of their own.
+_OTHER_HOSTS = ("hc-ping.com", "api.day.app")
+
 
 class Conversion(NamedTuple):
     """A guess at the Apprise URL for a web address."""
@@ -29,7 +32,7 @@ class Conversion(NamedTuple):
 def convert_address(text: str) -> Conversion | None:
     """Return the conversion for an address of Gotify, ntfy or a webhook, or else None."""
     match = _ADDRESS_RE.fullmatch(text)
-    if match is None:
+    if match is None or match["host"].lower() in _OTHER_HOSTS:
         return None
     host, path, token = match.group("host", "path", "token")
     tls = "" if text.lower().startswith("http://") else "s"
@@ -39,8 +42,11 @@ def convert_address(text: str) -> Conversion | None:
     if token:
         return None
     if topic := re.fullmatch(r"/([\w-]{1,64})/?", path):
-        # Without the mode, Apprise would send to ntfy.sh if it finds the host name invalid.
-        return Conversion("an ntfy topic", f"ntfy{tls}://{host}/{topic[1]}?mode=private")
+        return Conversion(
+            f"an ntfy topic (for a webhook, write json{tls}://HOST/PATH)",
+            # Without the mode, Apprise would send to ntfy.sh if it finds the host name invalid.
+            f"ntfy{tls}://{host}/{topic[1]}?mode=private",
+        )
     # Home Assistant uses /api/webhook/ID, and n8n uses /webhook/PATH.
     if re.search(r"/webhook/[^/]", path):
         return Conversion("a webhook", f"json{tls}://{host}{path}")

@@ -49,11 +49,17 @@ EXAMPLES = {
             "mailtos://USER:PASSWORD@HOST:587?to=ADDRESS&from=ADDRESS",
         ),
         ("https://apprise.example.com/notify/secret", "apprises://HOST/KEY"),
-        ("generic+https://example.com/secret", "jsons://HOST/PATH"),
+        (f"http://chat.lan/hooks/{'a' * 26}", "mmost://HOST:PORT/TOKEN for Mattermost"),
     ],
 )
 def test_foreign_url_format_gets_apprise_hint(url, form):
     assert suggest_url_format(url) == f"Write {form}"
+
+
+@pytest.mark.parametrize("scheme", ["https", "generic+https"])
+def test_webhook_parameters_get_a_minus_sign(scheme):
+    hint = suggest_url_format(f"{scheme}://example.com/alerts/pve?token=secret")
+    assert hint.endswith("jsons://HOST/PATH?-NAME=VALUE")
 
 
 @pytest.mark.parametrize("form", URL_HINTS.values())

@@ -200,7 +200,7 @@ def test_invalid_email_field_is_named(admin, fields, message):
         ("only=urgent json://127.0.0.1:1/a", "not a single complete URL"),
         ("json://127.0.0.1:1/\0", "not a single complete URL"),
         ("", "not a single complete URL"),
-        ("syslog://", "not a single complete URL"),
+        ("syslog://", "acts on the arbitrator's host"),
         ("SysLog://user", "acts on the arbitrator's host"),
         ("x-json://127.0.0.1:1/a?template=x", "does not know this URL"),
         ("x+syslog://user", "does not know this URL"),
@@ -509,6 +509,14 @@ def test_error_says_which_service_was_assumed(admin, path, service):
         ("webhook-test/abc", "production URL"),
         ("webhook/abc?token=def", "jsons://HOST/PATH"),
         ("api/webhook/", "jsons://HOST/PATH"),
+        ("alerts/pve?key=abc", "jsons://HOST/PATH?-NAME=VALUE"),
+        (f"hooks/{'a' * 26}", "mmosts://"),
+        (f"hooks/{'a' * 24}/{'b' * 48}", "rockets://"),
+        ("webapi/entry.cgi?api=SYNO.Chat.External&token=%22abc%22", "synologys://"),
+        ("api/push/aB3dE6gH9j", "heartbeat URL"),
+        ("ping/5bf66975-d4c7-4bf5-bcc8-b8d8a82ea278", "heartbeat URL"),
+        ("ntfy/pve", "no sub-path"),
+        ("pve/publish", "ntfys://HOST/TOPIC"),
         ("message?token=abc&priority=5", "gotifys://HOST/TOKEN"),
         ("webhook/abc,syslog://", "one service at a time"),
     ],
@@ -517,6 +525,27 @@ def test_unclear_address_gets_a_hint(admin, monkeypatch, path, hint):
     monkeypatch.setattr(delivery, "send", lambda url, message: None)
     assert hint in form_error(admin.submit("service", url=f"https://nas/{path}"))
     assert admin.target_urls() == []
+
+
+@pytest.mark.parametrize(
+    ("url", "hint"),
+    [
+        ("https://hc-ping.com/5bf66975-d4c7-4bf5-bcc8-b8d8a82ea278", "heartbeat URL"),
+        (f"https://api.day.app/{'a' * 22}/", "barks://"),
+        ("https://maker.ifttt.com/trigger/pve/with/key/abc", "ifttt://"),
+        ("https://example.org/alerts/pve", "jsons://HOST/PATH"),
+        ("https://example.org:443/alerts/pve", "jsons://HOST/PATH"),
+    ],
+)
+def test_public_service_gets_a_hint(admin, monkeypatch, url, hint):
+    monkeypatch.setattr(delivery, "send", lambda url, message: None)
+    assert hint in form_error(admin.submit("service", url=url))
+
+
+def test_webhook_that_is_taken_for_ntfy_gets_a_hint(admin):
+    with FakeWebhookServer() as webhook:
+        error = form_error(admin.submit("service", url=f"http://127.0.0.1:{webhook.port}/alerts"))
+    assert "json://HOST/PATH" in error
 
 
 def test_hint_comes_before_the_librarys_error(admin):
