@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import NamedTuple
@@ -89,7 +89,7 @@ def import_stock(
     with files.locked(pki.path):
         old_files = [path for path in pki.path.iterdir() if path.is_file()]
         is_same_ca = _is_current_ca(pki, ca.certificate)
-        if old_files and not (force or is_same_ca):
+        if _has_own_certificates(pki, old_files) and not (force or is_same_ca):
             raise UserError(
                 f"{pki.path} already has another certificate authority, "
                 "which the nodes of the stock server do not know",
@@ -117,6 +117,16 @@ def import_stock(
         backup=backup_dir,
         stranded_clusters=stranded,
     )
+
+
+def _has_own_certificates(pki: PkiLayout, old_files: list[Path]) -> bool:
+    """Return whether `old_files` are more than the leftovers of running as corosync-qnetd."""
+    # Under that name, the arbitrator keeps copies from its database here. An earlier `ca revoke`
+    # may have added lists to them, which that arbitrator ignored.
+    leftovers = set(astuple(paths.extracted_server_paths(pki.path)))
+    if leftovers.intersection(old_files):
+        leftovers.update(pki.path / name for name in _PRESERVED_FILES)
+    return not leftovers.issuperset(old_files)
 
 
 def _find_stranded(

@@ -1,0 +1,45 @@
+"""Ask the running arbitrator whether the certificates in its data directory have any effect.
+
+Under the name corosync-qnetd, it uses that program's database instead, which `ca` does not change
+and `backup` does not save. An arbitrator that is stopped or does not answer gets no such check.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import NamedTuple
+
+from thirdvote.cli.settings import control_path
+from thirdvote.control_client import TIMEOUT_S, ControlClient
+from thirdvote.core.settings.sources import ResolvedSettings
+from thirdvote.errors import UserError
+
+
+class CertificateUse(NamedTuple):
+    """How the running arbitrator uses certificates."""
+
+    # The database of corosync-qnetd, or "" if the arbitrator uses its own certificates, or none.
+    stock_database: str = ""
+    # Whether it uses TLS, but does not ask nodes for their certificates.
+    skips_client_check: bool = False
+
+
+def query_use(resolved: ResolvedSettings, timeout_s: float = TIMEOUT_S) -> CertificateUse:
+    """Ask the arbitrator that the settings name, or else the one in a standard location."""
+    with suppress(UserError), ControlClient(control_path(resolved), timeout_s) as client:
+        # A standby reports no settings.
+        running = client.request({"command": "status"})["status"].get("settings", {})
+        skips_client_check = running.get("client-cert") == "off" and running.get("tls") != "off"
+        return CertificateUse(running.get("certificates", ""), skips_client_check)
+    return CertificateUse()
+
+
+def check_uses_own_certificates(use: CertificateUse, outcome: str) -> None:
+    """Raise `UserError`, starting with `outcome`, if the arbitrator runs as corosync-qnetd."""
+    if use.stock_database:
+        raise UserError(
+            f"{outcome}: the arbitrator runs as corosync-qnetd, and this command cannot change "
+            f"its certificates in {use.stock_database}",
+            "while all nodes are up, import them, and run thirdvote under its own name. "
+            "See 'Many clusters: keep the certificates' in the manual",
+        )
