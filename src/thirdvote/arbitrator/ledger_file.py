@@ -48,7 +48,12 @@ from pathlib import Path
 from typing import TypeVar
 
 from thirdvote.arbitrator.ledger_records import record_from_row, record_to_row
-from thirdvote.common.storage.database import quarantine, sqlite_uri, stat_signature
+from thirdvote.common.storage.database import (
+    connect_database,
+    quarantine,
+    sqlite_uri,
+    stat_signature,
+)
 from thirdvote.common.storage.private_file import is_read_only, open_private, write_atomically
 from thirdvote.common.system.deployment import (
     disk_usage_command,
@@ -199,7 +204,7 @@ def has_records(path: Path) -> bool:
     Raises:
         sqlite3.Error: If the file cannot be read.
     """
-    with closing(sqlite3.connect(sqlite_uri(path), uri=True, timeout=BUSY_TIMEOUT_S)) as database:
+    with closing(connect_database(sqlite_uri(path), uri=True, timeout=BUSY_TIMEOUT_S)) as database:
         return bool(database.execute("SELECT EXISTS (SELECT 1 FROM cluster)").fetchone()[0])
 
 
@@ -398,7 +403,7 @@ class LedgerFile:
         os.close(descriptor)
 
     def _connect(self, location: str, *, is_uri: bool = False) -> sqlite3.Connection:
-        database = sqlite3.connect(
+        database = connect_database(
             location,
             timeout=BUSY_TIMEOUT_S,
             isolation_level=None,

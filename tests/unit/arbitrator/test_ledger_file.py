@@ -467,6 +467,13 @@ def test_corrupt_page_is_detected_at_startup(path, offset):
         LedgerFile(path).open()
 
 
+def test_undecodable_schema_counts_as_damage(path):
+    create_ledger_file(path)
+    path.write_bytes(path.read_bytes().replace(b"CREATE TABLE", b"CREATE T\xc1BLE"))
+    with pytest.raises(LedgerError, match="is damaged"):
+        LedgerFile(path).open()
+
+
 @pytest.fixture
 def other_program(path, monkeypatch):
     """Create the ledger, and yield a second connection to its database."""

@@ -68,7 +68,7 @@ class DatabaseFile:
         # Create the file first, because SQLite would give it a more permissive mode. This releases
         # the locks of other connections to the file, so a process may have only one at a time.
         os.close(open_private(path, os.O_RDWR))
-        self._database = sqlite3.connect(path, timeout=BUSY_TIMEOUT_S, isolation_level=None)
+        self._database = connect_database(path, timeout=BUSY_TIMEOUT_S, isolation_level=None)
         try:
             self._initialize()
         except BaseException as error:
@@ -125,6 +125,34 @@ class DatabaseFile:
     def _fetch_one(self, statement: str, *parameters: object) -> Any:
         """Execute a statement that returns exactly one row, and return that row."""
         return self._database.execute(statement, parameters).fetchone()
+
+
+class _Connection(sqlite3.Connection):
+    """A connection that reports every damaged schema as corruption."""
+
+    def execute(self, *arguments: Any) -> sqlite3.Cursor:
+        with _translate_undecodable_error():
+            return super().execute(*arguments)
+
+    def executescript(self, script: str, /) -> sqlite3.Cursor:
+        with _translate_undecodable_error():
+            return super().executescript(script)
+
+
+@contextmanager
+def _translate_undecodable_error() -> Iterator[None]:
+    try:
+        yield
+    except UnicodeDecodeError:
+        # SQLite's error quotes the damaged schema, and Python cannot decode that message.
+        error = sqlite3.DatabaseError("malformed database schema")
+        error.sqlite_errorcode = sqlite3.SQLITE_CORRUPT
+        raise error from None
+
+
+def connect_database(location: str | Path, **options: Any) -> sqlite3.Connection:
+    """Like `sqlite3.connect`, but a damaged schema always raises `sqlite3.Error`."""
+    return sqlite3.connect(location, factory=_Connection, **options)
 
 
 def _translate_error(error: BaseException) -> BaseException:
@@ -314,7 +342,7 @@ class ManagedDatabase(Generic[FileT]):
 
 
 def sqlite_uri(path: Path, mode: str = "ro") -> str:
-    """Return a URI for `sqlite3.connect(..., uri=True)` that opens a file without creating it.
+    """Return a URI for `connect_database(..., uri=True)` that opens a file without creating it.
 
     `mode` is "ro" for read-only access, or "rw".
     """
