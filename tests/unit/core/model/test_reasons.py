@@ -157,6 +157,11 @@ def test_infinite_time_converts_to_none():
     assert converted.until is None
 
 
+@pytest.mark.parametrize("code", [ReasonCode.ALGORITHM_DIFFERS, ReasonCode.TIE_BREAKER_DIFFERS])
+def test_changed_device_setting_needs_daemon_restart(code):
+    assert "restart corosync-qdevice on every node" in code.hint
+
+
 def test_enroll_hints_use_replace_option():
     """The hint must work while an existing certificate holds the cluster name."""
     hints = [code.hint for code in ReasonCode if "enroll open" in code.hint]
