@@ -291,7 +291,8 @@ class FindingKind(Enum):
     allow a device with any of these."""
     VOTES_UNEQUAL = ("votes-unequal", _FAILURE)
     """The votes of the nodes and the device do not match, so the device does not start, or the
-    cluster loses quorum after a failure although it has a device."""
+    cluster loses quorum after a failure although it has a device. Also reported if a running node
+    has more votes than in corosync.conf."""
     ODD_NODES = ("odd-nodes", _WARNING)
     """The number of nodes is odd. Without a device, more of them could fail while the arbitrator is
     down."""
