@@ -180,6 +180,8 @@ def test_untrusted_certificate_needs_the_checkbox(admin, tmp_path):
         ({"recipients": "admin"}, "the to field contains something"),
         ({"recipients": "a@example.org, b@-x.."}, "the to field contains something"),
         ({"sender": "a@example.org, b@example.org"}, "several addresses"),
+        ({"sender": "thirdvote@nas"}, "under from, enter an address with a full domain"),
+        ({"user": "me@nas"}, "under from, enter an address with a full domain"),
     ],
 )
 def test_invalid_email_field_is_named(admin, fields, message):
