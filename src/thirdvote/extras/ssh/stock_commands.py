@@ -207,6 +207,7 @@ async def _systemctl(call: Invocation) -> int:
             "is-active": (0, "active"),
             "is-enabled": (0, "enabled"),
             "list-unit-files": (0, f"{service} enabled"),
+            "status": (0, "corosync-qnetd.service (thirdvote)\n     Active: active (running)"),
             "enable": (0, ""),
             "start": (0, ""),
         }

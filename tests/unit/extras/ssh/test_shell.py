@@ -482,6 +482,8 @@ def test_tool_rejects_other_requests(command):
         ("systemctl start corosync-qnetd.service", 0),
         ("systemctl list-unit-files 'corosync-qnetd.service'", 0),
         ("systemctl list-unit-files x", 1),
+        ("systemctl status corosync-qnetd --no-pager | grep -q running", 0),
+        ("systemctl status sshd", 127),
         ("systemctl stop corosync-qnetd.service", 127),
         ("systemctl start sshd", 127),
         ("systemctl reboot", 127),
