@@ -79,6 +79,9 @@ HEALTH_VALUES = {Health.BAD: 0, Health.ODD: 1, Health.GOOD: 2}
 def _is_member(sample: NodeSample) -> bool:
     if sample.node is not None:
         return True
+    if sample.view.cluster is None:
+        # The partitions of an offline cluster are only the last known ones.
+        return False
     return any(sample.node_id in partition.nodes for partition in sample.view.condition.partitions)
 
 
@@ -225,8 +228,7 @@ NODE_METRICS: tuple[MetricSpec[NodeSample], ...] = (
     ),
     (
         "thirdvote_node_member",
-        "1: the node is in a partition, with or without quorum, 0: it is lost. "
-        "The value stays at 1 if the only running node fails",
+        "1: the node is in a partition, with or without quorum, 0: it is lost",
         _is_member,
     ),
     (

@@ -26,6 +26,7 @@ from tests.support.servers.dashboard import NOW, STATUS, create_dashboard
 from tests.support.servers.dashboard_with_samples import parse_reason_code
 from thirdvote.api.codec import to_json
 from thirdvote.api.shapes import (
+    Absent,
     Bounds,
     Certificate,
     Certificates,
@@ -179,6 +180,16 @@ def test_lost_node_has_the_value_0(metric):
 def test_lost_node_has_no_round_trip():
     values = cluster_samples(build_degraded_cluster())
     assert ("thirdvote_node_round_trip_seconds", "office", "2") not in values
+
+
+def test_last_node_is_no_member_after_it_fails():
+    live_state = LiveState()
+    offline = Absent(name="office", nodes=(1, 2), last=(1,), needed_vote=True, expected_votes=3)
+    live_state.set_clusters([], NOW, [offline])
+
+    values = sample_values(cluster_metrics([*live_state.clusters.values()], 10))
+
+    assert values["thirdvote_node_member", "office", "1"] == 0
 
 
 def test_offline_cluster_has_the_value_0():
