@@ -10,6 +10,7 @@ the join command runs. Its `vote_port` checks the token, so it raises if the tok
 from __future__ import annotations
 
 import asyncio
+import time
 
 import pytest
 
@@ -243,6 +244,16 @@ def test_certificate_can_be_kept_after_window_expires(tmp_path):
         node.confirm_certificate("web")
         with pytest.raises(UserError, match="was used at"):
             node_from_reply(reply).vote_port("web")
+
+
+def test_closing_time_is_in_utc(tmp_path, monkeypatch):
+    with monkeypatch.context() as patch, run_https_service(tmp_path) as harness:
+        patch.setenv("TZ", "CET-1")
+        time.tzset()
+        reply = run_command(harness, "open")
+    time.tzset()
+
+    assert reply["window"]["until"].endswith("+00:00")
 
 
 def test_window_is_open_again_after_a_restart(tmp_path):
