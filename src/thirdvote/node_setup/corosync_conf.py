@@ -116,6 +116,11 @@ class ConfigDocument(ConfigMap):
                 "so Corosync does not start with it",
                 r"remove it, in the folder of the file: sed -i '1s/^\xEF\xBB\xBF//' corosync.conf",
             )
+        if "\r" in text.strip() and "\n" not in text.strip():
+            raise ConfError(
+                "the lines of corosync.conf end with CR instead of LF, so Corosync cannot read it",
+                r"convert them, in the folder of the file: sed -i 's/\r/\n/g' corosync.conf",
+            )
         self._keys: dict[str, int | str] = {}
         super().__init__(MappingProxyType(self._keys))
         self.text = text

@@ -85,6 +85,11 @@ def test_syntax_error_names_the_line(text, line, message):
     assert raised.value.hint
 
 
+def test_line_ends_of_only_cr_are_named():
+    with pytest.raises(ConfError, match="end with CR instead of LF"):
+        ConfigDocument("totem {\rcluster_name: office\r}\r")
+
+
 def test_running_corosync_cmap_is_parsed():
     running = parse_cmap(
         "quorum.two_node (u8) = 1\ntotem.cluster_name (str) = my office\nstats.knet.x (flt) = 1.5\n"
