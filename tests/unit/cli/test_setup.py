@@ -282,7 +282,7 @@ def test_tune_by_hand_prints_commands(capsys):
     assert "install -D -m 755 ./thirdvote-take-over /usr/local/sbin/thirdvote-take-over" in out
     assert "reports the cluster's token timeout to the arbitrator" in out
     assert "thirdvote tune --by-hand --timeout 5000" in out
-    assert out.index("do not use these commands with Pacemaker's SBD") < out.index("ms=2000")
+    assert out.index("with Pacemaker's SBD, use only that command") < out.index("ms=2000")
 
 
 def test_signal_interrupts_a_command(monkeypatch):
