@@ -121,8 +121,8 @@ def import_stock(
 
 def _has_own_certificates(pki: PkiLayout, old_files: list[Path]) -> bool:
     """Return whether `old_files` are more than the leftovers of running as corosync-qnetd."""
-    # Under that name, the arbitrator keeps copies from its database here. An earlier `ca revoke`
-    # may have added lists to them, which that arbitrator ignored.
+    # Under that name, the arbitrator keeps copies here if it cannot write to its database. An
+    # earlier `ca revoke` may have added lists to them, which that arbitrator ignored.
     leftovers = set(astuple(paths.extracted_server_paths(pki.path)))
     if leftovers.intersection(old_files):
         leftovers.update(pki.path / name for name in _PRESERVED_FILES)

@@ -111,6 +111,13 @@ def test_extracted_copies_do_not_block_import(tmp_path, has_revoked):
     assert run_thirdvote("ca", "import-nss", tmp_path / "nssdb", "--data", pki.parent) == 0
 
 
+def test_import_does_not_claim_to_be_in_use(run, data, tmp_path, capsys):
+    stock.initialize(tmp_path / "nssdb", stock.GROUP_READABLE_MODES, lambda _: None)
+    with fake_control_socket(data / "control.sock", status=STOCK):
+        assert run("ca", "import-nss", "--force", tmp_path / "nssdb") == 0
+    assert "uses these certificates" not in capsys.readouterr().out
+
+
 def test_extracted_copies_do_not_hide_real_ca(run, data, tmp_path):
     stock.initialize(tmp_path / "nssdb", stock.GROUP_READABLE_MODES, lambda _: None)
     paths.extracted_server_paths(data / "pki").ca_certificate.write_text("a copy")
