@@ -48,12 +48,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from thirdvote.arbitrator.ledger_records import record_from_row, record_to_row
-from thirdvote.common.storage.database import (
-    connect_database,
-    quarantine,
-    sqlite_uri,
-    stat_signature,
-)
+from thirdvote.common.storage.database import open_sqlite, quarantine, sqlite_uri, stat_signature
 from thirdvote.common.storage.private_file import is_read_only, open_private, write_atomically
 from thirdvote.common.system.deployment import (
     disk_usage_command,
@@ -204,7 +199,7 @@ def has_records(path: Path) -> bool:
     Raises:
         sqlite3.Error: If the file cannot be read.
     """
-    with closing(connect_database(sqlite_uri(path), uri=True, timeout=BUSY_TIMEOUT_S)) as database:
+    with closing(open_sqlite(sqlite_uri(path), uri=True, timeout=BUSY_TIMEOUT_S)) as database:
         return bool(database.execute("SELECT EXISTS (SELECT 1 FROM cluster)").fetchone()[0])
 
 
@@ -403,7 +398,7 @@ class LedgerFile:
         os.close(descriptor)
 
     def _connect(self, location: str, *, is_uri: bool = False) -> sqlite3.Connection:
-        database = connect_database(
+        database = open_sqlite(
             location,
             timeout=BUSY_TIMEOUT_S,
             isolation_level=None,

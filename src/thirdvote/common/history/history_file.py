@@ -28,7 +28,7 @@ from thirdvote.common.storage.database import (
     CorruptDatabaseError,
     DatabaseFile,
     NewerSchemaError,
-    connect_database,
+    open_sqlite,
     sqlite_uri,
 )
 from thirdvote.common.system.formatting import format_iso_ms
@@ -385,7 +385,7 @@ def read_events(
 def read_last_sign_of_life(directory: Path) -> float:
     """Return when the dashboard last noted that the arbitrator ran, or 0. It does that hourly."""
     uri = sqlite_uri(directory / DASHBOARD_FILE)
-    with suppress(sqlite3.Error), closing(connect_database(uri, uri=True, timeout=0)) as database:
+    with suppress(sqlite3.Error), closing(open_sqlite(uri, uri=True, timeout=0)) as database:
         (heard_at,) = database.execute("SELECT max(heard) FROM position").fetchone()
         return float(heard_at or 0.0)
     return 0.0

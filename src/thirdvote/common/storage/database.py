@@ -68,7 +68,7 @@ class DatabaseFile:
         # Create the file first, because SQLite would give it a more permissive mode. This releases
         # the locks of other connections to the file, so a process may have only one at a time.
         os.close(open_private(path, os.O_RDWR))
-        self._database = connect_database(path, timeout=BUSY_TIMEOUT_S, isolation_level=None)
+        self._database = open_sqlite(path, timeout=BUSY_TIMEOUT_S, isolation_level=None)
         try:
             self._initialize()
         except BaseException as error:
@@ -150,7 +150,7 @@ def _translate_undecodable_error() -> Iterator[None]:
         raise error from None
 
 
-def connect_database(location: str | Path, **options: Any) -> sqlite3.Connection:
+def open_sqlite(location: str | Path, **options: Any) -> sqlite3.Connection:
     """Like `sqlite3.connect`, but a damaged schema always raises `sqlite3.Error`."""
     return sqlite3.connect(location, factory=_Connection, **options)
 
@@ -342,7 +342,7 @@ class ManagedDatabase(Generic[FileT]):
 
 
 def sqlite_uri(path: Path, mode: str = "ro") -> str:
-    """Return a URI for `connect_database(..., uri=True)` that opens a file without creating it.
+    """Return a URI for `open_sqlite(..., uri=True)` that opens a file without creating it.
 
     `mode` is "ro" for read-only access, or "rw".
     """
