@@ -6,11 +6,11 @@ and `backup` does not save. An arbitrator that is stopped or does not answer get
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import NamedTuple
 
+from thirdvote.cli.options import fetch_running_settings
 from thirdvote.cli.settings import control_path
-from thirdvote.control_client import TIMEOUT_S, ControlClient
+from thirdvote.control_client import TIMEOUT_S
 from thirdvote.core.settings.sources import ResolvedSettings
 from thirdvote.errors import UserError
 
@@ -26,12 +26,9 @@ class CertificateUse(NamedTuple):
 
 def query_use(resolved: ResolvedSettings, timeout_s: float = TIMEOUT_S) -> CertificateUse:
     """Ask the arbitrator that the settings name, or else the one in a standard location."""
-    with suppress(UserError), ControlClient(control_path(resolved), timeout_s) as client:
-        # A standby reports no settings.
-        running = client.request({"command": "status"})["status"].get("settings", {})
-        skips_client_check = running.get("client-cert") == "off" and running.get("tls") != "off"
-        return CertificateUse(running.get("certificates", ""), skips_client_check)
-    return CertificateUse()
+    running = fetch_running_settings(control_path(resolved), timeout_s)
+    skips_client_check = running.get("client-cert") == "off" and running.get("tls") != "off"
+    return CertificateUse(running.get("certificates", ""), skips_client_check)
 
 
 def check_uses_own_certificates(use: CertificateUse, outcome: str) -> None:
