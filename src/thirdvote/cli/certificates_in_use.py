@@ -15,7 +15,7 @@ from thirdvote.core.settings.sources import ResolvedSettings
 from thirdvote.errors import UserError
 
 
-class CertificateUse(NamedTuple):
+class CertificateMode(NamedTuple):
     """How the running arbitrator uses certificates."""
 
     # The database of corosync-qnetd, or "" if the arbitrator uses its own certificates, or none.
@@ -24,19 +24,19 @@ class CertificateUse(NamedTuple):
     skips_client_check: bool = False
 
 
-def query_use(resolved: ResolvedSettings, timeout_s: float = TIMEOUT_S) -> CertificateUse:
+def query_mode(resolved: ResolvedSettings, timeout_s: float = TIMEOUT_S) -> CertificateMode:
     """Ask the arbitrator that the settings name, or else the one in a standard location."""
     running = fetch_running_settings(control_path(resolved), timeout_s)
     skips_client_check = running.get("client-cert") == "off" and running.get("tls") != "off"
-    return CertificateUse(running.get("certificates", ""), skips_client_check)
+    return CertificateMode(running.get("certificates", ""), skips_client_check)
 
 
-def check_uses_own_certificates(use: CertificateUse, outcome: str) -> None:
+def check_uses_own_certificates(mode: CertificateMode, outcome: str) -> None:
     """Raise `UserError`, starting with `outcome`, if the arbitrator runs as corosync-qnetd."""
-    if use.stock_database:
+    if mode.stock_database:
         raise UserError(
             f"{outcome}: the arbitrator runs as corosync-qnetd, and this command cannot change "
-            f"its certificates in {use.stock_database}",
+            f"its certificates in {mode.stock_database}",
             "while all nodes are up, import them, and run thirdvote under its own name. "
             "See 'Many clusters: keep the certificates' in the manual",
         )
