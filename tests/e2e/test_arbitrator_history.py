@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 import subprocess
 import sys
+import time
 
 import pytest
 
@@ -152,14 +153,20 @@ def test_releasing_a_lost_node_moves_the_vote_at_once(tmp_path):
         )
         node1.send(membership)
         arbitrator.wait_for_log("held-back")
+
+        # Node 1 cannot answer probes while the commands run. A heartbeat that follows the open
+        # probe keeps it connected, whereas an answer would only last until the next probe.
+        while not isinstance(probe := node1.receive(), VoteInfo):
+            assert probe is not None, "the arbitrator closed the connection"
+        time.sleep(0.01)  # uvloop's clock counts whole milliseconds, and has to advance.
+        node1.send(EchoRequest(bytes.fromhex("0000 0004 00000001")))
+
         (cluster,) = arbitrator.clusters().values()
         assert cluster["waiting_s"] > 25
         assert cluster["bounds"]["overlap_s"] == 0.0
         assert [holder["node"] for holder in cluster["holders"] if not holder["connected"]] == [2]
         assert "node 2, until " in run_thirdvote(arbitrator, "clusters", "web").stdout
 
-        # A heartbeat with sequence number 1 keeps node 1 connected.
-        node1.send(EchoRequest(bytes.fromhex("0000 0004 00000001")))
         connected = run_thirdvote(arbitrator, "release", "web", "1", "--yes")
         assert connected.stderr.startswith(
             "thirdvote: error: node 1 of web is connected: it is not lost\n"
@@ -173,6 +180,7 @@ def test_releasing_a_lost_node_moves_the_vote_at_once(tmp_path):
         assert released.returncode == 0
         assert released.stderr == ""
         assert "node 2 is confirmed as off\nleave node 2 " in released.stdout
+        node1.send(VoteInfoReply(probe.sequence_number))
         wait_for_ack(node1)
         arbitrator.wait_for_log(
             "warning operator:", 'cluster "web" node 2', "has confirmed that node 2 is off"
