@@ -2,7 +2,7 @@
 
 These functions find out which certificates the connected nodes present, notify the arbitrator
 when certificates have changed, and work out which nodes a revocation would leave without quorum.
-Requests go through the control socket, and raise `UserError` if they fail.
+Most requests go through the control socket, and raise `UserError` if they fail.
 
 The *inventory* is the database of the certificates that clusters have. The arbitrator sees which
 of them are in use, and `fetch_and_record_certificates` copies that into the inventory.
@@ -21,7 +21,7 @@ from thirdvote.certificates.inventory import CertificateUse, IssuedCertificate
 from thirdvote.control_client import ControlClient, NotRunning
 from thirdvote.core.model.node_names import SOURCE_CLUSTER, format_node
 from thirdvote.core.portable.fault_tolerance import count_reported_votes
-from thirdvote.core.settings import CONTROL_SOCKET
+from thirdvote.core.settings import CONTROL_SOCKET, ENROLMENT_SOCKET, ENROLMENT_TIMEOUT_S
 from thirdvote.errors import UserError
 
 # The arbitrator reads certificates in a child process, which takes seconds on a small board.
@@ -63,6 +63,18 @@ def reload_certificates(control_socket: Path) -> int | None:
     except NotRunning:
         return None
     return int(closed_count)
+
+
+def restart_enrolment(data_dir: Path) -> None:
+    """Restart the enrolment process, so that the next request finds the new CA. Ignores errors.
+
+    By itself, the process notices a new CA up to a second later, and rejects `enroll open` until
+    then.
+    """
+    enrolment_socket = data_dir / ENROLMENT_SOCKET
+    # The request fails if enrolment is off, or if the process is already exiting.
+    with suppress(UserError), ControlClient(enrolment_socket, ENROLMENT_TIMEOUT_S) as client:
+        client.request({"command": "restart"})
 
 
 def invalidate_node_names(control_socket: Path, cluster: str) -> None:
