@@ -9,6 +9,7 @@ import time
 
 import pytest
 
+from tests.support.fakes.raw_nodes import ECHO, wait_for_vote
 from tests.support.servers.arbitrator_process import (
     ArbitratorProcess,
     arbitrator_process,
@@ -16,13 +17,7 @@ from tests.support.servers.arbitrator_process import (
     ring,
 )
 from thirdvote.control_client import ControlClient
-from thirdvote.core.protocol.messages import (
-    EchoRequest,
-    NodeList,
-    NodeListReply,
-    VoteInfo,
-    VoteInfoReply,
-)
+from thirdvote.core.protocol.messages import NodeList, VoteInfo, VoteInfoReply
 from thirdvote.types import NodeListType, Vote
 
 pytestmark = pytest.mark.slow
@@ -56,17 +51,6 @@ def run_thirdvote(arbitrator, *args):
 def restart(arbitrator):
     arbitrator.notified.clear()
     arbitrator.start()
-
-
-def wait_for_ack(node):
-    """Wait for an ACK, and reply to each VOTE_INFO in the meantime, as a stock node does."""
-    while True:
-        message = node.receive()
-        assert message is not None, "the arbitrator closed the connection"
-        if isinstance(message, VoteInfo):
-            node.send(VoteInfoReply(message.sequence_number))
-        if isinstance(message, VoteInfo | NodeListReply) and message.vote is Vote.ACK:
-            return
 
 
 def test_history_survives_stop_and_kill(tmp_path):
@@ -141,7 +125,7 @@ def test_releasing_a_lost_node_moves_the_vote_at_once(tmp_path):
                 node.init(node_id, heartbeat_ms=120_000)
                 node.send_node_lists(ring(1, 4), configured=(1, 2), members=(1, 2))
             for node in (node1, node2):
-                wait_for_ack(node)
+                wait_for_vote(node, Vote.ACK)
         arbitrator.wait_for_log("left", "node 2")
 
         # Node 1 forms a ring alone, and has to wait for the vote.
@@ -159,7 +143,7 @@ def test_releasing_a_lost_node_moves_the_vote_at_once(tmp_path):
         while not isinstance(probe := node1.receive(), VoteInfo):
             assert probe is not None, "the arbitrator closed the connection"
         time.sleep(0.01)  # uvloop's clock counts whole milliseconds, and has to advance.
-        node1.send(EchoRequest(bytes.fromhex("0000 0004 00000001")))
+        node1.send(ECHO)
 
         (cluster,) = arbitrator.clusters().values()
         assert cluster["waiting_s"] > 25
@@ -181,7 +165,7 @@ def test_releasing_a_lost_node_moves_the_vote_at_once(tmp_path):
         assert released.stderr == ""
         assert "node 2 is confirmed as off\nleave node 2 " in released.stdout
         node1.send(VoteInfoReply(probe.sequence_number))
-        wait_for_ack(node1)
+        wait_for_vote(node1, Vote.ACK)
         arbitrator.wait_for_log(
             "warning operator:", 'cluster "web" node 2', "has confirmed that node 2 is off"
         )
