@@ -49,6 +49,7 @@ if [ "$device" ] && { [ -e "$ROOT/running" ] || [ -e "$ROOT/own-running" ]; } &&
     votes=$((votes + given)); rows="$rows         0          $given            Qdevice
 "
 fi
+flags=$(cat "$ROOT/flags" 2>/dev/null)
 quorum=$((expected / 2 + 1)); quorate=Yes; [ "$votes" -ge "$quorum" ] || { quorate=No; status=2; }
 echo "\\
 Quorum information
@@ -62,7 +63,7 @@ Votequorum information
 Expected votes:   $expected
 Total votes:      $votes
 Quorum:           $quorum
-Flags:
+Flags:            $flags
 
 Membership information
 ----------------------
