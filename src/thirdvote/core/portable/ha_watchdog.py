@@ -23,9 +23,19 @@ MAX_HA_FORECAST_S = 60
 MAX_HA_MULTI_LOSS_FORECAST_S = 50
 
 
-def describe_long_token(token_ms: int, nodes: int) -> str:
+def has_slow_device(algorithm: str, uses_heuristics: bool, uses_leases: bool) -> bool:
+    """Return whether the vote can be so late that HA has no time for a raised token timeout.
+
+    Heuristics and 2nodelms lengthen the wait for a lost node, unless that node holds a lease.
+    """
+    return (uses_heuristics or algorithm == "2nodelms") and not uses_leases
+
+
+def describe_long_token(token_ms: int, nodes: int, *, is_device_slow: bool = False) -> str:
     """Return a warning and its remedy if this effective token timeout is too long, or else ""."""
     limit_ms = MAX_HA_TOKEN_MS.get(max(2, nodes), DEFAULT_TOKEN_MS)
+    if is_device_slow:
+        limit_ms = DEFAULT_TOKEN_MS
     if token_ms <= effective_token_ms(nodes, limit_ms):
         return ""
     return (
