@@ -26,7 +26,7 @@ from thirdvote.explain import ProblemText, banner
 from thirdvote.explain.arbitrator_health import advise_on_addresses, is_child_down
 from thirdvote.explain.cluster_health import list_nodes_by_id
 from thirdvote.explain.failover_estimates import describe_next_failure
-from thirdvote.explain.findings import Severity
+from thirdvote.explain.findings import FindingKind, Severity
 from thirdvote.explain.leader import describe_leader
 from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.pmxcfs_divergence import REJOINED_TEXT, remind_of_replication
@@ -120,7 +120,11 @@ class ArbitratorReport:
                 continue
             setup = advise_on_setup(view.cluster, view.condition, self._status)
             # Without a hint, advice leaves the "all well" that scripts look for in place.
-            risks = [ProblemText(risk.sentence) for risk in find_risks(view.cluster).values()]
+            # Only a risk to failover is serious enough to remove it.
+            risks = [
+                risk if kind is FindingKind.FAILOVER_AT_RISK else ProblemText(risk.sentence)
+                for kind, risk in find_risks(view.cluster).items()
+            ]
             for advice in (*risks, ProblemText(advise_on_bounds(view.cluster)), setup):
                 if advice.sentence:
                     names_by_advice.setdefault(advice, []).append(view.name)
@@ -295,6 +299,8 @@ def _show_outlook(view: ClusterView) -> None:
         output.line("  as planned. Keep the arbitrator running until all nodes are back")
     elif check_node_setup(view.cluster).needs_tuning and not is_overlap_possible:
         output.line(("  the node setup may be incomplete", output.STYLE_WARNING))
+    elif risk := find_risks(view.cluster).get(FindingKind.FAILOVER_AT_RISK):
+        output.line((f"  {risk.sentence}", output.STYLE_WARNING))
     elif forecast := describe_next_failure(view):
         output.line(f"  {forecast}")
     if reminder := banner.remind_of_migration_wait(view):

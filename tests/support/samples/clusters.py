@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from thirdvote.api.shapes import (
@@ -136,6 +137,16 @@ BOOT_GUARD_TIMEOUTS = ClusterTimes(
     proxmox=True,
     boot_guard=True,
     take_over=True,
+)
+# A cluster whose `wait_for_all` prevents failover.
+WAIT_FOR_ALL_CLUSTER = build_cluster(
+    algorithm="lms",
+    times=replace(BOOT_GUARD_TIMEOUTS, wait_for_all=True),
+    bounds=Bounds(handover_s=30.25, overlap_s=0.0, advice=""),
+)
+# A cluster whose token timeout is too long for HA.
+LONG_TOKEN_CLUSTER = build_cluster(
+    ha_guests="possible", times=replace(BOOT_GUARD_TIMEOUTS, token_ms=20_000)
 )
 # An offline node that was the last to be quorate, and so has the latest HA state.
 LAST_QUORATE_HOLDER = Holder(

@@ -2,10 +2,11 @@
 
 from dataclasses import replace
 
-from tests.support.samples.clusters import build_cluster
+from tests.support.samples.clusters import WAIT_FOR_ALL_CLUSTER, build_cluster, build_view
 from thirdvote.api.shapes import ClusterTimes
 from thirdvote.common.system.deployment import rewrite_settings_for_host
 from thirdvote.explain.failover_estimates import (
+    describe_next_failure,
     describe_timeout_source,
     format_assumption,
 )
@@ -68,3 +69,8 @@ def test_advice_on_contradicted_setting_names_its_file(monkeypatch):
     timeouts = replace(REPORTED_TIMEOUTS, contradicting_settings=("token = 10000",))
     advice = rewrite_settings_for_host(check_node_setup(build_cluster(times=timeouts)).note)
     assert "from the file that `THIRDVOTE_CONFIG` names" in advice
+
+
+def test_next_failure_names_what_prevents_failover():
+    text = describe_next_failure(build_view(WAIT_FOR_ALL_CLUSTER))
+    assert text == "if a node fails, `wait_for_all` can prevent failover"

@@ -17,6 +17,7 @@ from thirdvote.explain.cluster_health import (
     list_nodes_by_id,
 )
 from thirdvote.explain.failover_estimates import (
+    describe_wait_for_all_risk,
     failover_time_suffix,
 )
 from thirdvote.explain.plan import plans
@@ -80,7 +81,8 @@ def forecast_failures(cluster: Cluster) -> tuple[FailureOutlook, ...]:
     prediction = None
     with suppress(UserError):
         prediction = build_simulation(cluster)
-    if prediction is None:
+    # The planner would promise quorum even where `wait_for_all` prevents it.
+    if prediction is None or describe_wait_for_all_risk(cluster):
         return ()
     setup, state = prediction
     names = names_by_id(cluster.names)

@@ -7,6 +7,7 @@ from itertools import pairwise
 import pytest
 
 from tests.support.samples.clusters import (
+    WAIT_FOR_ALL_CLUSTER,
     build_cluster,
     build_degraded_cluster,
     build_four_node_cluster,
@@ -184,6 +185,10 @@ def test_each_next_failure_is_listed():
 
 def test_test_algorithm_has_no_forecast():
     assert forecast_failures(build_cluster(build_node(1), algorithm="test")) == ()
+
+
+def test_wait_for_all_has_no_forecast():
+    assert forecast_failures(WAIT_FOR_ALL_CLUSTER) == ()
 
 
 def test_failure_outcomes_do_not_mention_votes():
