@@ -25,6 +25,7 @@ from thirdvote.core.model.node_names import (
 )
 from thirdvote.core.portable.fault_tolerance import VoteCount, cap_at_one_vote, recommend_device
 from thirdvote.core.portable.grammar import has_or_have
+from thirdvote.core.portable.wait_for_all import WAIT_FOR_ALL_HINT, WAIT_FOR_ALL_RISK_TEXT
 from thirdvote.explain.plan.failures import (
     NO_QUORUM,
     FailureKind,
@@ -350,13 +351,8 @@ def advise_on_setup(setup: QuorumSetup) -> tuple[str, ...]:
 
 
 def _explain_wait_for_all(setup: QuorumSetup) -> str:
-    # ffsplit requires quorum.device.votes to be set. Corosync then expects only the nodes' votes at
-    # startup (observed with 3.1.7).
-    if setup.algorithm is Algorithm.FFSPLIT and len(setup.votes) == 2:
-        return (
-            "wait_for_all is enabled. After both nodes were down, one node with the arbitrator's "
-            "vote has quorum, and does not wait for the other"
-        )
+    if setup.algorithm is not None:
+        return f"{WAIT_FOR_ALL_RISK_TEXT}: {WAIT_FOR_ALL_HINT}"
     return (
         "wait_for_all is enabled. After all nodes were down, there is no quorum until all expected "
         "votes are there at the same time"

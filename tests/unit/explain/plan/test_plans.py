@@ -232,7 +232,7 @@ def test_advice_depends_on_cluster_setup(setup, expected):
 
 @pytest.mark.parametrize(
     ("algorithm", "expected"),
-    [(LMS, "After all nodes were down"), (FFSPLIT, "does not wait for the other")],
+    [(None, "After all nodes were down"), (FFSPLIT, "can prevent failover")],
 )
 def test_wait_for_all_is_explained_last(algorithm, expected):
     *_, last_advice = advise_on_setup(replace(uniform_setup(2, algorithm), wait_for_all=True))
