@@ -13,7 +13,11 @@ from __future__ import annotations
 from thirdvote.core.model.cluster import Cluster
 from thirdvote.core.portable.bootstrap_command import TUNE_HINT
 from thirdvote.core.portable.quorum_device import describe_power_cut
-from thirdvote.explain.failover_estimates import format_assumption, needs_several_losses
+from thirdvote.explain.failover_estimates import (
+    describe_wait_for_all_risk,
+    format_assumption,
+    needs_several_losses,
+)
 from thirdvote.types import Handover
 
 HOST_NETWORK_HINT = (
@@ -41,14 +45,21 @@ def is_behind_proxy(cluster: Cluster) -> bool:
 def describe_proxy_risk(cluster: Cluster) -> str:
     """Describe how a proxy affects the cluster's failover, or return "" if it does not."""
     after_failure_s = cluster.bounds.after_failure_s
-    if not is_behind_proxy(cluster) or after_failure_s is None:
+    # A cluster with a stale node has no forecast either, but its vote does not move by itself.
+    can_vote_move = after_failure_s is not None or describe_wait_for_all_risk(cluster)
+    if not is_behind_proxy(cluster) or not can_vote_move:
         return ""
     intermediary = "a proxy or NAT" if cluster.direct is None else "a proxy"
+    overlap = (
+        "if a daemon hangs just when the nodes lose contact, "
+        "both sides can have quorum for up to 30 s"
+    )
+    if after_failure_s is None:
+        return f"the nodes connect through {intermediary}, so {overlap}"
     failure = describe_power_cut(needs_several_losses(cluster))
     return (
         f"the nodes connect through {intermediary}. After {failure}, failover takes up to "
-        f"{after_failure_s:.1f} s{format_assumption(cluster)}, but if a daemon hangs just when "
-        "the nodes lose contact, both sides can have quorum for up to 30 s"
+        f"{after_failure_s:.1f} s{format_assumption(cluster)}, but {overlap}"
     )
 
 

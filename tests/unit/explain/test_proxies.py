@@ -1,8 +1,15 @@
 """Tests for the advice given when nodes reach the arbitrator through a proxy or NAT."""
 
+from dataclasses import replace
+
 import pytest
 
-from tests.support.samples.clusters import build_cluster, build_node, build_proxied_cluster
+from tests.support.samples.clusters import (
+    WAIT_FOR_ALL_CLUSTER,
+    build_cluster,
+    build_node,
+    build_proxied_cluster,
+)
 from thirdvote.core.portable.bootstrap_command import TUNE_HINT
 from thirdvote.explain.proxies import advise_on_proxy, describe_proxy_risk
 from thirdvote.node_setup.token_enrolment import MAX_TEXT_LENGTH
@@ -14,6 +21,14 @@ def test_advice_gives_failover_time_and_fix():
     assert "`network_mode: host`" in advice
     assert "`Network=host`" in advice
     assert len(advice) < MAX_TEXT_LENGTH, "a node would truncate the text"
+
+
+def test_wait_for_all_drops_the_time_but_not_the_overlap():
+    cluster = replace(WAIT_FOR_ALL_CLUSTER, nodes=build_proxied_cluster().nodes)
+    risk = describe_proxy_risk(cluster)
+    assert "both sides can have quorum" in risk
+    assert "failover takes" not in risk
+    assert describe_proxy_risk(replace(cluster, times=None)) == ""
 
 
 def test_advice_suggests_tune_if_nothing_was_reported():
