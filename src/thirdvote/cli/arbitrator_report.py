@@ -119,8 +119,8 @@ class ArbitratorReport:
             if view.cluster is None:
                 continue
             setup = advise_on_setup(view.cluster, view.condition, self._status)
-            # Without a hint, advice leaves the "all well" that scripts look for in place.
-            # Only a risk to failover is serious enough to remove it.
+            # Advice with a hint removes the "all well" that scripts look for. Among the risks, only
+            # that to failover is serious enough for this.
             risks = [
                 risk if kind is FindingKind.FAILOVER_AT_RISK else ProblemText(risk.sentence)
                 for kind, risk in find_risks(view.cluster).items()

@@ -34,7 +34,7 @@ def uses_leases(cluster: Cluster) -> bool:
 
 
 def describe_wait_for_all_risk(cluster: Cluster) -> str:
-    """Return a warning if the cluster has reported `wait_for_all`, or else ""."""
+    """Return a warning if the cluster has reported `wait_for_all` and uses `safe`, or else ""."""
     is_reported = cluster.times is not None and cluster.times.wait_for_all
     # The other policies do not wait until a lost node has lost quorum.
     return WAIT_FOR_ALL_RISK_TEXT if is_reported and cluster.handover == "safe" else ""
