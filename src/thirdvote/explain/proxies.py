@@ -45,7 +45,7 @@ def is_behind_proxy(cluster: Cluster) -> bool:
 def describe_proxy_risk(cluster: Cluster) -> str:
     """Describe how a proxy affects the cluster's failover, or return "" if it does not."""
     after_failure_s = cluster.bounds.after_failure_s
-    # A cluster with a stale node has no forecast either, but its vote does not move by itself.
+    # Unlike a stale node, `wait_for_all` removes the forecast without keeping the vote in place.
     can_vote_move = after_failure_s is not None or describe_wait_for_all_risk(cluster)
     if not is_behind_proxy(cluster) or not can_vote_move:
         return ""
