@@ -7,9 +7,11 @@ hung daemon. Behind NAT, a hung daemon must not be mistaken for a power cut.
 import json
 import re
 import time
+from functools import partial
 
 import pytest
 
+from tests.e2e.lab.arbitrator import WITHOUT_HA_GUESTS
 from tests.e2e.lab.behind_proxy import (
     NAT_RULESET,
     ROUTER_ADDRESS,
@@ -145,7 +147,9 @@ def test_hung_daemon_behind_nat_causes_no_overlap(real_nodes, certificates, tmp_
         hang_daemon_before_new_ring,
         NODE_2_WINS,
     )
-    plan = build_plan("NAT", SHORT_TIMEOUT, NatArbitrator, faults=(hang, *POWER_CUT))
+    # The power cut follows the split so closely that node 1 could otherwise count as stale.
+    kind = partial(NatArbitrator, options=("--config", WITHOUT_HA_GUESTS))
+    plan = build_plan("NAT", SHORT_TIMEOUT, kind, faults=(hang, *POWER_CUT))
 
     hung, powered_off = run_in_parallel([plan], tmp_path, certificates=certificates)
 
