@@ -318,10 +318,6 @@ class FindingKind(Enum):
     ARBITRATOR_NOT_TOLD = ("arbitrator-not-told", _WARNING)
     """The arbitrator assumes other timeouts than the nodes have, which the stock daemon does not
     report. Run `tune`."""
-    HA_GUESTS_NOT_REPORTED = ("ha-guests-not-reported", _WARNING)
-    """Only earlier versions report this: clusters no longer have to report HA guests."""
-    HA_GUESTS_GONE = ("ha-guests-gone", _NOTE)
-    """Only earlier versions report this: clusters no longer have to report HA guests."""
     STOPS_BEFORE_GUESTS = ("stops-before-guests", _NOTE)
     """At shutdown, the Proxmox VE node loses the arbitrator's vote before its guests have
     stopped. If it is the last node and has HA guests, its watchdog fences it while they are
@@ -434,9 +430,6 @@ class FindingKind(Enum):
 
 
 KINDS_BY_ID = {kind.id: kind for kind in FindingKind}
-
-# These are no longer reported, but scripts may still refer to them.
-DEPRECATED_KINDS = frozenset({FindingKind.HA_GUESTS_NOT_REPORTED, FindingKind.HA_GUESTS_GONE})
 
 
 @dataclass(frozen=True, slots=True)
