@@ -11,7 +11,7 @@ from urllib.parse import unquote, urlencode
 
 from markupsafe import Markup
 from starlette.requests import Request
-from starlette.responses import RedirectResponse, Response
+from starlette.responses import Response
 from starlette.routing import Route
 
 from thirdvote.api.codec import to_json
@@ -127,13 +127,7 @@ class HistoryPages:
         return Response(json.dumps(to_json(page.events), indent=1), media_type="application/json")
 
 
-def redirect_to_history(request: Request, cluster: str) -> Response:
-    """Redirect a link to the timeline that earlier versions had on a cluster's page."""
-    query = request.query_params
-    return RedirectResponse(_history_url(cluster, query.get("hours"), query.get("until")), 303)
-
-
-def _history_url(cluster: str, hours: int | str | None, until: str | None) -> str:
+def _history_url(cluster: str, hours: int, until: str | None) -> str:
     values = {"cluster": unquote(cluster_key(cluster)), "hours": hours, "until": until}
     return "/history?" + urlencode({name: value for name, value in values.items() if value})
 

@@ -23,7 +23,7 @@ from thirdvote.dashboard.web.pages import cluster, lists, readiness, rendering
 from thirdvote.dashboard.web.pages.advice import build_takeover_reminder, load_advice
 from thirdvote.dashboard.web.pages.enrolment_pages import EnrolmentPages
 from thirdvote.dashboard.web.pages.history import HistoryLoader
-from thirdvote.dashboard.web.pages.history_pages import HistoryPages, redirect_to_history
+from thirdvote.dashboard.web.pages.history_pages import HistoryPages
 from thirdvote.dashboard.web.pages.node_rows import build_node_rows
 from thirdvote.dashboard.web.pages.targets import load_notification_targets
 from thirdvote.dashboard.web.pages.window import TimeWindow
@@ -89,8 +89,6 @@ class Pages:
         name = resolve_cluster_key(request.path_params["key"], views)
         if name is None:
             return self._render(request, "missing.html", "/", 404, resource="cluster")
-        if "hours" in request.query_params or "until" in request.query_params:
-            return redirect_to_history(request, name)
         return await self._render_status(request, views[name], is_only_cluster=len(views) == 1)
 
     async def _render_status(

@@ -13,9 +13,6 @@ from datetime import UTC, datetime, timedelta
 WINDOW_LABELS = {6: "6 hours", 24: "24 hours", 168: "7 days", 2160: "90 days"}
 DEFAULT_WINDOW_H = 168
 
-# Earlier versions also offered one hour, and links to it still work.
-VALID_WINDOWS_H = (1, *WINDOW_LABELS)
-
 EPOCH = datetime.fromtimestamp(0, UTC)
 MINUTE = timedelta(minutes=1)
 DAY = timedelta(days=1)
@@ -72,7 +69,7 @@ def parse_window(query: Mapping[str, str], now: datetime) -> TimeWindow:
     """Parse the time window from query parameters, ignoring invalid values."""
     requested_hours = query.get("hours", "")
     hours = next(
-        (length for length in VALID_WINDOWS_H if str(length) == requested_hours), DEFAULT_WINDOW_H
+        (length for length in WINDOW_LABELS if str(length) == requested_hours), DEFAULT_WINDOW_H
     )
     try:
         until = datetime.fromisoformat(query.get("until", ""))

@@ -37,13 +37,13 @@ from thirdvote.dashboard.web.pages.charts import (
 )
 from thirdvote.dashboard.web.pages.history import HistoryLoader
 from thirdvote.dashboard.web.pages.timeline import LaneState, Span
-from thirdvote.dashboard.web.pages.window import parse_window
+from thirdvote.dashboard.web.pages.window import TimeWindow, parse_window
 from thirdvote.errors import UserError
 from thirdvote.explain.history.record import build_record
 from thirdvote.explain.history.states import Arbitrator
 
 NOW = datetime.fromisoformat(dashboards.NOW).timestamp()
-LAST_HOUR = parse_window({"hours": "1"}, datetime.fromtimestamp(NOW, UTC))
+LAST_HOUR = TimeWindow(*(datetime.fromtimestamp(at, UTC) for at in (NOW - 3_600, NOW)), hours=1)
 JUST_CONNECTED = build_cluster(*(build_node(node, connected_for_s=1.0) for node in BOTH))
 NODE_2_AWAY = build_degraded_cluster()
 
@@ -469,12 +469,6 @@ def test_selector_leads_to_any_cluster(tmp_path, name):
     assert "<i>" not in page
 
 
-def test_old_timeline_link_shows_the_same_period(tmp_path):
-    browser = make_browser(tmp_path, None)
-    response = browser.get("/clusters/office?hours=1&until=2026-01-20T12:00:00%2B01:00")
-    assert 'data-since="2026-01-20T10:00:00' in browser.get(response.headers["location"]).text
-
-
 async def test_warning_filter_shows_failures_not_shutdowns(tmp_path, store):
     script = EventScript(ago(9)).shut_down(ago(3), 1).start(ago(2), 1).cut_power(ago(1), 2)
     for code in (ReasonCode.VOTE, ReasonCode.NO_VOTE):
@@ -494,7 +488,7 @@ async def test_warning_filter_shows_failures_not_shutdowns(tmp_path, store):
         ({}, 168, True),
         ({"hours": "24"}, 24, True),
         ({"hours": "5", "until": "yesterday"}, 168, True),
-        ({"until": "2026-01-30T12:00:00+00:00", "hours": "1"}, 1, False),
+        ({"until": "2026-01-30T12:00:00+00:00", "hours": "6"}, 6, False),
         ({"until": "2026-01-30T12:00:00"}, 168, True),
         ({"until": "2027-01-30T12:00:00+00:00"}, 168, True),
         ({"until": "0001-01-01T00:00:00+00:00"}, 168, True),
