@@ -72,6 +72,6 @@ def _may_be_node(word: str, cluster: Mapping[str, Any]) -> bool:
 
 def _fetch_known_clusters(client: ControlClient) -> dict[str, Mapping[str, Any]]:
     snapshot = client.request({"command": "snapshot"})["snapshot"]
-    clusters = [*snapshot["clusters"], *snapshot.get("absent", ())]
+    clusters = [*snapshot["clusters"], *snapshot["absent"]]
     # A cluster that connects during the request can be in both lists.
     return {cluster["name"]: cluster for cluster in clusters}

@@ -15,7 +15,6 @@ confirmed the preview, the second releases the nodes.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -147,11 +146,7 @@ def release(cluster: str | None, node: str | None, is_sure: bool, **parameters: 
         holders = [from_json(_HolderDetails, entry) for entry in response["lost"]]
         seen_at = response.get("seen_at")
 
-        names: NodeNames = {}
-        # An arbitrator of an earlier version does not know names.
-        with suppress(UserError):
-            names = _fetch_authoritative_names(client, cluster)
-        preview = _Preview(cluster, holders, names)
+        preview = _Preview(cluster, holders, _fetch_authoritative_names(client, cluster))
         _show_preview(preview)
 
         # If the vote waits because of HA guests, the remaining nodes' configuration may be stale.

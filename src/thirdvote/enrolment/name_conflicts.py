@@ -193,7 +193,7 @@ def _query_arbitrator(
         with ControlClient(control, TIMEOUT_S) as client:
             return list(client.request({"command": command, "cluster": cluster})[result_key])
     except UserError:
-        # The arbitrator is not running, or is too old to know the command.
+        # The arbitrator is not running.
         return []
 
 

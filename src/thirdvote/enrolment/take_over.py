@@ -12,8 +12,7 @@ person started the command. The steps are:
     confirm    confirm that the awaited nodes are off, as `thirdvote release` does
     done       report that the node's copy of /etc/pve is marked as the newest
 
-With `done`, `"has_replication": BOOL` says whether the cluster has replication jobs. Older commands
-omit it.
+With `done`, the optional `"has_replication": BOOL` says whether the cluster has replication jobs.
 
 Status 200 agrees and 409 refuses, both with plain text that the command shows. The command treats
 any other status as no answer, and can then still mark the copy of a node that has quorum. So 409

@@ -184,7 +184,6 @@ def is_child_down(child: Mapping[str, Any] | None) -> bool:
 
 def _check_settings(status: StatusResponse) -> Iterator[ArbitratorProblem]:
     """Yield a problem for each feature that an invalid setting has disabled."""
-    # Earlier versions lack this key: they refused to start with an invalid setting.
     for setting in status.get("wrong_settings", ()):
         kind = KINDS_BY_ID.get(setting.get("kind", ""), FindingKind.SETTING_WRONG)
         yield ArbitratorProblem(

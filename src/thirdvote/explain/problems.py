@@ -64,9 +64,7 @@ def build_view(cluster: Cluster | Absent, seen_at: str = "") -> ClusterView:
 
 def parse_offline_clusters(snapshot: Mapping[str, Any]) -> list[Absent]:
     """Return the offline clusters in a snapshot from the control socket."""
-    # Earlier versions of the arbitrator report only the names.
-    names_only = [{"name": name} for name in snapshot.get("away", ())]
-    return [from_json(Absent, entry) for entry in snapshot.get("absent", names_only)]
+    return [from_json(Absent, entry) for entry in snapshot.get("absent", ())]
 
 
 def assess_snapshot(snapshot: Mapping[str, Any]) -> list[ClusterView]:
