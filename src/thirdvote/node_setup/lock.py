@@ -72,16 +72,8 @@ fi
 echo "$(($(date +%s) - $(stat -c %Y "$lock"))) $owner"
 """
 
-# Removes the lock "$1" if "$2" owns it. The first release of thirdvote used a directory as its
-# lock, which names no owner and is removed unchecked.
-_UNLOCK_SCRIPT = """
-lock=$1 owner=$2
-if [ -d "$lock" ]; then
-    rmdir "$lock"
-elif [ "$(readlink "$lock")" = "$owner" ]; then
-    rm -f "$lock"
-fi
-"""
+# Removes the lock "$1" if "$2" owns it.
+_UNLOCK_SCRIPT = 'if [ "$(readlink "$1")" = "$2" ]; then rm -f "$1"; fi'
 
 # Prints the state of a `LockOwner`, which is one of the four below.
 _OWNER_STATE_SCRIPT = rf"""

@@ -165,14 +165,6 @@ def test_unlockable_node_is_an_error(fake_cluster):
     assert lock_exists_by_host(fake_cluster) == [False, False]
 
 
-def test_old_ownerless_lock_is_taken_over(fake_cluster, monkeypatch):
-    """The first release used directories as locks, and those do not name their owner."""
-    fake_cluster.hosts[0].path(LOCK_PATH).mkdir(parents=True)
-    monkeypatch.setattr(lock, "STALE_LOCK_AGE_S", 0)
-    run_locked(fake_cluster, Step("work", lambda: None))
-    assert lock_exists_by_host(fake_cluster) == [False, False]
-
-
 def test_journal_exists_only_during_change(fake_cluster):
     entries = []
 

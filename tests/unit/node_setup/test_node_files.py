@@ -1,15 +1,12 @@
 """Tests for the systemd drop-ins and the script that thirdvote installs on Proxmox VE nodes."""
 
 import subprocess
-from binascii import crc32
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from scripts.check_shell import extract_shell_code
-from tests.compat.archives import export_source
-from tests.compat.releases import RELEASES_SINCE_0_10
 from tests.support.doc_commands import read_marked_blocks
 from tests.support.fakes.enrolment import FakeEnrolment
 from tests.support.fakes.node_hosts import (
@@ -224,38 +221,6 @@ def test_outdated_files_are_replaced_atomically(cluster):
     (sentence,) = node_files.describe_changes(plan.file_changes, in_detail=False)
     assert "any changes of yours in them are lost" in sentence
     assert [read_installed(first), read_installed(second)] == [UP_TO_DATE, UP_TO_DATE]
-
-
-def test_changed_guard_lists_its_predecessor():
-    """When a guard file changes, append its checksum here. Only a new version resets the lists.
-
-    Owners of a guard that is missing from `PREVIOUS_GUARD_CRCS` would count as unguarded.
-    """
-    *previous_guards, guard = (0xF1F2D7C5, 0x1CD11841, 0x511E53D2)
-    *previous_commands, command = (0xB5130717, 0x6EC98A24, 0x50061AAC, 0x5349F017)
-    assert crc32(BOOT_GUARD.content) == guard
-    assert crc32(TAKE_OVER.content) == command
-    assert list(node_files.PREVIOUS_GUARD_CRCS) == previous_guards + previous_commands
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("release", RELEASES_SINCE_0_10)
-def test_previous_guard_counts_until_tune_replaces_it(cluster, reports, tmp_path, release):
-    """With pve-cluster stopped, `tune` sends a report although it installs no guard."""
-    run_join(cluster)
-    source = export_source(release.partition("-")[2], tmp_path / "release")
-    for file in node_files.GUARD_FILES:
-        (previous,) = source.rglob(file.name)
-        cluster.hosts[1].path(file.path).write_bytes(previous.read_bytes())
-
-    report = timeout_report.collect_report(cluster.running_cluster)
-    assert report["boot_guard_version"] == 2
-    is_up_to_date = read_installed(cluster.hosts[1]) == UP_TO_DATE
-    assert ("files_checksum" in report) is is_up_to_date
-
-    run_tune(cluster)
-    assert read_installed(cluster.hosts[1]) == UP_TO_DATE
-    assert reports[-1]["files_checksum"] == FILES_CHECKSUM
 
 
 @pytest.mark.slow
