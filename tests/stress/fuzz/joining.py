@@ -52,7 +52,6 @@ PATHS = (
     "/give-back",
     "/ca",
     "/",
-    "/names",
     "/refused",
     "/nodes",
     "/join",
@@ -186,7 +185,7 @@ def run(data):
 
 # The end of the script that sets up a cluster.
 SCRIPT_END = re.compile(
-    r"""\n\nfinally:\n    start\('https://(\[[0-9A-Fa-f:.]+\]|[\w.-]+):[0-9]+/join(/[\w-]+)?'\)\n""",
+    r"""\n\nfinally:\n    start\('https://(\[[0-9A-Fa-f:.]+\]|[\w.-]+):[0-9]+/join'\)\n""",
     re.ASCII,
 )
 
@@ -240,9 +239,6 @@ BODIES = (
     _json_body(receipt=RECEIPT),
     _json_body(receipt=RECEIPT),
 )
-NAMES = _json_body(
-    receipt=RECEIPT, names=[{"node": 1, "name": "pve1"}, {"node": 2, "name": "pve2"}]
-)
 RAW_REQUESTS = (
     b"GET /ca HTTP/1.1\r\nHost: x\r\n\r\n",
     b"GET /nothing HTTP/1.0\r\n\r\n",
@@ -266,9 +262,7 @@ WORDS = (
 
 def random_record(rng):
     """Return a valid POST or a raw request, sometimes after a delay."""
-    index = rng.randrange(len(BODIES) + 2)
-    if index == len(BODIES):
-        return Record(0, PATHS.index("/names"), NAMES)
+    index = rng.randrange(len(BODIES) + 1)
     delay_s = rng.choice((0, 0, 1, 255))
     if index < len(BODIES):
         return Record(delay_s, index, BODIES[index])
@@ -284,7 +278,6 @@ def seeds():
         Scenario(3, steps[:3]),
         Scenario(0, (steps[1], steps[3], steps[1], steps[3])),
         Scenario(0, (steps[1], steps[1])),
-        Scenario(0, (steps[1], Record(0, PATHS.index("/names"), NAMES), steps[2])),
         Scenario(
             0,
             (

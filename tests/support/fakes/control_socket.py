@@ -289,6 +289,7 @@ class _Handler(socketserver.StreamRequestHandler):
             "clusters": clusters,
             "refused": status.get("refused", []),
             "away": status.get("away", []),
+            "absent": [{"name": name} for name in status.get("away", ())],
             "stopped": [],
         }
         return snapshot | {key: status[key] for key in ("absent", "off") if key in status}

@@ -519,7 +519,7 @@ def test_offline_cluster_shows_hint_of_rejection():
 
 
 def test_older_snapshot_with_only_names_is_supported():
-    (view,) = assess_snapshot({"clusters": [], "away": ["office"]})
+    (view,) = assess_snapshot({"clusters": [], "absent": [{"name": "office"}]})
     assert view.name == "office"
     assert problem_kinds(view.condition) == [ProblemKind.CLUSTER]
 
