@@ -359,12 +359,7 @@ def _check_availability(arbitrator: Arbitrator, group: Group) -> Iterator[Arbitr
 
 def _check_group_keys(local: Arbitrator, group: Group) -> Iterator[ArbitratorProblem]:
     """Yield a problem for each arbitrator that missed the replacement of stolen keys."""
-    # Version 0.1.0 never proves that it has the keys, but can take over, so skip other versions.
-    unproven = [
-        arbitrator
-        for arbitrator in group.members
-        if not arbitrator.proven and arbitrator.version == local.version
-    ]
+    unproven = [arbitrator for arbitrator in group.members if not arbitrator.proven]
     if any(arbitrator.state == ArbitratorState.LEADS for arbitrator in unproven):
         # If we cannot verify the leader, it is our own keys that are out of date.
         outdated = [local]

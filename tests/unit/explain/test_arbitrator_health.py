@@ -56,7 +56,7 @@ def test_unavailable_arbitrator_is_detected(fields, description):
 
 @pytest.mark.parametrize(
     ("fields", "name"),
-    [({}, "arbiter-c"), ({"name": "arbiter-b", "address": "", "proven": False}, "arbiter-b")],
+    [({}, "arbiter-c"), ({"name": "arbiter-b", "address": ""}, "arbiter-b")],
 )
 def test_different_versions_are_detected(fields, name):
     group = with_third_arbitrator(state="stands_by", version="0.0.9", **fields)

@@ -231,7 +231,7 @@ def _close_group(client: EtcdClient, data_dir: Path, state: GroupMembership) -> 
         group=client.group,
         lease=random_lease_id(),
         lease_s=lease_ttl_s(hold_s),
-        name=f"{socket.gethostname()}{etcd_operations.STANDALONE_SUFFIX}",
+        name=socket.gethostname(),
         since=format_iso(time.time()),
         highest_revision=HighestRevision(data_dir / REVISION_FILE).revision,
         signer=GroupKey(data_dir).get_signer(),

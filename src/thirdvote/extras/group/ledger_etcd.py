@@ -48,17 +48,13 @@ from thirdvote.extras.group.membership import (
 from thirdvote.extras.group.signed_keys import (
     Contents,
     ForeignWriteError,
-    SignatureStatus,
     SignedKeys,
 )
 from thirdvote.types import ClusterName
 
 T = TypeVar("T")
 
-UNSIGNED_WRITER_TEXT = (
-    "somebody without the group's key, "
-    "such as an arbitrator of version 0.1.0, has changed the ledger in etcd"
-)
+UNSIGNED_WRITER_TEXT = "somebody without the group's key has changed the ledger in etcd"
 
 # The key that holds the reason why the ledger is incomplete. Its name in etcd cannot change.
 INCOMPLETE_KEY_NAME = "doubt"
@@ -255,11 +251,7 @@ def find_distrust_reason(contents: Contents, highest_revision: int, data_dir: Pa
     """
     if contents.revision < highest_revision:
         return "etcd was restored from a backup, so the latest records may be missing"
-    if is_trusted(contents, data_dir, LEDGER):
-        return ""
-    if contents.signature is SignatureStatus.INVALID:
-        return UNSIGNED_WRITER_TEXT
-    return "an arbitrator of version 0.1.0, or somebody else, has written the ledger in etcd"
+    return "" if is_trusted(contents, data_dir, LEDGER) else UNSIGNED_WRITER_TEXT
 
 
 def set_aside(path: Path) -> Path:

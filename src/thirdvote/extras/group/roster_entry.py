@@ -218,8 +218,7 @@ def parse_entry(key: KeyValue, signer: Signer | None) -> StoredEntry | None:
         claimed_address = entry.address
         is_signed = is_authentic(key, signer)
         if not is_signed:
-            # List the arbitrator, which may be of version 0.1.0, but do not send nodes or browsers
-            # to an address that could be forged.
+            # List the arbitrator, but do not send anyone to an address that could be forged.
             name = entry.name + etcd_operations.UNSIGNED_SUFFIX
             entry = replace(entry, name=name, address="", page="", authority="")
         arbitrator_id = key.key.rpartition(b"/")[2].decode(errors="replace")

@@ -55,7 +55,7 @@ class Batch:
     events: tuple[LogEvent, ...]
 
     def encode_events(self) -> bytes:
-        """Return the events as JSON, without their details: version 0.1.0 would drop the batch."""
+        """Return the events as JSON, without their details, which have their own key."""
         rows = [
             (
                 event.at,

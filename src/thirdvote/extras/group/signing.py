@@ -21,7 +21,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-# The field that holds the tag in a JSON value. Version 0.1.0 neither writes nor reads it.
+# The field that holds the tag in a JSON value.
 TAG_FIELD = "tag"
 
 _DOMAIN_SEPARATOR = b"thirdvote tags in etcd 1\n"

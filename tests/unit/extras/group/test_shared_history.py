@@ -3,7 +3,6 @@
 `tests/e2e/test_group.py` covers the same with real processes.
 """
 
-import json
 import threading
 
 import pytest
@@ -57,15 +56,6 @@ def test_events_round_trip():
 
     assert HISTORY_KEYS.decode_batches(stored) == [older, newer]
     assert HISTORY_KEYS.keys_before(values, newer.number) == list(HISTORY_KEYS.encode_batch(older))
-
-
-def test_first_version_can_read_events():
-    """The first version expects seven values per event."""
-    batch = Batch(1, make_events(1, 2, details=DETAILS))
-
-    rows = json.loads(batch.encode_events())
-
-    assert {len(row) for row in rows} == {7}
 
 
 @pytest.mark.parametrize(
