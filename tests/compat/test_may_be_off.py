@@ -1,19 +1,16 @@
-"""Tests that the switch *may be off* survives an upgrade or a restore, and allows a downgrade."""
+"""Tests that the switch *may be off* survives an upgrade or a restore."""
 
 import subprocess
 import sys
 
 import pytest
 
-from tests.compat.archives import export_source, unpack
+from tests.compat.archives import unpack
 from tests.compat.releases import COMPAT_DIR, RELEASES_SINCE_0_6, release_cases
 from tests.support.servers.arbitrator_process import arbitrator_process, ring
 from thirdvote.control_client import ControlClient
 
 pytestmark = pytest.mark.slow
-
-# The last release without the switch.
-RELEASE = "172c103a"
 
 
 def request(arbitrator, command, **fields):
@@ -49,15 +46,3 @@ def test_switch_survives_upgrade(release, tmp_path):
     with arbitrator_process(tmp_path) as arbitrator:
         (offline,) = request(arbitrator, "snapshot")["snapshot"]["absent"]
     assert offline["may_be_off"] == [2]
-
-
-def test_release_opens_the_data(directory, tmp_path, monkeypatch):
-    monkeypatch.setenv("PYTHONPATH", str(export_source(RELEASE, tmp_path / "release")))
-    with arbitrator_process(directory) as arbitrator:
-        (offline,) = request(arbitrator, "snapshot")["snapshot"]["absent"]
-        assert "may_be_off" not in offline
-        assert [entry["name"] for entry in offline["names"]] == ["pve2"]
-        assert any(
-            "may be off" in event["text"] for event in request(arbitrator, "history")["events"]
-        )
-        assert "damaged" not in arbitrator.log()

@@ -96,9 +96,7 @@ _INCOMPLETE = 2
 # three values above. `cluster` has the records, as described in `ledger_records.py`.
 #
 # An optional second row of `about` has the inode's version in place of the identity, such as
-# "ext4:1234". Releases up to 0.7.0 read only the first row, and delete or overwrite the second when
-# they open the ledger. In a table of its own, the version would outlast a move under such a
-# release, and the ledger would pass for a copy after the next update.
+# "ext4:1234".
 MIGRATIONS: tuple[tuple[str, ...], ...] = (
     (
         "CREATE TABLE about (inode TEXT NOT NULL, generation INTEGER NOT NULL,"

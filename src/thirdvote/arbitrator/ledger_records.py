@@ -22,8 +22,7 @@ certificates
     Two lists of SHA-256 digests, such as `[["0a…"], []]`: the certificates that the cluster's nodes
     have presented, and those of a different cluster with the same name.
 times
-    Null if there is nothing to store. Despite its name, this object has more than times. Older
-    versions ignore keys that they do not know.
+    Null if there is nothing to store. Despite its name, this object has more than times.
 
     timeout, sync_timeout, token   The longest that were configured for any holder, in ms.
     wait_for_all                   Whether that option was configured for any holder.

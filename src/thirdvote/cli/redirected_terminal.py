@@ -1,8 +1,8 @@
 """Binary output through the pseudo-terminal of `docker exec -it … > FILE`.
 
 With `-t`, Docker connects standard output and standard error to one pseudo-terminal, and copies
-both to FILE. The user therefore sees no message, not even an error. Earlier versions of the manual
-recommended an alias with `-t`, so a backup has to work through such a terminal.
+both to FILE. The user therefore sees no message, not even an error. Many people type `-it` from
+habit, so a backup has to work through such a terminal.
 """
 
 from __future__ import annotations

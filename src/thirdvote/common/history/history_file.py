@@ -211,7 +211,7 @@ class HistoryFile(DatabaseFile):
 
     def _initialize(self) -> None:
         super()._initialize()
-        # Files from version 0.1 lack this column. That version can still use them once it is added.
+        # Files from version 0.1 lack this column.
         columns = [name for _, name, *_ in self._database.execute("PRAGMA table_info(events)")]
         if "fact" not in columns:
             self._database.execute("ALTER TABLE events ADD COLUMN fact TEXT")

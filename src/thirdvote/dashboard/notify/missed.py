@@ -3,7 +3,7 @@
 Alerts follow the present. They miss a node that is back within their delay, and all that happens
 while the arbitrator is down. So whenever a cluster has changed, its incidents are compared with
 what was sent. A *mark* is the time up to which one kind of alert has been reported. Marks are
-stored with the alerts, as ones that have ended, which earlier versions ignore.
+stored with the alerts, as ones that have ended.
 
 This module does no I/O.
 """

@@ -202,8 +202,7 @@ class GroupKey:
         return self._signer
 
 
-# This marker exists once values of a kind have been signed in etcd. It is a shared file, in a
-# directory that version 0.1.0 shares too.
+# This marker exists once values of a kind have been signed in etcd. It is a shared file.
 TAGS_FILE = "enroll/etcd-tags-{}"
 
 

@@ -274,17 +274,3 @@ def test_undated_login_starts_once_the_clock_is_right(stored, tmp_path):
     stored.date_logins(NOW + DAY_S)
     assert stored.is_login_cookie(cookie, NOW + READ_COOKIE_TTL_S - 1)
     assert not stored.is_login_cookie(cookie, NOW + READ_COOKIE_TTL_S)
-
-
-def test_logins_survive_a_logout_in_an_earlier_release(stored, tmp_path):
-    times = [NOW, NOW + DAY_S, NOW + 2 * DAY_S]
-    cookies = [stored.issue_read_cookie(stored.password_id, time) for time in times]
-
-    # Release 0.7.0 removes the second hash, and writes each remaining word on its own line.
-    path = tmp_path / "dashboard" / "logins"
-    words = path.read_text().split()
-    del words[2]
-    path.write_text("\n".join(words))
-
-    assert [stored.is_login_cookie(cookie, times[2]) for cookie in cookies] == [True, False, True]
-    assert not stored.is_login_cookie(cookies[0], NOW + READ_COOKIE_TTL_S)
