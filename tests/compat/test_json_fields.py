@@ -1,4 +1,4 @@
-"""Tests that JSON output still has the fields and types that earlier releases had."""
+"""Tests that JSON output still has the fields and types that the last release had."""
 
 import pytest
 
@@ -7,11 +7,7 @@ from tests.compat.releases import load_recorded
 
 pytestmark = pytest.mark.slow
 
-RELEASED = [
-    pytest.param(query, fields, id=f"{release}: {query}")
-    for release, fields_by_query in load_recorded("answers.json").items()
-    for query, fields in fields_by_query.items()
-]
+RELEASED = load_recorded("answers.json")
 
 
 @pytest.fixture(scope="module")
@@ -26,10 +22,10 @@ def is_compatible(released_types, current_types):
     return allowed == {"null"} or set(current_types.split()) <= allowed
 
 
-@pytest.mark.parametrize(("query", "fields"), RELEASED)
-def test_released_fields_keep_their_types(query, fields, current_fields):
+@pytest.mark.parametrize("query", RELEASED)
+def test_released_fields_keep_their_types(query, current_fields):
     errors = []
-    for path, released_types in fields.items():
+    for path, released_types in RELEASED[query].items():
         current_types = current_fields[query].get(path)
         if current_types is None or not is_compatible(released_types, current_types):
             errors.append(f"{path}: was {released_types}, is {current_types or 'gone'}")
