@@ -15,11 +15,11 @@ from typing import Any
 from urllib.parse import urlencode, urlsplit
 
 from thirdvote.cli import options, output
-from thirdvote.cli.doctor.health_check import local_address
 from thirdvote.core.portable.parsing import is_loopback
 from thirdvote.core.portable.quorum_device import VOTE_PORT
 from thirdvote.core.settings.options import parse_listen
 from thirdvote.dashboard.access.credentials import SETUP_PATH, Credentials, ensure_token
+from thirdvote.doctor.health_check import local_address
 from thirdvote.errors import UserError
 
 POLL_INTERVAL_S = 0.1

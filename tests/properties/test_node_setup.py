@@ -18,8 +18,8 @@ from tests.support.samples.doctor_facts import make_arbitrator_facts
 from tests.support.samples.problems import HEALTHY_STATUS, STATUS_BY_FINDING
 from tests.support.servers.dashboard import create_dashboard, create_test_client
 from thirdvote.api.codec import to_json
-from thirdvote.cli.doctor import check_clusters
 from thirdvote.dashboard.web.app import make_app
+from thirdvote.doctor import check_clusters
 from thirdvote.explain.findings import FindingKind, Severity
 from thirdvote.explain.node_commands import build_tune_command, stock_setup_commands
 

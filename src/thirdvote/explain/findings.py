@@ -5,7 +5,7 @@ To add a kind, add a member to `FindingKind`, and yield it in one other place:
 - If a running arbitrator can notice the problem, use `arbitrator_health.py`. `thirdvote status`,
   `thirdvote doctor`, the dashboard, metrics, Home Assistant and notifications then all show it. If
   it needs new data, add that to `StatusResponse`, and fill it in `arbitrator/status.py`.
-- If only `thirdvote doctor` can see it, add a check in `cli/doctor/`, which also collects the data.
+- If only `thirdvote doctor` can see it, add a check in `doctor/`, which also collects the data.
 """
 
 from __future__ import annotations

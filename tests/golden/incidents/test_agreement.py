@@ -12,8 +12,8 @@ import pytest
 
 from tests.golden.incidents.player import IncidentPlayer, find_stories, play_story
 from tests.support.samples.doctor_facts import make_arbitrator_facts, make_observations
-from thirdvote.cli.doctor import collect_arbitrator
-from thirdvote.cli.doctor.runner import CollectedData
+from thirdvote.doctor import collect_arbitrator
+from thirdvote.doctor.runner import CollectedData
 
 FINE, WARNING, CRITICAL = range(3)
 
@@ -41,7 +41,7 @@ def run_doctor(player):
     with patch.object(collect_arbitrator, "ControlClient", lambda *_: nullcontext(player)):
         facts = collect_arbitrator._with_status(make_arbitrator_facts(), "")
     collected = CollectedData(make_observations(arbitrators=(facts,), now=player.now), {})
-    with patch("thirdvote.cli.doctor.report.examine", return_value=collected):
+    with patch("thirdvote.cli.doctor_report.examine", return_value=collected):
         output, exit_code = run(player, "doctor --json")
     findings = json.loads(output)["findings"]
     return [(f"{finding['where']}: ", DOCTOR[finding["level"]]) for finding in findings], exit_code

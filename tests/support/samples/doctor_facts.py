@@ -9,8 +9,8 @@ from typing import Any
 
 from tests.support.samples.clusters import build_cluster
 from thirdvote import __version__
-from thirdvote.cli.doctor.checks import Observations
-from thirdvote.cli.doctor.observations import (
+from thirdvote.doctor.checks import Observations
+from thirdvote.doctor.observations import (
     ArbitratorFacts,
     CertificateSummary,
     ControlSocketState,

@@ -4,9 +4,9 @@ import pytest
 
 from tests.support.command_line import run_thirdvote
 from tests.support.fakes.control_socket import CONNECTED_STORY, fake_control_socket
-from thirdvote.cli.doctor import collect_node
-from thirdvote.cli.doctor.observations import NodeFacts
 from thirdvote.control_client import ControlClient
+from thirdvote.doctor import collect_node
+from thirdvote.doctor.observations import NodeFacts
 from thirdvote.errors import UsageError, UserError
 
 STORY = ("names pve1 pve2", *CONNECTED_STORY)

@@ -16,10 +16,11 @@ from tests.support.samples.doctor_facts import (
     make_quorum_status,
 )
 from thirdvote.api.codec import to_json
-from thirdvote.cli.doctor import command, report
-from thirdvote.cli.doctor.checks import Observations
-from thirdvote.cli.doctor.observations import FileFacts
-from thirdvote.cli.doctor.runner import CollectedData, DoctorOptions
+from thirdvote.cli import doctor as command
+from thirdvote.cli import doctor_report as report
+from thirdvote.doctor.checks import Observations
+from thirdvote.doctor.observations import FileFacts
+from thirdvote.doctor.runner import CollectedData, DoctorOptions
 from thirdvote.errors import UsageError
 from thirdvote.node_setup.host import LocalHost
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 import secrets
 
 from thirdvote.cli import output
-from thirdvote.cli.doctor.health_check import local_address
 from thirdvote.common.children.dashboard_settings import BACKLOG
 from thirdvote.common.children.enrolment_settings import ADDRESS_PLACEHOLDER, guess_host_address
 from thirdvote.common.net.tcp import ANY_IP_VERSION, listen_tcp
 from thirdvote.common.system.deployment import DEMO_PORT, demo_command, runs_on_host
 from thirdvote.core.portable.parsing import is_loopback, join_host_port
 from thirdvote.core.settings.options import parse_listen
+from thirdvote.doctor.health_check import local_address
 from thirdvote.errors import UsageError, UserError
 
 LOOPBACK = "127.0.0.1"

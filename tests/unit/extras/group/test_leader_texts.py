@@ -15,11 +15,11 @@ from tests.support.samples.groups import (
     with_unreachable_etcd,
 )
 from thirdvote.api.codec import to_json
-from thirdvote.cli.doctor import health_check
 from thirdvote.cli.main import main
 from thirdvote.dashboard.state.live_state import LiveState
 from thirdvote.dashboard.web.metrics import group_metrics
 from thirdvote.dashboard.web.standby_page import StandbyApp
+from thirdvote.doctor import health_check
 from thirdvote.errors import UserError
 
 NO_LEADER_TEXT = "the arbitrators have no leader"

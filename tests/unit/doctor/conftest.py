@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
-from thirdvote.cli.doctor import collect_arbitrator, collect_node, health_check, remote
+from thirdvote.doctor import collect_arbitrator, collect_node, health_check, remote
 
 
 @pytest.fixture(autouse=True)

@@ -7,9 +7,9 @@ import pytest
 
 from tests.support.rights import needs_other_users
 from tests.support.samples.doctor_facts import FakeRootHost
-from thirdvote.cli.doctor.check_arbitrator import check
-from thirdvote.cli.doctor.collect_arbitrator import collect
 from thirdvote.core.settings import Settings
+from thirdvote.doctor.check_arbitrator import check
+from thirdvote.doctor.collect_arbitrator import collect
 from thirdvote.explain.findings import FindingKind
 
 pytestmark = needs_other_users

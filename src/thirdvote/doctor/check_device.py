@@ -19,10 +19,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from enum import Enum, auto
 
-from thirdvote.cli.doctor.observations import CONNECTED, DaemonFacts, NodeFacts, SystemdUnit
-from thirdvote.cli.doctor.remedies import ON_ARBITRATOR_COMMENT
 from thirdvote.core.model.node_names import format_node
 from thirdvote.core.portable.quorum_device import VOTE_PORT
+from thirdvote.doctor.observations import CONNECTED, DaemonFacts, NodeFacts, SystemdUnit
+from thirdvote.doctor.remedies import ON_ARBITRATOR_COMMENT
 from thirdvote.explain.findings import Finding, FindingKind
 from thirdvote.node_setup.host import NODE_DAEMON_UNIT, QDEVICE_UNIT
 

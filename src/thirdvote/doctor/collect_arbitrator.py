@@ -30,17 +30,6 @@ from thirdvote.certificates import (
 from thirdvote.certificates.expiry_warning import CertificateWarning
 from thirdvote.certificates.files import has_unfinished_update
 from thirdvote.certificates.paths import STOCK_DIRECTORY
-from thirdvote.cli.doctor import collect_node
-from thirdvote.cli.doctor.health_check import probe_port
-from thirdvote.cli.doctor.observations import (
-    ArbitratorFacts,
-    ControlSocketState,
-    FileFacts,
-    FileSystem,
-    StockCluster,
-)
-from thirdvote.cli.doctor.probe import summarize_certificate
-from thirdvote.cli.doctor.remote import run_with_timeout
 from thirdvote.common.storage import data_lock, diagnosis, open_modes, own_files
 from thirdvote.common.storage.data_lock import find_running_instances
 from thirdvote.common.storage.database import is_corruption, open_sqlite, sqlite_uri
@@ -57,6 +46,17 @@ from thirdvote.core.settings import (
     Settings,
 )
 from thirdvote.core.settings.options import parse_listen
+from thirdvote.doctor import collect_node
+from thirdvote.doctor.health_check import probe_port
+from thirdvote.doctor.observations import (
+    ArbitratorFacts,
+    ControlSocketState,
+    FileFacts,
+    FileSystem,
+    StockCluster,
+)
+from thirdvote.doctor.probe import summarize_certificate
+from thirdvote.doctor.remote import run_with_timeout
 from thirdvote.errors import UserError
 from thirdvote.explain.arbitrator_health import ArbitratorProblem, parse_certificate_warnings
 from thirdvote.explain.findings import FindingKind

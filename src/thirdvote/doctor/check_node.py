@@ -7,16 +7,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from thirdvote.cli.doctor import check_device
-from thirdvote.cli.doctor.check_device import (
+from thirdvote.core.model.node_names import format_node
+from thirdvote.doctor import check_device
+from thirdvote.doctor.check_device import (
     DEVICE_UNITS,
     device_unit,
     device_units_in_use,
     has_device,
 )
-from thirdvote.cli.doctor.observations import NodeFacts
-from thirdvote.cli.doctor.remedies import RECONNECT_STEP
-from thirdvote.core.model.node_names import format_node
+from thirdvote.doctor.observations import NodeFacts
+from thirdvote.doctor.remedies import RECONNECT_STEP
 from thirdvote.explain.findings import Finding, FindingKind
 from thirdvote.node_setup.host import NODE_DAEMON_UNIT, QDEVICE_UNIT
 

@@ -15,14 +15,14 @@ from tests.support.ports import free_port
 from tests.support.samples.tls_material import make_authority
 from tests.support.servers.arbitrator import run_arbitrator
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
-from thirdvote.cli.doctor import remote
-from thirdvote.cli.doctor.observations import DatabaseFacts, ProbeResult, ProbeStage
-from thirdvote.cli.doctor.probe import ProbeCredentials, probe
-from thirdvote.cli.doctor.remote import Disconnected, relay
 from thirdvote.common.net.tls import create_client_context, create_server_context
 from thirdvote.common.qdevice.settings import parse_tls_setting
 from thirdvote.core.protocol.codec import encode
 from thirdvote.core.protocol.messages import Preinit, PreinitReply, StartTls
+from thirdvote.doctor import remote
+from thirdvote.doctor.observations import DatabaseFacts, ProbeResult, ProbeStage
+from thirdvote.doctor.probe import ProbeCredentials, probe
+from thirdvote.doctor.remote import Disconnected, relay
 from thirdvote.node_setup.host import LocalHost, SshHost
 from thirdvote.types import ClusterName, TlsSupport
 
@@ -84,7 +84,7 @@ def test_probe_sends_nothing_after_handshake(
 ):
     """A recent corosync-qnetd replies to a second PREINIT with an error."""
     if is_trusted:
-        monkeypatch.setattr("thirdvote.cli.doctor.probe.TLS_ALERT_TIMEOUT_S", 0.1)
+        monkeypatch.setattr("thirdvote.doctor.probe.TLS_ALERT_TIMEOUT_S", 0.1)
     context = server_context(authority)
     context.minimum_version = ssl.TLSVersion[oldest]
     context.maximum_version = ssl.TLSVersion[newest]
@@ -158,7 +158,7 @@ def test_certificate_of_other_ca_is_reported(authority, tmp_path):
 def test_late_rejection_is_not_acceptance(authority, tmp_path, monkeypatch, has_certificate):
     receive_within = remote.Relay.receive_within
     alert_timeout_s = 0.123
-    monkeypatch.setattr("thirdvote.cli.doctor.probe.TLS_ALERT_TIMEOUT_S", alert_timeout_s)
+    monkeypatch.setattr("thirdvote.doctor.probe.TLS_ALERT_TIMEOUT_S", alert_timeout_s)
 
     def receive_all_but_alert(stream, timeout_s):
         return b"" if timeout_s == alert_timeout_s else receive_within(stream, timeout_s)

@@ -14,20 +14,20 @@ import stat
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 
-from thirdvote.cli.doctor.check_device import device_unit, restart_device_step
-from thirdvote.cli.doctor.observations import (
+from thirdvote.common.qdevice.settings import parse_tls_setting
+from thirdvote.core.portable.parsing import join_host_port
+from thirdvote.core.portable.quorum_device import VOTE_PORT
+from thirdvote.core.portable.quoting import format_command
+from thirdvote.core.settings import EXPIRY_WARNING_DAYS
+from thirdvote.doctor.check_device import device_unit, restart_device_step
+from thirdvote.doctor.observations import (
     CertificateSummary,
     DatabaseFacts,
     NodeFacts,
     ProbeResult,
     ProbeStage,
 )
-from thirdvote.cli.doctor.remedies import ON_ARBITRATOR_COMMENT, RECONNECT_STEP, RELOAD_STEP
-from thirdvote.common.qdevice.settings import parse_tls_setting
-from thirdvote.core.portable.parsing import join_host_port
-from thirdvote.core.portable.quorum_device import VOTE_PORT
-from thirdvote.core.portable.quoting import format_command
-from thirdvote.core.settings import EXPIRY_WARNING_DAYS
+from thirdvote.doctor.remedies import ON_ARBITRATOR_COMMENT, RECONNECT_STEP, RELOAD_STEP
 from thirdvote.explain.findings import Finding, FindingKind
 from thirdvote.explain.risks import MAX_ROUND_TRIP_S
 from thirdvote.node_setup.certificates import CERTUTIL, DATABASE_PATH, NICKNAME

@@ -14,7 +14,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
-from thirdvote.cli.doctor import (
+from thirdvote.core.model.node_names import join_truncated, join_words
+from thirdvote.core.portable.quorum_device import Dependency
+from thirdvote.core.settings import ClusterPolicy, ReportedTimeouts
+from thirdvote.core.settings.text import format_cluster_setting
+from thirdvote.core.voting.interface import DEFAULT_POLICY
+from thirdvote.doctor import (
     check_arbitrator,
     check_clusters,
     check_conf,
@@ -22,14 +27,9 @@ from thirdvote.cli.doctor import (
     check_device,
     check_node,
 )
-from thirdvote.cli.doctor.check_connection import REENROLL_STEPS
-from thirdvote.cli.doctor.observations import ArbitratorFacts, NodeFacts
-from thirdvote.cli.doctor.remedies import RELOAD_STEP
-from thirdvote.core.model.node_names import join_truncated, join_words
-from thirdvote.core.portable.quorum_device import Dependency
-from thirdvote.core.settings import ClusterPolicy, ReportedTimeouts
-from thirdvote.core.settings.text import format_cluster_setting
-from thirdvote.core.voting.interface import DEFAULT_POLICY
+from thirdvote.doctor.check_connection import REENROLL_STEPS
+from thirdvote.doctor.observations import ArbitratorFacts, NodeFacts
+from thirdvote.doctor.remedies import RELOAD_STEP
 from thirdvote.errors import UserError
 from thirdvote.explain.findings import Finding, FindingKind, sort_findings
 from thirdvote.node_setup.cluster import find_differing_keys, parse_nodes

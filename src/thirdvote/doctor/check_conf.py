@@ -16,14 +16,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from thirdvote.cli.doctor.check_device import restart_device_step
-from thirdvote.cli.doctor.observations import NodeFacts
-from thirdvote.cli.doctor.remedies import (
-    CONNECT_STEP,
-    RECONNECT_STEP,
-    RELOAD_STEP,
-    RESTART_COROSYNC_STEP,
-)
 from thirdvote.common.qdevice.settings import STATE_KEY_PREFIX, find_invalid_keys, parse_tls_setting
 from thirdvote.core.portable.bootstrap_command import REMOVE_HINT
 from thirdvote.core.portable.fault_tolerance import (
@@ -42,6 +34,14 @@ from thirdvote.core.portable.quorum_device import (
 )
 from thirdvote.core.settings import ClusterPolicy
 from thirdvote.core.voting.failover_bounds import estimate_failover_s
+from thirdvote.doctor.check_device import restart_device_step
+from thirdvote.doctor.observations import NodeFacts
+from thirdvote.doctor.remedies import (
+    CONNECT_STEP,
+    RECONNECT_STEP,
+    RELOAD_STEP,
+    RESTART_COROSYNC_STEP,
+)
 from thirdvote.errors import UserError
 from thirdvote.explain.findings import Finding, FindingKind
 from thirdvote.explain.plan.plans import describe_survivable_losses, describe_tolerance

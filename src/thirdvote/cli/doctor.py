@@ -9,7 +9,6 @@ from typing import Any
 import click
 
 from thirdvote.cli import output
-from thirdvote.cli.doctor.health_check import check
 from thirdvote.cli.options import (
     Command,
     control_options,
@@ -23,6 +22,7 @@ from thirdvote.cli.options import (
     wait_for_start,
 )
 from thirdvote.cli.settings import control_path, load
+from thirdvote.doctor.health_check import check
 from thirdvote.errors import UsageError
 
 
@@ -92,8 +92,8 @@ def doctor(
         settings = replace(settings, control=socket_path, data=str(Path(socket_path).parent))
 
     # These modules load `cryptography`, which would slow down the quick check.
-    from thirdvote.cli.doctor.report import run_doctor
-    from thirdvote.cli.doctor.runner import DoctorOptions
+    from thirdvote.cli.doctor_report import run_doctor
+    from thirdvote.doctor.runner import DoctorOptions
 
     wait_for_start(socket_path, [Path(settings.data)])
     options = DoctorOptions(

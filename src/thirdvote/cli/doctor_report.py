@@ -6,15 +6,15 @@ import time
 from dataclasses import asdict, replace
 
 from thirdvote.cli import output
-from thirdvote.cli.doctor.checks import Observations, run_checks
-from thirdvote.cli.doctor.runner import (
+from thirdvote.cli.output import format_count
+from thirdvote.doctor.checks import Observations, run_checks
+from thirdvote.doctor.runner import (
     CollectedData,
     DoctorOptions,
     FixResult,
     examine,
     run_repairs,
 )
-from thirdvote.cli.output import format_count
 from thirdvote.explain.findings import Finding, Severity, worst_severity
 from thirdvote.node_setup.host import SshMultiplexer, shared_connections
 

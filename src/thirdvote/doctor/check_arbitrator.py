@@ -18,12 +18,6 @@ from pathlib import Path
 
 from thirdvote import __version__
 from thirdvote.api.shapes import Group
-from thirdvote.cli.doctor import check_clusters
-from thirdvote.cli.doctor.observations import (
-    ArbitratorFacts,
-    ControlSocketState,
-)
-from thirdvote.cli.doctor.remedies import hint_to_remedy
 from thirdvote.common.storage.private_file import find_excess_bits
 from thirdvote.common.system import deployment
 from thirdvote.common.system.formatting import format_datetime
@@ -31,6 +25,12 @@ from thirdvote.common.system.storage import MEMORY_KINDS
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings import LEDGER_FILE
 from thirdvote.core.settings.options import format_listen
+from thirdvote.doctor import check_clusters
+from thirdvote.doctor.observations import (
+    ArbitratorFacts,
+    ControlSocketState,
+)
+from thirdvote.doctor.remedies import hint_to_remedy
 from thirdvote.explain.arbitrator_health import (
     OPEN_FILES_HINT,
     ArbitratorProblem,

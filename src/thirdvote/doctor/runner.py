@@ -21,15 +21,15 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from thirdvote.cli.doctor import check_node, collect_arbitrator, collect_node
-from thirdvote.cli.doctor.checks import Observations
-from thirdvote.cli.doctor.observations import ArbitratorFacts, ControlSocketState, NodeFacts
-from thirdvote.cli.doctor.remote import RemoteHost
 from thirdvote.common.storage.data_lock import format_command_for_running
 from thirdvote.common.storage.private_file import change_mode
 from thirdvote.core.portable.quorum_device import Dependency
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings import Settings
+from thirdvote.doctor import check_node, collect_arbitrator, collect_node
+from thirdvote.doctor.checks import Observations
+from thirdvote.doctor.observations import ArbitratorFacts, ControlSocketState, NodeFacts
+from thirdvote.doctor.remote import RemoteHost
 from thirdvote.errors import UserError
 from thirdvote.explain.findings import Finding
 from thirdvote.node_setup import cluster as conf_cluster

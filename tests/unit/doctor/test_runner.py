@@ -14,11 +14,11 @@ from tests.support.samples.doctor_facts import (
     make_node_facts,
     make_quorum_status,
 )
-from thirdvote.cli.doctor import collect_arbitrator, collect_node
-from thirdvote.cli.doctor.observations import ControlSocketState, NodeFacts, SystemdUnit
-from thirdvote.cli.doctor.runner import DoctorOptions, FixResult, examine, run_repairs
 from thirdvote.core.portable.quorum_device import Dependency
 from thirdvote.core.settings import Settings
+from thirdvote.doctor import collect_arbitrator, collect_node
+from thirdvote.doctor.observations import ControlSocketState, NodeFacts, SystemdUnit
+from thirdvote.doctor.runner import DoctorOptions, FixResult, examine, run_repairs
 from thirdvote.errors import UserError
 from thirdvote.explain.findings import Finding, FindingKind
 from thirdvote.node_setup import dependencies
@@ -54,7 +54,7 @@ class FakeHosts:
         monkeypatch.setattr(collect_node, "collect", self._collect)
         monkeypatch.setattr(collect_node, "is_clock_synchronized", lambda host: True)
         monkeypatch.setattr(
-            "thirdvote.cli.doctor.runner.connect_to_node",
+            "thirdvote.doctor.runner.connect_to_node",
             lambda entry, *rest: LocalHost(entry.label),
         )
         monkeypatch.setattr(dependencies, "find_dependencies", self._find_dependencies)

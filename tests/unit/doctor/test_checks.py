@@ -52,9 +52,12 @@ from thirdvote.api.codec import to_json
 from thirdvote.api.shapes import ClusterTimes, KnownNode
 from thirdvote.certificates.expiry import describe_expiry
 from thirdvote.certificates.expiry_warning import CertificateWarning
-from thirdvote.cli.doctor import check_connection, check_node
-from thirdvote.cli.doctor.checks import run_checks
-from thirdvote.cli.doctor.observations import (
+from thirdvote.common.system import deployment
+from thirdvote.core.portable.quorum_device import Dependency
+from thirdvote.core.settings import ClusterSettings, Settings
+from thirdvote.doctor import check_connection, check_node
+from thirdvote.doctor.checks import run_checks
+from thirdvote.doctor.observations import (
     ControlSocketState,
     DatabaseFacts,
     FileFacts,
@@ -64,9 +67,6 @@ from thirdvote.cli.doctor.observations import (
     StockCluster,
     SystemdUnit,
 )
-from thirdvote.common.system import deployment
-from thirdvote.core.portable.quorum_device import Dependency
-from thirdvote.core.settings import ClusterSettings, Settings
 from thirdvote.errors import UserError
 from thirdvote.explain.arbitrator_health import ArbitratorProblem, parse_certificate_warnings
 from thirdvote.explain.findings import FindingKind, Severity, worst_severity

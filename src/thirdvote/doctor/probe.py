@@ -28,21 +28,6 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 
 from thirdvote.certificates import files, nss_format, nss_read, x509_utils
-from thirdvote.cli.doctor.observations import (
-    CertificateSummary,
-    DatabaseFacts,
-    ProbeResult,
-    ProbeStage,
-)
-from thirdvote.cli.doctor.remote import (
-    READ_BYTES,
-    RELAY_TIMEOUT_S,
-    Disconnected,
-    RefusedError,
-    Relay,
-    RemoteHost,
-    relay,
-)
 from thirdvote.common.net.tls import (
     SERVER_CERTIFICATE_NAME,
     TlsStream,
@@ -54,6 +39,21 @@ from thirdvote.core.protocol.client_rules import INITIAL_MESSAGE_SIZE, TlsChoice
 from thirdvote.core.protocol.codec import Frame, FrameReader, decode, encode
 from thirdvote.core.protocol.errors import DecodeError
 from thirdvote.core.protocol.messages import Preinit, PreinitReply, ServerError, StartTls
+from thirdvote.doctor.observations import (
+    CertificateSummary,
+    DatabaseFacts,
+    ProbeResult,
+    ProbeStage,
+)
+from thirdvote.doctor.remote import (
+    READ_BYTES,
+    RELAY_TIMEOUT_S,
+    Disconnected,
+    RefusedError,
+    Relay,
+    RemoteHost,
+    relay,
+)
 from thirdvote.errors import UserError
 from thirdvote.node_setup.certificates import DATABASE_PATH, NICKNAME
 from thirdvote.node_setup.host import USER_SOCKET_DIRECTORY, Host, path_exists, read_file

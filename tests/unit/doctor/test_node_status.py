@@ -15,8 +15,8 @@ from tests.support.samples.doctor_facts import (
     make_node_facts,
     make_quorum_status,
 )
-from thirdvote.cli.doctor.node_status import HAS_VOTE_TEXT, NodeRow, VoteStatus, build_status
-from thirdvote.cli.doctor.observations import SystemdUnit
+from thirdvote.doctor.node_status import HAS_VOTE_TEXT, NodeRow, VoteStatus, build_status
+from thirdvote.doctor.observations import SystemdUnit
 
 NO_DEVICE_CONF = CONF[: CONF.index("  device {")] + "}\n"
 THIRDVOTE_UNIT = SystemdUnit("thirdvote-node", is_active=True, is_enabled=True)

@@ -12,13 +12,6 @@ from dataclasses import replace
 
 from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Cluster, ClusterView, Health, Refused
-from thirdvote.cli.doctor.observations import (
-    ArbitratorFacts,
-    ControlSocketState,
-    NodeFacts,
-    StockCluster,
-)
-from thirdvote.cli.doctor.remedies import hint_to_remedy
 from thirdvote.core.model.node_names import (
     NodeNames,
     format_node,
@@ -30,6 +23,13 @@ from thirdvote.core.model.reasons import SERVER_CERTIFICATE_REJECTED
 from thirdvote.core.portable.parsing import is_loopback
 from thirdvote.core.portable.quorum_device import ARBITRATOR, Dependency
 from thirdvote.core.settings.options import specific_address
+from thirdvote.doctor.observations import (
+    ArbitratorFacts,
+    ControlSocketState,
+    NodeFacts,
+    StockCluster,
+)
+from thirdvote.doctor.remedies import hint_to_remedy
 from thirdvote.explain.cluster_health import assess_cluster
 from thirdvote.explain.findings import Finding, FindingKind
 from thirdvote.explain.pmxcfs_divergence import REJOINED_TEXT, remind_of_replication

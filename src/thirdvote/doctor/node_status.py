@@ -19,10 +19,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import Enum
 
-from thirdvote.cli.doctor import check_device, check_node
-from thirdvote.cli.doctor.check_device import DeviceState, parse_flags
-from thirdvote.cli.doctor.observations import NodeFacts
 from thirdvote.core.model.node_names import format_node
+from thirdvote.doctor import check_device, check_node
+from thirdvote.doctor.check_device import DeviceState, parse_flags
+from thirdvote.doctor.observations import NodeFacts
 from thirdvote.explain.findings import FindingKind, Severity
 from thirdvote.node_setup.cluster import parse_nodes
 from thirdvote.node_setup.running_cluster import QuorumStatus, count_current_votes

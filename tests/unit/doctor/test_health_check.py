@@ -12,9 +12,9 @@ from tests.support.fakes.tcp_server import fake_tcp_server
 from tests.support.ports import free_port
 from tests.support.rights import needs_ipv6, needs_own_network
 from tests.support.servers.arbitrator import run_arbitrator
-from thirdvote.cli.doctor import health_check
 from thirdvote.core.protocol.codec import encode
 from thirdvote.core.protocol.messages import Preinit, PreinitReply
+from thirdvote.doctor import health_check
 from thirdvote.errors import UserError
 from thirdvote.types import ClusterName, TlsSupport
 
@@ -70,9 +70,7 @@ def test_local_address_reaches_the_listener(listen_host, expected):
 @pytest.mark.parametrize("disabled", [0, 1])
 def test_falls_back_to_ipv4_without_ipv6(disabled):
     """Without IPv6, a program that listens on `[::]` serves only IPv4."""
-    script = (
-        "from thirdvote.cli.doctor import health_check; print(health_check.local_address('::'))"
-    )
+    script = "from thirdvote.doctor import health_check; print(health_check.local_address('::'))"
     switch = f"echo {disabled} > /proc/sys/net/ipv6/conf/all/disable_ipv6; ip link set lo up"
     command = ["unshare", "-n", "sh", "-c", f'{switch}; exec "$0" -c "$1"', sys.executable, script]
     result = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60)
@@ -91,7 +89,7 @@ def test_hardcoded_messages_match_codec():
 def test_health_check_avoids_heavy_imports():
     """The check runs every 30 seconds, possibly on a small board."""
     script = (
-        "import sys, thirdvote.__main__, thirdvote.cli.doctor.health_check; "
+        "import sys, thirdvote.__main__, thirdvote.doctor.health_check; "
         "print(' '.join(sys.modules))"
     )
     heavy_modules = {

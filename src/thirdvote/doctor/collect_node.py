@@ -10,13 +10,13 @@ import re
 import time
 from dataclasses import replace
 
-from thirdvote.cli.doctor.observations import CONNECTED, DaemonFacts, NodeFacts, SystemdUnit
-from thirdvote.cli.doctor.remote import (
+from thirdvote.core.portable.quoting import escape_unprintable
+from thirdvote.doctor.observations import CONNECTED, DaemonFacts, NodeFacts, SystemdUnit
+from thirdvote.doctor.remote import (
     COMMAND_TIMEOUT_S,
     RemoteHost,
     run_with_timeout,
 )
-from thirdvote.core.portable.quoting import escape_unprintable
 from thirdvote.errors import UserError
 from thirdvote.node_setup import corosync_conf, running_cluster, sbd
 from thirdvote.node_setup.cluster import parse_device
@@ -285,8 +285,8 @@ def _merge_conf_for_probe(node: NodeFacts, cmap_text: str) -> ConfigMap:
 def _with_connection(node: NodeFacts, host: RemoteHost, conf: ConfigMap) -> NodeFacts:
     """Add the node's certificates, the arbitrator's addresses, and a test connection to it."""
     # Imported late, because `collect_quick` needs neither these modules nor `cryptography`.
-    from thirdvote.cli.doctor import probe
     from thirdvote.common.qdevice.settings import parse_tls_setting
+    from thirdvote.doctor import probe
     from thirdvote.node_setup.dependencies import is_in_hosts_file
 
     device = parse_device(conf)

@@ -13,10 +13,10 @@ from tests.support.ports import free_port
 from tests.support.samples.doctor_facts import CONF, FakeRootHost
 from tests.support.samples.quorumtool_output import MEMBERS_WITH_DEVICE, QUORUM_HEADER
 from thirdvote.certificates import nss_write, signing
-from thirdvote.cli.doctor import collect_node
-from thirdvote.cli.doctor.collect_node import collect
-from thirdvote.cli.doctor.observations import DaemonFacts, DatabaseFacts, ProbeStage, SystemdUnit
-from thirdvote.cli.doctor.probe import (
+from thirdvote.doctor import collect_node
+from thirdvote.doctor.collect_node import collect
+from thirdvote.doctor.observations import DaemonFacts, DatabaseFacts, ProbeStage, SystemdUnit
+from thirdvote.doctor.probe import (
     private_temp_directory,
     read_certificates,
     summarize_certificate,

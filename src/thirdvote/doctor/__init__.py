@@ -4,11 +4,11 @@ The `collect_*` modules inspect hosts and return the records that `observations`
 `check_*` modules turn those records into *findings*, each with a severity and, where possible,
 commands that solve the problem. A full run proceeds as follows:
 
-1. `command` parses the options, and calls `report.run_doctor`.
+1. `cli.doctor` parses the options, and calls `cli.doctor_report.run_doctor`.
 2. `runner` selects the hosts, and runs the collectors on them.
 3. `checks` runs all checks, and merges their findings.
 4. With `--fix`, `runner` runs the safe repairs. If there were any, steps 2 and 3 are repeated.
-5. `report` prints the findings.
+5. `cli.doctor_report` prints the findings.
 
 `health_check` implements `--quick`, and `node_status` reuses the checks for `thirdvote status`.
 

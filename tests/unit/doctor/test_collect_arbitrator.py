@@ -24,19 +24,19 @@ from thirdvote.certificates import (
     server_certificates,
     stock,
 )
-from thirdvote.cli.doctor import check_arbitrator, collect_arbitrator
-from thirdvote.cli.doctor.collect_arbitrator import (
-    collect,
-    collect_stock,
-    is_arbitrator,
-    is_stock_arbitrator,
-)
-from thirdvote.cli.doctor.observations import ControlSocketState, StockCluster
 from thirdvote.common.storage.data_lock import lock_data_directory
 from thirdvote.common.storage.open_modes import ModeGuard
 from thirdvote.common.system.formatting import format_datetime
 from thirdvote.core.model.node_names import names_by_id
 from thirdvote.core.settings import Settings
+from thirdvote.doctor import check_arbitrator, collect_arbitrator
+from thirdvote.doctor.collect_arbitrator import (
+    collect,
+    collect_stock,
+    is_arbitrator,
+    is_stock_arbitrator,
+)
+from thirdvote.doctor.observations import ControlSocketState, StockCluster
 from thirdvote.explain.findings import FindingKind
 from thirdvote.node_setup.host import EXIT_TIMEOUT
 
