@@ -14,8 +14,8 @@ from pathlib import Path
 
 from tests.support.fakes.guest_cluster import FakeGuestCluster
 from tests.support.samples.guests import make_crowd, run_check
-from thirdvote.node_setup.guest_check import format_report
-from thirdvote.node_setup.guest_task import check_guests
+from thirdvote.node_setup.guests.guest_check import format_report
+from thirdvote.node_setup.guests.guest_task import check_guests
 
 COUNTS = (30, 300)
 MAX_RATIO = 10

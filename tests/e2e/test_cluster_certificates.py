@@ -11,8 +11,8 @@ import pytest
 
 from tests.support.rights import needs_mount
 from thirdvote.certificates import signing, x509_utils
-from thirdvote.node_setup import certificates, journal
-from thirdvote.node_setup.host import CommandResult
+from thirdvote.node_setup.execution.host import CommandResult
+from thirdvote.node_setup.nodes import certificates, journal
 
 PROGRAMS = ("corosync-qdevice-net-certutil", "certutil", "pk12util", "openssl", "unshare")
 missing = [program for program in PROGRAMS if shutil.which(program) is None]
@@ -28,7 +28,7 @@ PRIVATE_MOUNT_SCRIPT = 'mount --bind "$1" /etc/corosync && shift && exec "$@"'
 
 
 class PrivateHost:
-    """Implements `node_setup.host.Host` with real commands and a private /etc/corosync."""
+    """Implements `Host` of `node_setup` with real commands and a private /etc/corosync."""
 
     def __init__(self, etc, path=None):
         etc.mkdir()

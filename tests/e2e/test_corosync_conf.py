@@ -11,8 +11,8 @@ from random import Random
 import pytest
 
 from tests.support.rights import needs_own_network
-from thirdvote.node_setup.corosync_conf import ConfigDocument
-from thirdvote.node_setup.running_cluster import CONF_TEST_COMMAND, parse_conf_error
+from thirdvote.node_setup.conf.corosync_conf import ConfigDocument
+from thirdvote.node_setup.nodes.running_cluster import CONF_TEST_COMMAND, parse_conf_error
 
 PROGRAMS = ("corosync", "ip", "mount", "unshare")
 missing = [program for program in PROGRAMS if shutil.which(program) is None]

@@ -7,7 +7,7 @@ from tests.e2e.lab.cluster import running_cluster
 from tests.e2e.lab.second_link import add_second_link, await_both_links, plug_direct_cable
 from tests.e2e.lab.settings import Settings
 from tests.support.waiting import poll_until
-from thirdvote.node_setup.running_cluster import parse_quorum
+from thirdvote.node_setup.nodes.running_cluster import parse_quorum
 
 pytestmark = pytest.mark.slow
 

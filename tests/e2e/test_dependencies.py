@@ -14,10 +14,10 @@ import pytest
 from tests.e2e.lab.joining import CLUSTER_NAME, joining_lab
 from tests.e2e.lab.pasting import paste
 from thirdvote.core.portable.quorum_device import Dependency
-from thirdvote.node_setup import dependencies
-from thirdvote.node_setup.host import CommandResult
-from thirdvote.node_setup.network_path import check_vote_port
-from thirdvote.node_setup.running_cluster import NodeHost, RunningCluster, inspect_node
+from thirdvote.node_setup.execution.host import CommandResult
+from thirdvote.node_setup.failover import dependencies
+from thirdvote.node_setup.nodes.network_path import check_vote_port
+from thirdvote.node_setup.nodes.running_cluster import NodeHost, RunningCluster, inspect_node
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -38,7 +38,7 @@ def get_findings(lab, machine):
 
 
 class LabHost:
-    """Implements `node_setup.host.Host` on a machine of the lab."""
+    """Implements `node_setup.execution.host.Host` on a machine of the lab."""
 
     def __init__(self, machine):
         self.name = machine.name

@@ -40,7 +40,7 @@ from thirdvote.control_client import ControlClient
 from thirdvote.core.portable.join_url import parse
 from thirdvote.core.protocol.messages import InitReply
 from thirdvote.errors import UserError
-from thirdvote.node_setup.token_enrolment import TokenEnrolment
+from thirdvote.node_setup.enrol.token_enrolment import TokenEnrolment
 
 pytestmark = [pytest.mark.slow, needs_etcd]
 

@@ -15,7 +15,7 @@ from tests.e2e.lab.joining import joining_lab
 from tests.e2e.lab.joining_checks import assert_removal_recorded, assert_votes
 from tests.support.doc_commands import read_doc_commands
 from thirdvote.core.portable.quorum_device import format_failover_time
-from thirdvote.node_setup.conf_edit import TWO_NODE_MARKER_COMMENT
+from thirdvote.node_setup.conf.conf_edit import TWO_NODE_MARKER_COMMENT
 
 pytestmark = pytest.mark.slow
 

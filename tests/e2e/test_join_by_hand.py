@@ -18,7 +18,7 @@ import pytest
 from tests.e2e.lab.joining import joining_lab
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from thirdvote.cli.output import EXIT_INTERRUPTED
-from thirdvote.node_setup.manual_steps import EXPORT_DIRECTORY, IMPORT_DIRECTORY
+from thirdvote.node_setup.tasks.manual_steps import EXPORT_DIRECTORY, IMPORT_DIRECTORY
 
 pytestmark = pytest.mark.slow
 

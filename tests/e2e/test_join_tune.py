@@ -14,8 +14,8 @@ from tests.e2e.lab.joining import CLUSTER_NAME, joining_lab
 from tests.e2e.lab.ssh import HOME, SshUser, run_on
 from tests.support.fakes.pvecm import FakePvecm
 from thirdvote.explain.node_commands import timeout_commands
-from thirdvote.node_setup import conf_edit
-from thirdvote.node_setup.cluster import choose_device, parse_cluster
+from thirdvote.node_setup.conf import conf_edit
+from thirdvote.node_setup.conf.cluster import choose_device, parse_cluster
 
 pytestmark = pytest.mark.slow
 

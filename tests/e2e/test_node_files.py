@@ -8,7 +8,7 @@ from tests.e2e.lab.debian import ROOT
 from tests.e2e.lab.proxmox import UNITS_NEEDING_QUORUM, proxmox_lab
 from tests.support.doc_commands import read_marked_blocks
 from tests.support.openssh_client import needs_openssh
-from thirdvote.node_setup.node_files import (
+from thirdvote.node_setup.nodes.node_files import (
     ALL_FILES,
     BOOT_GUARDS,
     GUARD_FILES,

@@ -13,7 +13,7 @@ import pytest
 from tests.e2e.lab.joining import joining_lab
 from tests.e2e.lab.pasting import paste
 from tests.e2e.lab.terminal import Terminal
-from thirdvote.node_setup.manual_steps import EXPORT_DIRECTORY, IMPORT_DIRECTORY
+from thirdvote.node_setup.tasks.manual_steps import EXPORT_DIRECTORY, IMPORT_DIRECTORY
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 

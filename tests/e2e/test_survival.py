@@ -5,8 +5,8 @@ import re
 import pytest
 
 from tests.e2e.lab.joining import joining_lab
-from thirdvote.node_setup.corosync_conf import ConfigDocument
-from thirdvote.node_setup.running_cluster import count_current_votes
+from thirdvote.node_setup.conf.corosync_conf import ConfigDocument
+from thirdvote.node_setup.nodes.running_cluster import count_current_votes
 
 pytestmark = pytest.mark.slow
 

@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 
 from tests.support.hypothesis_examples import scale_examples
 from tests.support.samples.corosync_confs import ALL_CONFS, with_nodes
-from thirdvote.node_setup import cluster, conf_edit
-from thirdvote.node_setup.conf_edit import Timeouts
-from thirdvote.node_setup.corosync_conf import ConfError, ConfigDocument
+from thirdvote.node_setup.conf import cluster, conf_edit
+from thirdvote.node_setup.conf.conf_edit import Timeouts
+from thirdvote.node_setup.conf.corosync_conf import ConfError, ConfigDocument
 
 pytestmark = pytest.mark.slow
 

@@ -2,7 +2,7 @@
 
 By default, the tests try a sample. These commands try every point, in half an hour together:
 
-    TEST_KILLS=all pytest tests/unit/node_setup/test_killed.py
+    TEST_KILLS=all pytest tests/unit/node_setup/tasks/test_killed.py
     TEST_KILLS=all pytest tests/e2e/test_pasted_script.py
 """
 

@@ -5,10 +5,12 @@ import re
 from tests.support.fakes.enrolment import FakeEnrolment
 from tests.support.fakes.node_hosts import SetupJob, create_fake_cluster
 from tests.support.samples.corosync_confs import PROXMOX
-from thirdvote.node_setup import certificates, cluster, conf_edit, join, remove, tune
-from thirdvote.node_setup.cluster import choose_device, parse_cluster
-from thirdvote.node_setup.join_common import JoinOptions
-from thirdvote.node_setup.journal import BACKUP_SUFFIX, REPLACED_SUFFIX
+from thirdvote.node_setup.conf import cluster, conf_edit
+from thirdvote.node_setup.conf.cluster import choose_device, parse_cluster
+from thirdvote.node_setup.nodes import certificates
+from thirdvote.node_setup.nodes.journal import BACKUP_SUFFIX, REPLACED_SUFFIX
+from thirdvote.node_setup.tasks import join, remove, tune
+from thirdvote.node_setup.tasks.join_common import JoinOptions
 
 ARBITRATOR_HOST = "10.0.0.9"
 

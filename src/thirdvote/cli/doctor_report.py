@@ -16,7 +16,7 @@ from thirdvote.doctor.runner import (
     run_repairs,
 )
 from thirdvote.explain.findings import Finding, Severity, worst_severity
-from thirdvote.node_setup.host import SshMultiplexer, shared_connections
+from thirdvote.node_setup.execution.host import SshMultiplexer, shared_connections
 
 EXIT_CODES = {Severity.OK: 0, Severity.NOTE: 0, Severity.WARNING: 1, Severity.FAILURE: 2}
 STYLES = {

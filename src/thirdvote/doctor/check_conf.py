@@ -45,16 +45,20 @@ from thirdvote.doctor.remedies import (
 from thirdvote.errors import UserError
 from thirdvote.explain.findings import Finding, FindingKind
 from thirdvote.explain.plan.plans import describe_survivable_losses, describe_tolerance
-from thirdvote.node_setup import cluster as conf_cluster
-from thirdvote.node_setup.cluster import (
+from thirdvote.node_setup.conf import cluster as conf_cluster
+from thirdvote.node_setup.conf.cluster import (
     ConfiguredCluster,
     calculate_token_ms,
     explain_ffsplit_failure,
 )
-from thirdvote.node_setup.corosync_conf import ConfigDocument
-from thirdvote.node_setup.host import NODE_DAEMON_UNIT, QDEVICE_UNIT
-from thirdvote.node_setup.running_cluster import FIX_CONF_HINT, PROXMOX_CONF_PATH, UPGRADE_HINT
-from thirdvote.node_setup.timeouts import longest_wait_ms
+from thirdvote.node_setup.conf.corosync_conf import ConfigDocument
+from thirdvote.node_setup.execution.host import NODE_DAEMON_UNIT, QDEVICE_UNIT
+from thirdvote.node_setup.failover.timeouts import longest_wait_ms
+from thirdvote.node_setup.nodes.running_cluster import (
+    FIX_CONF_HINT,
+    PROXMOX_CONF_PATH,
+    UPGRADE_HINT,
+)
 from thirdvote.types import TlsSupport
 
 # The arbitrator derives the device's timeout from the heartbeat interval. corosync-qdevice caps

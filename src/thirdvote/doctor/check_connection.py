@@ -30,9 +30,9 @@ from thirdvote.doctor.observations import (
 from thirdvote.doctor.remedies import ON_ARBITRATOR_COMMENT, RECONNECT_STEP, RELOAD_STEP
 from thirdvote.explain.findings import Finding, FindingKind
 from thirdvote.explain.risks import MAX_ROUND_TRIP_S
-from thirdvote.node_setup.certificates import CERTUTIL, DATABASE_PATH, NICKNAME
-from thirdvote.node_setup.host import QDEVICE_UNIT
-from thirdvote.node_setup.network_path import (
+from thirdvote.node_setup.execution.host import QDEVICE_UNIT
+from thirdvote.node_setup.nodes.certificates import CERTUTIL, DATABASE_PATH, NICKNAME
+from thirdvote.node_setup.nodes.network_path import (
     DNS_ORDER_HINT,
     hosts_file_command,
     order_warning,

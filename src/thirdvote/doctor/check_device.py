@@ -24,7 +24,7 @@ from thirdvote.core.portable.quorum_device import VOTE_PORT
 from thirdvote.doctor.observations import CONNECTED, DaemonFacts, NodeFacts, SystemdUnit
 from thirdvote.doctor.remedies import ON_ARBITRATOR_COMMENT
 from thirdvote.explain.findings import Finding, FindingKind
-from thirdvote.node_setup.host import NODE_DAEMON_UNIT, QDEVICE_UNIT
+from thirdvote.node_setup.execution.host import NODE_DAEMON_UNIT, QDEVICE_UNIT
 
 DEVICE_UNITS = (QDEVICE_UNIT, NODE_DAEMON_UNIT)
 

@@ -18,7 +18,7 @@ from thirdvote.doctor.check_device import (
 from thirdvote.doctor.observations import NodeFacts
 from thirdvote.doctor.remedies import RECONNECT_STEP
 from thirdvote.explain.findings import Finding, FindingKind
-from thirdvote.node_setup.host import NODE_DAEMON_UNIT, QDEVICE_UNIT
+from thirdvote.node_setup.execution.host import NODE_DAEMON_UNIT, QDEVICE_UNIT
 
 # The programs that thirdvote-node needs. The others that we look for are part of corosync-qdevice.
 COROSYNC_TOOLS = ("corosync-cfgtool", "corosync-quorumtool")
@@ -300,7 +300,7 @@ def _check_guard_files(node: NodeFacts) -> Iterator[Finding]:
     `thirdvote-take-over` lets a node that waits for the vote continue without the awaited nodes.
     """
     # Imported late, because `thirdvote status` does not run this check and must start fast.
-    from thirdvote.node_setup.node_files import BOOT_GUARDS, TAKE_OVER, UPGRADE_HOOK
+    from thirdvote.node_setup.nodes.node_files import BOOT_GUARDS, TAKE_OVER, UPGRADE_HOOK
 
     if not has_device(node):
         return

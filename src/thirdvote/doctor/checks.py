@@ -32,9 +32,9 @@ from thirdvote.doctor.observations import ArbitratorFacts, NodeFacts
 from thirdvote.doctor.remedies import RELOAD_STEP
 from thirdvote.errors import UserError
 from thirdvote.explain.findings import Finding, FindingKind, sort_findings
-from thirdvote.node_setup.cluster import find_differing_keys, parse_nodes
-from thirdvote.node_setup.corosync_conf import ConfError
-from thirdvote.node_setup.running_cluster import RELOAD_COMMAND
+from thirdvote.node_setup.conf.cluster import find_differing_keys, parse_nodes
+from thirdvote.node_setup.conf.corosync_conf import ConfError
+from thirdvote.node_setup.nodes.running_cluster import RELOAD_COMMAND
 from thirdvote.types import ClusterName
 
 # A larger skew makes logs hard to compare. Certificates are less sensitive: they allow for a day.

@@ -61,7 +61,7 @@ from thirdvote.errors import UserError
 from thirdvote.explain.arbitrator_health import ArbitratorProblem, parse_certificate_warnings
 from thirdvote.explain.findings import FindingKind
 from thirdvote.explain.problems import parse_offline_clusters
-from thirdvote.node_setup.host import EXIT_TIMEOUT, Host
+from thirdvote.node_setup.execution.host import EXIT_TIMEOUT, Host
 from thirdvote.types import TLS_NAMES, ClusterName, format_cluster_name, strip_port
 
 # The timeout of each operation on the control socket.

@@ -18,10 +18,10 @@ from thirdvote.doctor.remote import (
     run_with_timeout,
 )
 from thirdvote.errors import UserError
-from thirdvote.node_setup import corosync_conf, running_cluster, sbd
-from thirdvote.node_setup.cluster import parse_device
-from thirdvote.node_setup.corosync_conf import ConfigMap
-from thirdvote.node_setup.host import (
+from thirdvote.node_setup.conf import corosync_conf
+from thirdvote.node_setup.conf.cluster import parse_device
+from thirdvote.node_setup.conf.corosync_conf import ConfigMap
+from thirdvote.node_setup.execution.host import (
     EXIT_NOT_FOUND,
     EXIT_TIMEOUT,
     NODE_DAEMON_UNIT,
@@ -32,8 +32,10 @@ from thirdvote.node_setup.host import (
     check_is_root,
     path_exists,
 )
-from thirdvote.node_setup.network_path import find_fixed_first_address, find_reachable_address
-from thirdvote.node_setup.running_cluster import (
+from thirdvote.node_setup.failover import sbd
+from thirdvote.node_setup.nodes import running_cluster
+from thirdvote.node_setup.nodes.network_path import find_fixed_first_address, find_reachable_address
+from thirdvote.node_setup.nodes.running_cluster import (
     CONF_PATH,
     EXIT_INQUORATE,
     EXIT_QUORATE,
@@ -79,7 +81,7 @@ def collect(host: RemoteHost, is_this_host: bool) -> NodeFacts:
         UserError: If we have no root access to the node, or lose the connection to it.
     """
     # Imported late, because `collect_quick` does not need it.
-    from thirdvote.node_setup import node_files
+    from thirdvote.node_setup.nodes import node_files
 
     check_is_root(host)
     clock_ahead_s = None if is_this_host else _measure_clock_offset(host)
@@ -287,7 +289,7 @@ def _with_connection(node: NodeFacts, host: RemoteHost, conf: ConfigMap) -> Node
     # Imported late, because `collect_quick` needs neither these modules nor `cryptography`.
     from thirdvote.common.qdevice.settings import parse_tls_setting
     from thirdvote.doctor import probe
-    from thirdvote.node_setup.dependencies import is_in_hosts_file
+    from thirdvote.node_setup.failover.dependencies import is_in_hosts_file
 
     device = parse_device(conf)
     if device is None or not device.host:

@@ -24,8 +24,8 @@ from thirdvote.doctor import check_device, check_node
 from thirdvote.doctor.check_device import DeviceState, parse_flags
 from thirdvote.doctor.observations import NodeFacts
 from thirdvote.explain.findings import FindingKind, Severity
-from thirdvote.node_setup.cluster import parse_nodes
-from thirdvote.node_setup.running_cluster import QuorumStatus, count_current_votes
+from thirdvote.node_setup.conf.cluster import parse_nodes
+from thirdvote.node_setup.nodes.running_cluster import QuorumStatus, count_current_votes
 
 UNREACHABLE_TEXT = "is down, or cannot be reached from here"
 HAS_VOTE_TEXT = "has the arbitrator's vote"

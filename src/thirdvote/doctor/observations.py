@@ -17,10 +17,10 @@ from thirdvote.api.shapes import Absent, Cluster, Group
 from thirdvote.core.model.node_names import NodeNames
 from thirdvote.core.settings import Settings
 from thirdvote.explain.status_response import StatusResponse
-from thirdvote.node_setup.cluster import parse_nodes
-from thirdvote.node_setup.corosync_conf import ConfError, ConfigDocument
-from thirdvote.node_setup.running_cluster import QuorumStatus
-from thirdvote.node_setup.sbd import SbdConfig
+from thirdvote.node_setup.conf.cluster import parse_nodes
+from thirdvote.node_setup.conf.corosync_conf import ConfError, ConfigDocument
+from thirdvote.node_setup.failover.sbd import SbdConfig
+from thirdvote.node_setup.nodes.running_cluster import QuorumStatus
 
 # `thirdvote status` imports this module on nodes, where it has no use for this import.
 if TYPE_CHECKING:

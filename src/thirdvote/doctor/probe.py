@@ -55,8 +55,8 @@ from thirdvote.doctor.remote import (
     relay,
 )
 from thirdvote.errors import UserError
-from thirdvote.node_setup.certificates import DATABASE_PATH, NICKNAME
-from thirdvote.node_setup.host import USER_SOCKET_DIRECTORY, Host, path_exists, read_file
+from thirdvote.node_setup.execution.host import USER_SOCKET_DIRECTORY, Host, path_exists, read_file
+from thirdvote.node_setup.nodes.certificates import DATABASE_PATH, NICKNAME
 from thirdvote.types import TLS_NAMES, ClusterName, TlsSupport
 
 _DATABASE_FILES = (nss_format.CERTIFICATES_FILE, nss_format.KEYS_FILE, nss_read.PASSWORD_FILE)

@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Protocol
 
-from thirdvote.node_setup.host import OUTPUT_MARKER, CommandResult, Host
-from thirdvote.node_setup.network_path import is_connection_refused, parse_connect_error
+from thirdvote.node_setup.execution.host import OUTPUT_MARKER, CommandResult, Host
+from thirdvote.node_setup.nodes.network_path import is_connection_refused, parse_connect_error
 
 # Enough for a program that only queries a daemon.
 COMMAND_TIMEOUT_S = 10

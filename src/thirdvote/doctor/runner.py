@@ -32,12 +32,24 @@ from thirdvote.doctor.observations import ArbitratorFacts, ControlSocketState, N
 from thirdvote.doctor.remote import RemoteHost
 from thirdvote.errors import UserError
 from thirdvote.explain.findings import Finding
-from thirdvote.node_setup import cluster as conf_cluster
-from thirdvote.node_setup import dependencies, running_cluster
-from thirdvote.node_setup.cluster import ConfiguredNode, parse_nodes
-from thirdvote.node_setup.corosync_conf import ConfError
-from thirdvote.node_setup.host import Host, LocalHost, SshHost, SshMultiplexer, connect_to_node
-from thirdvote.node_setup.running_cluster import RELOAD_COMMAND, NodeHost, RunningCluster, reload
+from thirdvote.node_setup.conf import cluster as conf_cluster
+from thirdvote.node_setup.conf.cluster import ConfiguredNode, parse_nodes
+from thirdvote.node_setup.conf.corosync_conf import ConfError
+from thirdvote.node_setup.execution.host import (
+    Host,
+    LocalHost,
+    SshHost,
+    SshMultiplexer,
+    connect_to_node,
+)
+from thirdvote.node_setup.failover import dependencies
+from thirdvote.node_setup.nodes import running_cluster
+from thirdvote.node_setup.nodes.running_cluster import (
+    RELOAD_COMMAND,
+    NodeHost,
+    RunningCluster,
+    reload,
+)
 
 # How many nodes are examined at once. The threads mostly wait for remote programs.
 MAX_CONCURRENCY = 8

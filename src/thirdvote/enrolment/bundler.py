@@ -22,11 +22,11 @@ from textwrap import indent
 
 from thirdvote import __version__
 from thirdvote.core.portable import join_url as urls
-from thirdvote.node_setup import node_files
+from thirdvote.node_setup.nodes import node_files
 
 _PACKAGE_ROOT = Path(__file__).parents[1]
 
-# The script embeds all modules in these directories, and `errors.py`.
+# The script embeds all modules in and below these directories, and `errors.py`.
 FOLDERS = ("core/portable", "node_setup")
 
 # Wraps the script in a try statement, so that a truncated download is a syntax error.
@@ -157,20 +157,22 @@ def _build_body() -> str:
     paths = [_PACKAGE_ROOT / "errors.py"]
     for directory in FOLDERS:
         # The pattern skips __init__.py. The packages are defined as empty modules below.
-        paths += sorted((_PACKAGE_ROOT / directory).glob("[a-z]*.py"))
-    packages = [
-        f'MODULES["thirdvote{name}"] = ""'
-        for name in ("", ".core", ".core.portable", ".node_setup")
-    ]
+        paths += sorted((_PACKAGE_ROOT / directory).rglob("[a-z]*.py"))
+    package_names = {"thirdvote.core", *(_get_module_name(path.parent) for path in paths)}
+    packages = [f'MODULES["{name}"] = ""' for name in sorted(package_names)]
     header = "\n".join([_PREAMBLE.replace("{version}", __version__), *packages])
     modules = [_embed_module(path) for path in paths]
     files = [_embed_file(name, content) for name, content in node_files.read_sources().items()]
     return "\n".join([indent(header, "    "), *modules, *files])
 
 
+def _get_module_name(path: Path) -> str:
+    return ".".join(path.relative_to(_PACKAGE_ROOT.parent).with_suffix("").parts)
+
+
 def _embed_module(path: Path) -> str:
     """Return a statement that adds the module's source to MODULES."""
-    name = ".".join(path.relative_to(_PACKAGE_ROOT.parent).with_suffix("").parts)
+    name = _get_module_name(path)
     source = path.read_text(encoding="utf-8")
     return f"\n\n    MODULES[\"{name}\"] = r'''\n{source}'''"
 

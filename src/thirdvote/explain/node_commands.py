@@ -74,8 +74,8 @@ _COMPUTE_TIMEOUT_SCRIPT = (
 )
 
 # Sets `sbd` to the number of seconds that Corosync may wait for the device. With Pacemaker's SBD,
-# that is the watchdog timeout, 5 s by default (see `node_setup/sbd.py` for the reason). Without
-# SBD, 9999 stands for no limit.
+# that is the watchdog timeout, 5 s by default (`node_setup/failover/sbd.py` has the reason).
+# Without SBD, 9999 stands for no limit.
 _SBD_LIMIT_SCRIPT = (
     "sbd=9999; if systemctl is-enabled -q sbd 2> /dev/null; then "
     "sbd=$(cat /etc/default/sbd /etc/sysconfig/sbd 2> /dev/null | "

@@ -22,7 +22,7 @@ from tests.e2e.lab.node import Node
 from tests.e2e.lab.settings import QUICK_TOKEN_LINK_OPTIONS
 from tests.e2e.lab.ssh import QUICK_KEY_EXCHANGE
 from tests.support.waiting import pause_after_poll
-from thirdvote.node_setup import running_cluster
+from thirdvote.node_setup.nodes import running_cluster
 
 CLUSTER_NAME = "office"
 REQUIRED_PROGRAMS = ("sshd", "ssh", "ssh-keygen", "openssl")

@@ -7,8 +7,8 @@ from pathlib import Path
 from tests.e2e.lab.machine import Machine
 from tests.e2e.lab.namespaces import Program
 from tests.e2e.lab.settings import QUICK_TOKEN_LINK_OPTIONS, QUICK_TOKEN_MS
-from thirdvote.node_setup.host import LocalHost
-from thirdvote.node_setup.running_cluster import reload
+from thirdvote.node_setup.execution.host import LocalHost
+from thirdvote.node_setup.nodes.running_cluster import reload
 
 NSS_DATABASE = "qdevice/net/nssdb"
 

@@ -15,7 +15,7 @@ from tests.e2e.lab.debian import ROOT, DebianHost, shared_root
 from tests.e2e.lab.namespaces import LabCommandError, run
 from tests.e2e.lab.network import Switch
 from tests.support.samples.corosync_confs import PROXMOX
-from thirdvote.node_setup.running_cluster import parse_quorum
+from thirdvote.node_setup.nodes.running_cluster import parse_quorum
 
 CLUSTER_NAME = "office"
 WAIT_TIMEOUT_S = 120

@@ -18,7 +18,7 @@ from tests.e2e.lab.debian import ROOT
 from tests.e2e.lab.namespaces import run
 from tests.e2e.lab.proxmox import PVE_UNITS, WAIT_TIMEOUT_S, proxmox_lab
 from tests.support.waiting import poll_until
-from thirdvote.node_setup.node_files import BOOT_GUARDS, GUARD_FILES, install_commands
+from thirdvote.node_setup.nodes.node_files import BOOT_GUARDS, GUARD_FILES, install_commands
 
 FILES = ROOT / "src/thirdvote/node_setup/proxmox_files"
 HA_UNITS = ("pve-ha-crm", "pve-ha-lrm")

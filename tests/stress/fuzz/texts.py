@@ -14,9 +14,9 @@ from tests.support.samples.corosync_confs import ALL_CONFS
 from thirdvote.core.portable import join_url
 from thirdvote.core.protocol.stock_text import format_unknown_command, parse_request, split_words
 from thirdvote.errors import UserError
-from thirdvote.node_setup import cluster, conf_edit
-from thirdvote.node_setup.conf_edit import remove_value, set_value
-from thirdvote.node_setup.corosync_conf import ConfError, ConfigDocument
+from thirdvote.node_setup.conf import cluster, conf_edit
+from thirdvote.node_setup.conf.conf_edit import remove_value, set_value
+from thirdvote.node_setup.conf.corosync_conf import ConfError, ConfigDocument
 from thirdvote.types import ClusterName, escape_cluster_name
 
 CONF, URL, REQUEST = range(3)

@@ -11,7 +11,7 @@ from unittest.mock import patch
 
 from tests.support.samples.corosync_confs import PROXMOX
 from tests.support.samples.guests import make_resources, replica
-from thirdvote.node_setup import guest_facts
+from thirdvote.node_setup.guests import guest_facts
 
 # A program that hangs. The check must end it, so this limit only guards against a bug.
 HANG_SCRIPT = "exec sleep 60"

@@ -13,16 +13,16 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from thirdvote.errors import UserError
-from thirdvote.node_setup.context import SetupContext
-from thirdvote.node_setup.host import CommandResult, Systemd
-from thirdvote.node_setup.runner import plan_with_lock
-from thirdvote.node_setup.running_cluster import (
+from thirdvote.node_setup.execution.host import CommandResult, Systemd
+from thirdvote.node_setup.execution.steps import InterruptFlag, perform
+from thirdvote.node_setup.nodes.running_cluster import (
     CONF_PATH,
     PROXMOX_CONF_PATH,
     connect_from_node,
     inspect_node,
 )
-from thirdvote.node_setup.steps import InterruptFlag, perform
+from thirdvote.node_setup.runner import plan_with_lock
+from thirdvote.node_setup.tasks.context import SetupContext
 
 # Shell scripts by program name. They keep their state in files: $ROOT is the node's directory, $ALL
 # is the cluster's, and $NUMBER is the node ID. $ALL/in-force is the corosync.conf that Corosync has
@@ -150,7 +150,7 @@ s# /usr/local/# $ROOT/usr/local/#g")"
 
 
 class FakeHost:
-    """A `node_setup.host.Host` that maps /etc, /run, /sys and /usr/local into `root`.
+    """A `node_setup.execution.host.Host` that maps /etc, /run, /sys and /usr/local into `root`.
 
     Commands that start with a string in `failing_commands` fail. The special entry "unreachable"
     makes every command raise `UserError`.

@@ -23,8 +23,8 @@ from thirdvote.doctor.observations import (
     SystemdUnit,
 )
 from thirdvote.explain.findings import Finding
-from thirdvote.node_setup.host import LocalHost
-from thirdvote.node_setup.running_cluster import MemberReport, QuorumStatus
+from thirdvote.node_setup.execution.host import LocalHost
+from thirdvote.node_setup.nodes.running_cluster import MemberReport, QuorumStatus
 
 NOW = datetime(2026, 11, 25, 12, tzinfo=UTC)
 

@@ -7,9 +7,9 @@ import json
 import time
 from types import SimpleNamespace
 
-from thirdvote.node_setup import guest_facts
-from thirdvote.node_setup.guest_check import GuestCheck
-from thirdvote.node_setup.host import CommandResult
+from thirdvote.node_setup.execution.host import CommandResult
+from thirdvote.node_setup.guests import guest_facts
+from thirdvote.node_setup.guests.guest_check import GuestCheck
 
 NODES = ("pve1", "pve2")
 NOW = 1_798_556_982

@@ -22,7 +22,7 @@ from thirdvote.doctor.checks import Observations
 from thirdvote.doctor.observations import FileFacts
 from thirdvote.doctor.runner import CollectedData, DoctorOptions
 from thirdvote.errors import UsageError
-from thirdvote.node_setup.host import LocalHost
+from thirdvote.node_setup.execution.host import LocalHost
 
 # The node sees only itself, which is a warning. "A,V,NMW" are the flags of a device that votes.
 PEER_MISSING = make_observations(make_node_facts(quorum=make_quorum_status("A,V,NMW")))

@@ -24,11 +24,13 @@ from thirdvote.certificates import inventory, paths, server_certificates, x509_u
 from thirdvote.cli.setup import LocalEnrolment, run_task
 from thirdvote.core.portable.join_url import JoinUrl, Token
 from thirdvote.errors import UsageError, UserError
-from thirdvote.node_setup import node_files, runner, steps
-from thirdvote.node_setup.console import Console
-from thirdvote.node_setup.join_common import JoinOptions
+from thirdvote.node_setup import runner
+from thirdvote.node_setup.execution import steps
+from thirdvote.node_setup.execution.console import Console
+from thirdvote.node_setup.execution.steps import Interrupted, InterruptFlag, Step
+from thirdvote.node_setup.nodes import node_files
 from thirdvote.node_setup.runner import AccessOptions, ClusterTask, join_task
-from thirdvote.node_setup.steps import Interrupted, InterruptFlag, Step
+from thirdvote.node_setup.tasks.join_common import JoinOptions
 
 pytestmark = pytest.mark.slow
 
@@ -242,7 +244,7 @@ def test_join_needs_a_node(monkeypatch, user):
     """The arbitrator's container is not a node, and its user cannot become root."""
     monkeypatch.setattr(os, "geteuid", lambda: user)
     monkeypatch.setenv("PATH", "/nothing")
-    monkeypatch.setattr("thirdvote.node_setup.host.SBIN_PATH", "/nothing")
+    monkeypatch.setattr("thirdvote.node_setup.execution.host.SBIN_PATH", "/nothing")
     with pytest.raises(UserError, match="this host does not seem to be a cluster node"):
         run_thirdvote("join", URL)
 

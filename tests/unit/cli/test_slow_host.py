@@ -12,7 +12,7 @@ from tests.style.tree import ROOT
 from thirdvote.cli import options
 from thirdvote.dashboard.context import DashboardContext
 from thirdvote.explain import node_commands
-from thirdvote.node_setup import https_request
+from thirdvote.node_setup.enrol import https_request
 
 # How long the arbitrator or its enrolment process needs to start on a host that is 50 times slower,
 # while other processes compete. `bench/slow_first_use.py` measures it.

@@ -17,8 +17,8 @@ from thirdvote.cli import output
 from thirdvote.cli.main import MODULES
 from thirdvote.core.settings import OFF
 from thirdvote.node_setup import standalone
-from thirdvote.node_setup.console import Console
-from thirdvote.node_setup.guest_check import format_report
+from thirdvote.node_setup.execution.console import Console
+from thirdvote.node_setup.guests.guest_check import format_report
 
 pytestmark = pytest.mark.slow
 

@@ -38,7 +38,7 @@ from thirdvote.doctor.collect_arbitrator import (
 )
 from thirdvote.doctor.observations import ControlSocketState, StockCluster
 from thirdvote.explain.findings import FindingKind
-from thirdvote.node_setup.host import EXIT_TIMEOUT
+from thirdvote.node_setup.execution.host import EXIT_TIMEOUT
 
 # The steps that the fake control socket plays to set up a cluster, which is called "story".
 STORY = (

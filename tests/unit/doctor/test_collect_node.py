@@ -22,8 +22,8 @@ from thirdvote.doctor.probe import (
     summarize_certificate,
 )
 from thirdvote.errors import UserError
-from thirdvote.node_setup.host import EXIT_TIMEOUT
-from thirdvote.node_setup.node_files import ALL_FILES, TAKE_OVER, UPGRADE_HOOK
+from thirdvote.node_setup.execution.host import EXIT_TIMEOUT
+from thirdvote.node_setup.nodes.node_files import ALL_FILES, TAKE_OVER, UPGRADE_HOOK
 
 SYSTEMCTL_OUTPUT = """\
 Id=corosync.service

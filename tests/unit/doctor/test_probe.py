@@ -23,7 +23,7 @@ from thirdvote.doctor import remote
 from thirdvote.doctor.observations import DatabaseFacts, ProbeResult, ProbeStage
 from thirdvote.doctor.probe import ProbeCredentials, probe
 from thirdvote.doctor.remote import Disconnected, relay
-from thirdvote.node_setup.host import LocalHost, SshHost
+from thirdvote.node_setup.execution.host import LocalHost, SshHost
 from thirdvote.types import ClusterName, TlsSupport
 
 LOCAL_HOST = LocalHost("n1")

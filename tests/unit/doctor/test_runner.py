@@ -21,8 +21,8 @@ from thirdvote.doctor.observations import ControlSocketState, NodeFacts, Systemd
 from thirdvote.doctor.runner import DoctorOptions, FixResult, examine, run_repairs
 from thirdvote.errors import UserError
 from thirdvote.explain.findings import Finding, FindingKind
-from thirdvote.node_setup import dependencies
-from thirdvote.node_setup.host import LocalHost, SshMultiplexer
+from thirdvote.node_setup.execution.host import LocalHost, SshMultiplexer
+from thirdvote.node_setup.failover import dependencies
 
 
 class DependencyQuery(NamedTuple):

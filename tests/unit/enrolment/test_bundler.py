@@ -15,9 +15,10 @@ from tests.support.interpreters import OLDEST_PYTHON, find_interpreters
 from thirdvote.core.portable.join_url import JoinUrl, Token
 from thirdvote.enrolment import bundler
 from thirdvote.errors import UserError
-from thirdvote.node_setup import node_files, standalone
-from thirdvote.node_setup.host import SBIN_PATH
-from thirdvote.node_setup.token_enrolment import ArbitratorUnreachableError
+from thirdvote.node_setup import standalone
+from thirdvote.node_setup.enrol.token_enrolment import ArbitratorUnreachableError
+from thirdvote.node_setup.execution.host import SBIN_PATH
+from thirdvote.node_setup.nodes import node_files
 
 ZERO_TOKEN = Token(bytes(8), bytes(16), bytes(32))
 URL = JoinUrl("10.0.0.9", 5443, ZERO_TOKEN).text
@@ -117,7 +118,8 @@ def test_program_starts_on_every_python(version):
 @pytest.mark.parametrize("version", find_interpreters())
 def test_program_includes_node_files(version, tmp_path):
     print_files = (
-        "from thirdvote.node_setup import node_files as n; print([f.content for f in n.ALL_FILES])"
+        "from thirdvote.node_setup.nodes.node_files import ALL_FILES; "
+        "print([file.content for file in ALL_FILES])"
     )
     run_main = "sys.exit(standalone.main(url, sys.argv[1:]))"
     program = bundler.build_script(URL).replace(run_main, print_files, 1)
@@ -230,8 +232,8 @@ def test_url_without_token_is_accepted():
 
 def test_program_is_readable_source(modules):
     assert all(len(line) <= 160 for line in bundler.build_script(URL).splitlines())
-    assert "which removes the quorum device" in modules["thirdvote.node_setup.remove"]
-    assert "# `--timeout default` selects" in modules["thirdvote.node_setup.join_common"]
+    assert "which removes the quorum device" in modules["thirdvote.node_setup.tasks.remove"]
+    assert "# `--timeout default` selects" in modules["thirdvote.node_setup.tasks.join_common"]
 
 
 def test_unreachable_arbitrator_shows_alternatives(monkeypatch, capsys):

@@ -27,7 +27,7 @@ from thirdvote.core.settings import OFF
 from thirdvote.enrolment.context import EnrolmentContext
 from thirdvote.enrolment.window_manager import WindowManager
 from thirdvote.errors import UserError
-from thirdvote.node_setup.token_enrolment import TokenEnrolment
+from thirdvote.node_setup.enrol.token_enrolment import TokenEnrolment
 
 pytestmark = pytest.mark.slow
 

@@ -17,8 +17,8 @@ from thirdvote.explain.node_commands import (
     stock_setup_commands,
     timeout_commands,
 )
-from thirdvote.node_setup.cluster import choose_device, parse_cluster
-from thirdvote.node_setup.conf_edit import Timeouts, with_device
+from thirdvote.node_setup.conf.cluster import choose_device, parse_cluster
+from thirdvote.node_setup.conf.conf_edit import Timeouts, with_device
 
 
 def test_custom_ssh_port_is_added_to_ssh_config():

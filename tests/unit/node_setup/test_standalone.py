@@ -8,10 +8,10 @@ import pytest
 from thirdvote.core.portable.bootstrap_command import TOKEN_ENV_VAR
 from thirdvote.core.portable.join_url import JoinUrl, Token
 from thirdvote.node_setup import standalone
-from thirdvote.node_setup.console import DeclinedError
-from thirdvote.node_setup.join_common import JoinOptions
+from thirdvote.node_setup.execution.console import DeclinedError
+from thirdvote.node_setup.execution.steps import Interrupted
 from thirdvote.node_setup.runner import AccessOptions
-from thirdvote.node_setup.steps import Interrupted
+from thirdvote.node_setup.tasks.join_common import JoinOptions
 
 TOKEN = Token(bytes(8), bytes(16), bytes(32))
 URL = JoinUrl("192.0.2.9", 6443, TOKEN).text

@@ -27,7 +27,7 @@ from thirdvote.core.settings.etcd_url import is_etcd
 from thirdvote.core.settings.sources import ResolvedSettings
 from thirdvote.errors import UserError
 from thirdvote.extras.group import group_join, membership
-from thirdvote.node_setup.token_enrolment import TokenEnrolment
+from thirdvote.node_setup.enrol.token_enrolment import TokenEnrolment
 
 
 class NextStep(Enum):

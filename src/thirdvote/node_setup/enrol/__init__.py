@@ -1,0 +1,1 @@
+"""The requests that a node sends to the arbitrator's enrolment port."""

@@ -1,0 +1,1 @@
+"""Execute commands on hosts, as steps that can be undone, and talk to the user meanwhile."""

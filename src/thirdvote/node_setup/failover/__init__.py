@@ -1,0 +1,1 @@
+"""Choose the timeouts of a failover, and report what else it depends on."""

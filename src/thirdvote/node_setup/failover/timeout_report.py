@@ -1,0 +1,114 @@
+"""Collect the *timeout report*: what the arbitrator needs to know, but the daemons do not send.
+
+The report has the cluster's timeouts and votes, whether there is a proxy, the arbitrator's
+dependencies on the cluster, and whether it is a Proxmox VE cluster with the boot guard. These
+determine whether, and how soon, the surviving nodes can continue after a failure. It also has the
+node names, for display.
+"""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import Any
+
+from thirdvote.core.portable.quorum_device import (
+    BOOT_GUARD_VERSION,
+    DEFAULT_SYNC_TIMEOUT_MS,
+    DEFAULT_TIMEOUT_MS,
+    TOKEN_TIMEOUT_KEY,
+    VOTE_PORT,
+    compute_files_checksum,
+    format_failover_time,
+)
+from thirdvote.errors import UserError
+from thirdvote.node_setup.execution.host import LinePrinter, map_hosts, path_exists, run_checked
+from thirdvote.node_setup.failover import dependencies
+from thirdvote.node_setup.nodes import network_path, node_files
+from thirdvote.node_setup.nodes.running_cluster import (
+    QuorumStatus,
+    RunningCluster,
+    query_quorum,
+    read_cmap_value,
+)
+
+WAIT_FOR_ALL_KEY = "quorum.wait_for_all"
+
+# The database behind /etc/pve. It identifies a Proxmox VE node even while pve-cluster is stopped
+# and /etc/pve is empty.
+PROXMOX_DATABASE = "/var/lib/pve-cluster/config.db"
+
+
+def collect_report(cluster: RunningCluster) -> dict[str, Any]:
+    """Return the body for `POST /times`. The nodes must be connected to the arbitrator.
+
+    Timeouts are in milliseconds. Where the nodes differ, the highest value is reported.
+
+    Raises:
+        UserError: If Corosync does not report its token timeout.
+    """
+    first_host = cluster.hosts[0]
+
+    def read_highest(key: str, default: int) -> int:
+        values = map_hosts(cluster.hosts, lambda host: read_cmap_value(host, key) or "")
+        return max(int(value) if value.isdigit() else default for value in values)
+
+    token_ms = read_highest(TOKEN_TIMEOUT_KEY, 0)
+    if not token_ms:
+        run_checked(first_host, "corosync-cmapctl", "-g", TOKEN_TIMEOUT_KEY)  # Shows its error.
+        raise UserError(
+            "Corosync does not report its token timeout", f"corosync-cmapctl -g {TOKEN_TIMEOUT_KEY}"
+        )
+    port = read_highest("quorum.device.net.port", VOTE_PORT)
+    arbitrator = read_cmap_value(first_host, "quorum.device.net.host") or ""
+    known_dependencies = dependencies.find_dependencies(cluster, arbitrator, port)
+    is_proxmox = has_proxmox(cluster)
+
+    report: dict[str, Any] = {
+        "token": token_ms,
+        "timeout": read_highest("quorum.device.timeout", DEFAULT_TIMEOUT_MS),
+        "sync_timeout": read_highest("quorum.device.sync_timeout", DEFAULT_SYNC_TIMEOUT_MS),
+        "wait_for_all": has_wait_for_all(cluster),
+        "votes": _list_votes(query_quorum(first_host)),
+        "direct": network_path.is_direct(cluster.hosts, port),
+        "dependencies": None
+        if known_dependencies is None
+        else list(map(asdict, known_dependencies)),
+        "config_version": read_highest("totem.config_version", 0) or None,
+        "proxmox": is_proxmox,
+    }
+    if is_proxmox and node_files.has_guard_files(cluster):
+        report["boot_guard"] = True
+        report["boot_guard_version"] = BOOT_GUARD_VERSION
+        if not any(map_hosts(cluster.hosts, node_files.find_outdated)):
+            report["files_checksum"] = compute_files_checksum(node_files.read_sources())
+    report["names"] = [
+        {"node": node.node_id, "name": node.name} for node in cluster.config.nodes if node.name
+    ]
+    return report
+
+
+def has_wait_for_all(cluster: RunningCluster) -> bool:
+    """Return whether `wait_for_all` is configured on any node, or still in effect there."""
+    values = map_hosts(cluster.hosts, lambda host: read_cmap_value(host, WAIT_FOR_ALL_KEY) or "")
+    is_configured = any(value.isdigit() and int(value) for value in values)
+    # If a reload deletes the option, its key reads 0, but Corosync and corosync-qdevice keep it.
+    # With lms, a node that is cut off then keeps its vote, and the arbitrator must know that.
+    statuses = map_hosts(cluster.hosts, query_quorum)
+    return is_configured or any(status.has_wait_for_all for status in statuses)
+
+
+def has_proxmox(cluster: RunningCluster) -> bool:
+    """Return whether the nodes have Proxmox VE, even if its pve-cluster is stopped."""
+    return cluster.is_proxmox or path_exists(cluster.hosts[0], PROXMOX_DATABASE)
+
+
+def print_failover_time(seconds: float | None, print_line: LinePrinter) -> None:
+    """Print the longest failover, if the arbitrator has returned one for the report."""
+    if seconds is not None:
+        print_line(f"Failover will take up to {format_failover_time(seconds)}")
+
+
+def _list_votes(quorum: QuorumStatus) -> list[list[int]]:
+    """Return pairs of a node ID and its votes. ID 0 stands for the device."""
+    node_votes = [[node_id, member.votes] for node_id, member in quorum.members.items()]
+    return [[0, quorum.device_votes or 0], *node_votes]

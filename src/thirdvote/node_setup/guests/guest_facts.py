@@ -1,0 +1,166 @@
+"""Ask the nodes for the facts that `guest_check` needs. Nothing here changes a node.
+
+A storage or /etc/pve can hang for ever, so every command has a time limit.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Any
+
+from thirdvote.core.portable.quoting import escape_unprintable
+from thirdvote.errors import UserError
+from thirdvote.node_setup.execution.host import CommandResult, Host
+
+# A healthy node answers the probe at once. Waiting longer would only delay the result.
+PROBE_TIMEOUT_S = 8
+
+# Prints each line as "PATH:LINE". The dot shows that the output is complete.
+_READ_FILES_SCRIPT = """cd /etc/pve 2> /dev/null || { echo .; exit; }
+set -- corosync.conf storage.cfg replication.cfg ha/*.cfg ha/manager_status mapping/*.cfg \
+    nodes/*/qemu-server/*.conf nodes/*/lxc/*.conf
+ls -d "$@" 2> /dev/null | xargs sh -c 'grep -aH "" /dev/null "$@"; [ $? -lt 2 ]' sh && echo ."""
+
+_RESOURCES_SCRIPT = "pvesh get /cluster/resources --output-format json"
+
+# Prints one "KIND TEXT" for each fact. The paths come from stdin. Whatever may hang runs in the
+# background, so that a storage does not hide the answers about the others. Long output comes before
+# that, because the lines from the background could interrupt it. A list ends with "." or "! ERROR".
+_PROBE_SCRIPT = """for usb in /sys/bus/usb/devices/*/idVendor; do
+    cd "${usb%/*}" && id=$(cat idVendor):$(cat idProduct) &&
+        printf 'usb %s\\n' "$id" "$id ${PWD##*/}"
+done
+for pci in /sys/bus/pci/devices/*; do
+    echo pci "${pci##*/}" $(cd "$pci" && cat vendor device subsystem_vendor subsystem_device)
+done
+printf 'flag %s\\n' $(grep -m 1 ^flags /proc/cpuinfo)
+printf 'address %s\\n' $(hostname -I)
+sed 's/^/neighbour /' /proc/net/arp
+printf 'jobs %s\\n' "$(cat /var/lib/pve-manager/pve-replication-state.json)"
+awk '$1 == "size" { s = $3 } $1 == "c_min" { m = $3 } END { printf "cache %.0f\\n", s - m }' \
+    /proc/spl/kstat/zfs/arcstats
+echo "machine $(uname -m)"
+echo "cpu $(grep -E '^(model name|CPU implementer|CPU part)' /proc/cpuinfo | sort -u | tr -d '\\n')"
+while IFS= read -r path; do
+    if cd -P "$path" && [ "$PWD" != "$(realpath -s "$path")" ]; then printf 'linked %s\\n' "$path"
+    elif [ "$(find "$path" -maxdepth 0 -type d -empty)" ]; then printf 'empty %s\\n' "$path"
+    elif [ -x "$path" ]; then printf 'executable %s\\n' "$path"
+    elif [ -e "$path" ]; then printf 'present %s\\n' "$path"
+    else printf 'missing %s\\n' "$path"; fi &
+done
+list() { set -f; error=$("$@" 2>&1 >&3) && echo . || echo ! ${error:-status $?}; } 3>&1
+list zfs list -H -t all -o name | sed -u 's/^/zfs /' &
+list lvs --readonly --noheadings -o lv_full_name | sed -u 's/^ */lvm /; s/ *$//' &
+for unit in pve-ha-crm pve-ha-lrm; do echo "$(systemctl is-active $unit) $unit"; done
+wait"""
+
+# Runs the script "$2" for "$1" seconds. A process that waits for a disk may survive SIGKILL, so it
+# gets only pipes to `cat`, which we can end. The first is for stderr, and the second for stdout.
+_TIME_LIMIT_SCRIPT = """{ timeout -s KILL "$1" sh -c "$2" 2>&1 >&3 | timeout "$1" cat >&2; } 3>&1 |
+timeout "$1" cat"""
+
+
+@dataclass(frozen=True, slots=True)
+class NodeProbe:
+    """What a node has. A fact that is absent from `facts` is unknown."""
+
+    # The texts that `_PROBE_SCRIPT` has printed, by kind.
+    facts: dict[str, set[str]]
+    # The Unix time of each ZFS dataset's last replication. 0 if it has had none.
+    replicated_at: dict[str, int]
+    # The IDs of the node's guests whose last replication has failed.
+    failed_replications: set[str]
+
+    @property
+    def machine(self) -> str:
+        """The node's architecture, such as "x86_64"."""
+        return min(self.facts.get("machine", [""]))
+
+    def has(self, kind: str, text: str) -> bool:
+        return text in self.facts.get(kind, ())
+
+    def get_error(self, kind: str) -> str:
+        """Return why the list of this kind is incomplete."""
+        errors = [text[2:] for text in self.facts.get(kind, ()) if text.startswith("! ")]
+        return escape_unprintable(errors[0][:300].rstrip(".")) if errors else "timed out"
+
+
+def read_files(host: Host, deadline: float) -> dict[str, str]:
+    """Return the relevant files in /etc/pve by their relative path, or nothing without it."""
+    result = _run(host, _READ_FILES_SCRIPT, deadline)
+    lines = result.text.split("\n")
+    if lines[-2:] != [".", ""]:
+        hint = "check the service: systemctl status pve-cluster"
+        raise UserError(f"{host.name}: /etc/pve cannot be read: {result.last_line}", hint)
+    lines_by_path: dict[str, list[str]] = {}
+    for line in lines[:-2]:
+        path, _, text = line.partition(":")
+        lines_by_path.setdefault(path, []).append(text)
+    return {path: "\n".join(texts) for path, texts in lines_by_path.items()}
+
+
+def read_resources(host: Host, deadline: float) -> dict[str, Any]:
+    """Return Proxmox VE's status of each node, storage and guest, by IDs such as "node/pve1"."""
+    result = _run(host, _RESOURCES_SCRIPT, deadline)
+    try:
+        return {item["id"]: item for item in json.loads(result.text)}
+    except (ValueError, TypeError, KeyError, RecursionError):
+        raise UserError(
+            f"{host.name}: Proxmox VE does not report the status of its storages: "
+            f"{result.last_line}",
+            "see why: pvesh get /cluster/resources",
+        ) from None
+
+
+def probe_node(host: Host, paths: Iterable[str], deadline: float) -> NodeProbe:
+    """Find out which of the paths a node has, and list its replicas and devices."""
+    deadline = min(deadline, time.monotonic() + PROBE_TIMEOUT_S)
+    result = _run(host, _PROBE_SCRIPT, deadline, "".join(f"{path}\n" for path in paths))
+    probe = parse_probe(result.text)
+    if "cpu" not in probe.facts:  # The facts before it would seem to be missing.
+        raise UserError(f"{host.name} does not list its devices: {result.last_line}", "try again")
+    return probe
+
+
+def parse_probe(output: str) -> NodeProbe:
+    facts: dict[str, set[str]] = {}
+    for line in output.split("\n"):
+        kind, _, text = line.partition(" ")
+        facts.setdefault(kind, set()).add(text)
+
+    replicated_at: dict[str, int] = {}
+    for name in facts.get("zfs", ()):
+        # Each run of a job leaves a snapshot such as "@__replicate_100-0_1775000000__".
+        dataset, _, snapshot = name.partition("@")
+        replica = re.fullmatch(r"__replicate_\d+-\d+_(\d{1,12})__", snapshot)
+        snapshot_at = int(replica[1]) if replica else 0
+        replicated_at[dataset] = max(replicated_at.get(dataset, 0), snapshot_at)
+
+    failed_replications: set[str] = set()
+    # The probe prints one such line, which is empty if the node has never replicated a guest.
+    state = next(iter(facts.get("jobs", ())), "")
+    with suppress(ValueError, AttributeError, RecursionError):
+        for vmid, jobs in json.loads(state).items():
+            if any(job.get("fail_count") for job in jobs.values()):
+                failed_replications.add(vmid)
+    return NodeProbe(facts, replicated_at, failed_replications)
+
+
+def _run(host: Host, script: str, deadline: float, stdin: str = "") -> CommandResult:
+    """Return what a script prints until it ends, or until the monotonic time `deadline`."""
+    seconds = max(deadline - time.monotonic(), 0.1)
+    command = ("sh", "-c", _TIME_LIMIT_SCRIPT, "sh", f"{seconds:.3f}", script)
+    data = stdin.encode("utf-8", "surrogateescape")
+    try:
+        # The extra time is for logging in over SSH.
+        result = host.run(*command, data=data, timeout_s=seconds + 2)
+    except UserError as error:  # Its hint may contain the whole script.
+        raise UserError(str(error), "when that is solved, try again") from None
+    # The status is that of `cat`, so it shows neither a timeout nor a failure.
+    stderr = result.stderr.strip() if time.monotonic() < deadline else "timed out"
+    return replace(result, stderr=stderr or "no error message")

@@ -1,0 +1,159 @@
+"""Find out whether Proxmox VE's HA manager would try to start a guest on the other node."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator, Mapping
+
+from thirdvote.errors import UserError
+from thirdvote.node_setup.guests.guest_config import Section, is_true, parse_sections
+from thirdvote.node_setup.guests.guest_needs import NOT_CHECKED, STAYS_DOWN, Finding, Target
+
+_RESOURCE_KEY_RE = re.compile(r"state|group|comment|max_re(start|locate)|failback|auto-rebalance")
+_GROUP_KEYS = {"nodes", "restricted", "nofailback", "comment"}
+_RULE_KEYS = {"resources", "nodes", "strict", "affinity", "disable", "comment", "order"}
+# The states that a guest passes through in normal operation.
+_NORMAL_STATE_RE = re.compile(r"started|stopped|migrate|relocate|request_(start(_balance)?|stop)")
+_THREE_GUESTS_RE = re.compile(r"[^,]+,[^,]+,[^,]")
+_UNITS = ("pve-ha-crm", "pve-ha-lrm")
+
+
+class HaManager:
+    """HA's configuration and status, from the files in /etc/pve/ha."""
+
+    def __init__(self, files: Mapping[str, str]) -> None:
+        resources = parse_sections(files, "ha/resources.cfg")
+        self.resources = {f"{resource.kind}:{resource.name}": resource for resource in resources}
+        self._groups = {group.name: group for group in parse_sections(files, "ha/groups.cfg")}
+        started = {name for name in self.resources if self.get_requested_state(name) == "started"}
+        # Each guest's rules, along with the guests in each rule that HA keeps running.
+        self._rules: dict[str, list[tuple[Section, set[str]]]] = {}
+        for rule in parse_sections(files, "ha/rules.cfg"):
+            # We cannot tell which guests a rule without a list affects.
+            listed = rule.get_list("resources") or self.resources
+            running = started.intersection(listed)
+            for service in () if rule.is_on("disable") else listed:
+                self._rules.setdefault(service, []).append((rule, running))
+        self._rule_findings: dict[tuple[str, str], dict[str, Finding]] = {}
+        self._bound_guests: dict[str, list[str]] = {}  # `_judge_rules` fills this.
+        try:
+            status = json.loads(files.get("ha/manager_status") or "{}")
+            self._is_disarmed = bool(status.get("disarm"))
+            self._node_states = dict(status.get("node_status", {}))
+            # Disarming freezes every guest, which would repeat one obstacle for each of them.
+            services = {} if self._is_disarmed else status.get("service_status", {})
+            self._states = {name: str(entry["state"]) for name, entry in services.items()}
+        except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+            raise UserError(
+                "this check does not understand /etc/pve/ha/manager_status",
+                "see whether HA works: ha-manager status",
+            ) from None
+
+    def get_requested_state(self, service: str) -> str:
+        state = self.resources[service].get("state", "started")
+        return "started" if state == "enabled" else state
+
+    def find_general_obstacle(self, target: Target) -> str:
+        """Return the rest of a sentence that starts with "all HA guests", or ""."""
+        node = target.name
+        state = self._node_states.get(node, "online")
+        if self._is_disarmed:
+            return "stay down: HA is disarmed. Run `ha-manager crm-command arm-ha`"
+        if state == "maintenance":
+            command = f"ha-manager crm-command node-maintenance disable {node}"
+            remedy = f"When it has been back, with HA running, for five minutes, run `{command}`"
+            return f"stay down: {node} is in maintenance mode. {remedy}"
+        for unit in _UNITS:
+            if target.probe.has("inactive", unit) or target.probe.has("failed", unit):
+                return f"stay down: HA is off on {node}. Run `systemctl enable --now {unit}` there"
+        if state != "online" or not all(target.probe.has("active", unit) for unit in _UNITS):
+            return f"may stay down: HA's state on {node} is unknown. Run `ha-manager status`"
+        return ""
+
+    def check(self, service: str, node: str) -> Iterator[Finding]:
+        """Yield what keeps HA from starting the guest on the node."""
+        resource = self.resources[service]
+        state = self.get_requested_state(service)
+        actual_state = self._states.get(service, "started")
+        if state == "ignored":
+            command = f"ha-manager set {service} --state started"
+            remedy = f"Unless you still need that, or it must stay stopped, run `{command}`"
+            yield Finding(STAYS_DOWN, f"HA ignores it. {remedy}")
+        elif actual_state in ("error", "freeze"):
+            hint = "See 'If an HA guest stays down' in the manual"
+            yield Finding(STAYS_DOWN, f"its HA state is {actual_state}. {hint}")
+        elif not _NORMAL_STATE_RE.fullmatch(actual_state):
+            yield Finding(NOT_CHECKED, f"its HA state is {actual_state}")
+        group = self._groups.get(resource.get("group"), Section("group", "", {}))
+        has_known_keys = all(map(_RESOURCE_KEY_RE.fullmatch, resource.values))
+        if state != "started" or not has_known_keys or group.values.keys() - _GROUP_KEYS:
+            yield Finding(NOT_CHECKED, "this check does not know one of its HA settings")
+        if group.is_on("restricted") and not group.lists_node(node):
+            yield Finding(STAYS_DOWN, f"the HA group {group.name} lacks {node}. Add it")
+        if (service, node) not in self._rule_findings:
+            self._judge_rules(service, node)
+        yield from self._rule_findings[service, node].values()
+
+    def would_move(self, service: str, node: str) -> bool:
+        """Return whether HA would move the guest to the node. It also moves a stopped guest."""
+        if service not in self.resources or self.get_requested_state(service) == "disabled":
+            return False
+        return all(finding.verdict != STAYS_DOWN for finding in self.check(service, node))
+
+    def would_move_back(self, service: str, node: str) -> bool:
+        """Return whether HA would move the guest back. `would_move` must have returned True."""
+        resource = self.resources[service]
+        group = self._groups.get(resource.get("group"), Section("group", "", {}))
+        if group.is_on("nofailback") or not is_true(resource.get("failback", "1")):
+            return False
+        members = set(self._bound_guests[service])
+        rules = [rule for member in members for rule, _ in self._rules.get(member, [])]
+        return any(_prefers_other_node(section, node) for section in (group, *rules))
+
+    def _judge_rules(self, service: str, node: str) -> None:
+        """Keep the first finding of each verdict for a guest, and those that must stay with it.
+
+        Such guests inherit each other's rules, so judging each one would take quadratic time.
+        """
+        findings: dict[str, Finding] = {}
+        members = [service]
+        expanded_ids = set()
+        for member in members:  # The list grows while we go through it.
+            if self._rule_findings.get((member, node)) is findings:
+                continue
+            self._rule_findings[member, node] = findings
+            self._bound_guests[member] = members
+            for rule, running in self._rules.get(member, []):
+                for finding in _check_rule(rule, node, len(running) > (member in running)):
+                    findings.setdefault(finding.verdict, finding)
+                binds = rule.kind == "resource-affinity" and rule.get("affinity") == "positive"
+                if binds and id(rule) not in expanded_ids:
+                    expanded_ids.add(id(rule))
+                    members += rule.get_list("resources")
+
+
+def _prefers_other_node(section: Section, node: str) -> bool:
+    """Return whether a rule or group ranks another node higher, as "pve1:2,pve2:1" does pve1."""
+    if section.get("affinity") == "negative":
+        return section.lists_node(node)
+    entries = re.findall(r"([\w.-]+)(?::(\d{1,9}))?", section.get("nodes"))
+    priorities = {name: int(priority or 0) for name, priority in entries}
+    return any(priority > priorities.get(node, -1) for priority in priorities.values())
+
+
+def _check_rule(rule: Section, node: str, has_other_guest: bool) -> Iterator[Finding]:
+    affinity = rule.get("affinity", "positive")
+    is_negative = affinity == "negative"
+    # With one node left, guests that must stay apart cannot both run.
+    forbids = is_negative and has_other_guest
+    if rule.kind == "node-affinity":
+        forbids = rule.is_on("strict") and rule.lists_node(node) == is_negative
+    is_known = re.fullmatch(r"(node|resource)-affinity (posi|nega)tive", f"{rule.kind} {affinity}")
+    if not is_known or not rule.get("resources") or rule.values.keys() - _RULE_KEYS:
+        yield Finding(NOT_CHECKED, f"this check does not know the HA rule {rule.name}")
+    elif forbids and "nodes" not in rule.values and _THREE_GUESTS_RE.match(rule.get("resources")):
+        yield Finding(NOT_CHECKED, f"HA ignores the rule {rule.name}, which needs more nodes")
+    elif forbids:
+        text = f"the HA rule {rule.name} keeps it off {node}. Change or disable the rule"
+        yield Finding(STAYS_DOWN, text)

@@ -1,0 +1,256 @@
+"""Install, check and delete the helper files that nodes with Proxmox VE or Debian get.
+
+Their contents are in the directory `proxmox_files`. Installing a file restarts nothing: systemd
+only reloads its unit files.
+"""
+
+from __future__ import annotations
+
+import pkgutil
+import posixpath
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+from itertools import groupby
+
+from thirdvote.core.portable.quoting import format_command
+from thirdvote.node_setup.execution.host import (
+    QDEVICE_UNIT,
+    SYSTEMD_RUNTIME_DIR,
+    Host,
+    map_hosts,
+    path_exists,
+    read_file,
+    run_script,
+    write_file,
+)
+from thirdvote.node_setup.execution.steps import Step
+from thirdvote.node_setup.nodes.running_cluster import RunningCluster
+
+SOURCE_DIRECTORY = "proxmox_files"
+DAEMON_RELOAD = "systemctl daemon-reload"
+# Ubuntu and other derivatives of Debian also have this file.
+DEBIAN_VERSION_PATH = "/etc/debian_version"
+
+
+@dataclass(frozen=True, slots=True)
+class NodeFile:
+    """A file that ships with thirdvote. `path` is its destination, and `purpose` is for users."""
+
+    path: str
+    mode: int
+    purpose: str
+
+    @property
+    def name(self) -> str:
+        return posixpath.basename(self.path)
+
+    @property
+    def directory(self) -> str:
+        return posixpath.dirname(self.path)
+
+    @property
+    def is_drop_in(self) -> bool:
+        return self.directory.endswith(".service.d")
+
+    @property
+    def content(self) -> bytes:
+        # Unlike open(), this also works in the program that `bundler.py` assembles.
+        content = pkgutil.get_data("thirdvote.node_setup", f"{SOURCE_DIRECTORY}/{self.name}")
+        assert content is not None
+        return content
+
+
+# At shutdown, systemd stops corosync-qdevice at once. If the other node is off, this node loses
+# quorum, cannot stop its HA guests, and is fenced after 60 s. systemd stops units in the reverse
+# order of their start, so `Before=` prevents this. It does not delay guests at boot, because
+# corosync-qdevice does not wait for the arbitrator. `thirdvote-node.service` has the same line.
+SHUTDOWN_ORDER = NodeFile(
+    f"/etc/systemd/system/{QDEVICE_UNIT}.service.d/stop-after-guests.conf",
+    0o644,
+    "shutdown order: the node keeps the arbitrator's vote until its guests have stopped",
+)
+BOOT_GUARDS = tuple(
+    NodeFile(
+        f"/etc/systemd/system/{unit}.service.d/wait-for-sync.conf",
+        0o644,
+        f"boot guard: {unit} starts only after /etc/pve is synchronised",
+    )
+    for unit in ("pve-ha-crm", "pve-ha-lrm", "pve-guests")
+)
+TAKE_OVER = NodeFile(
+    "/usr/local/sbin/thirdvote-take-over",
+    0o755,
+    "a command that you can run to let this node take over from a broken one",
+)
+UPGRADE_HOOK = (
+    NodeFile(
+        "/usr/local/sbin/thirdvote-start-after-upgrade",
+        0o755,
+        f"upgrade hook: starts {QDEVICE_UNIT} again if a package upgrade has stopped it",
+    ),
+    NodeFile(
+        f"/etc/systemd/system/{QDEVICE_UNIT}.service.d/start-after-upgrade.conf",
+        0o644,
+        f"runs the upgrade hook when {QDEVICE_UNIT} stops",
+    ),
+)
+# The key "boot_guard" in the timeout report means that all nodes have these files.
+GUARD_FILES = (*BOOT_GUARDS, TAKE_OVER)
+ALL_FILES = (SHUTDOWN_ORDER, *GUARD_FILES, *UPGRADE_HOOK)
+
+
+@dataclass(frozen=True, slots=True)
+class FileState:
+    """The content and the permissions of a file."""
+
+    content: bytes
+    mode: int
+
+
+@dataclass(frozen=True, slots=True)
+class FileChange:
+    """A change of one file on one node. A state of None means that the file does not exist."""
+
+    host: Host
+    file: NodeFile
+    before: FileState | None
+    after: FileState | None
+
+    def apply(self, state: FileState | None) -> None:
+        # The reload is part of the same command. If this process were killed between two
+        # commands, the next run would find the file up to date, and would not reload.
+        reload = DAEMON_RELOAD if self.file.is_drop_in else "true"
+        if state is None:
+            script = f"{_delete_command(self.file)} && {reload}"
+            run_script(self.host, script, action=f"deleting {self.file.path}")
+        else:
+            write_file(self.host, self.file.path, state.content, state.mode, then=reload)
+
+
+def read_sources(files: Sequence[NodeFile] = ALL_FILES) -> dict[str, bytes]:
+    """Return the content of `files` by name. Files with the same name have the same source."""
+    return {file.name: file.content for file in files}
+
+
+def select_files(host: Host, *, is_proxmox: bool) -> tuple[NodeFile, ...]:
+    """Return the files that a node needs."""
+    if is_proxmox:
+        return ALL_FILES
+    if path_exists(host, DEBIAN_VERSION_PATH) and path_exists(host, SYSTEMD_RUNTIME_DIR):
+        return UPGRADE_HOOK
+    return ()
+
+
+def plan_installation(cluster: RunningCluster) -> list[FileChange]:
+    """Return a change for each file that is missing or outdated on a node that SSH reaches."""
+
+    def plan(host: Host) -> list[FileChange]:
+        return find_outdated(host, select_files(host, is_proxmox=cluster.is_proxmox))
+
+    return [change for changes in map_hosts(cluster.hosts, plan) for change in changes]
+
+
+def plan_removal(hosts: Sequence[Host]) -> list[FileChange]:
+    """Return a change for each file that exists on one of the nodes."""
+
+    def plan(host: Host) -> list[FileChange]:
+        return [FileChange(host, file, _read_state(host, file), None) for file in ALL_FILES]
+
+    changes = [change for changes in map_hosts(hosts, plan) for change in changes]
+    return [change for change in changes if change.before is not None]
+
+
+def find_outdated(host: Host, files: Sequence[NodeFile] = ALL_FILES) -> list[FileChange]:
+    """Return a change for each of `files` that is missing, or has another content or mode."""
+    changes = []
+    for file in files:
+        installed = _read_state(host, file)
+        current = FileState(file.content, file.mode)
+        if installed != current:
+            changes.append(FileChange(host, file, installed, current))
+    return changes
+
+
+def has_guard_files(cluster: RunningCluster) -> bool:
+    """Return whether every configured node is known to have the current `GUARD_FILES`."""
+    if len(cluster.hosts) < len(cluster.config.nodes):
+        # A node that SSH does not reach cannot be checked.
+        return False
+    return not any(map_hosts(cluster.hosts, partial(find_outdated, files=GUARD_FILES)))
+
+
+def build_steps(changes: Sequence[FileChange]) -> list[Step]:
+    """Return a step for each change. The first step on each node describes all of them."""
+    steps = []
+    for host, group in groupby(changes, key=lambda change: change.host):
+        first, *others = group
+        files = f"{len(others) + 1} helper files" if others else first.file.path
+        description = f"{host.name}: {'delete' if first.after is None else 'write'} {files}"
+        undo_description = f"{host.name}: restore the earlier state of {files}"
+        for change in (first, *others):
+            do = partial(change.apply, change.after)
+            undo = partial(change.apply, change.before)
+            steps.append(Step(description, do, undo, undo_description))
+            description = undo_description = ""
+    return steps
+
+
+def describe_changes(changes: Sequence[FileChange], *, in_detail: bool) -> list[str]:
+    """Return one sentence about the changes. `in_detail` adds each file's nodes and purpose."""
+    if not changes:
+        return []
+    if changes[0].after is None:
+        verb = "deleted"
+    elif any(change.before for change in changes):
+        verb = "updated (any changes of yours in them are lost)"
+    else:
+        verb = "installed"
+    sentence = f"helper files will be {verb}, which restarts nothing"
+    if not in_detail:
+        return [f"{sentence}; --dry-run lists them"]
+    lines = [f"{sentence}:"]
+    for file in ALL_FILES:
+        names = [change.host.name for change in changes if change.file == file]
+        if names:
+            lines += [f"  {file.path} on {', '.join(names)}", f"    {file.purpose}"]
+    return lines
+
+
+def install_commands(source_directory: str, files: Sequence[NodeFile]) -> list[str]:
+    """Return shell commands that install `files` from copies in `source_directory`."""
+    commands = []
+    for file in files:
+        source = posixpath.join(source_directory, file.name)
+        # Unlike cp, install creates a new file, so a script that is running is not disturbed.
+        commands.append(format_command("install", "-D", "-m", f"{file.mode:o}", source, file.path))
+    return [*commands, DAEMON_RELOAD] if files else []
+
+
+def shutdown_order_command() -> str:
+    """Return a shell command that writes the shutdown order, which is short enough to paste."""
+    file = SHUTDOWN_ORDER
+    printf = format_command("printf", file.content.decode().replace("\n", "\\n"))
+    return f"mkdir -p {file.directory} && {printf} > {file.path} && {DAEMON_RELOAD}"
+
+
+def delete_commands(files: Sequence[NodeFile]) -> list[str]:
+    """Return shell commands that delete `files`."""
+    return [*map(_delete_command, files), DAEMON_RELOAD] if files else []
+
+
+def _delete_command(file: NodeFile) -> str:
+    delete = format_command("rm", "-f", file.path)
+    if not file.is_drop_in:
+        return delete
+    # rmdir fails if the directory is missing, or contains somebody else's drop-ins.
+    rmdir = format_command("rmdir", file.directory)
+    return f"{delete} && {{ {rmdir} 2> /dev/null || true; }}"
+
+
+def _read_state(host: Host, file: NodeFile) -> FileState | None:
+    content = read_file(host, file.path)
+    if content is None:
+        return None
+    mode = run_script(host, 'stat -L -c %a "$1"', file.path, action=f"reading {file.path}").text
+    return FileState(content, int(mode, 8))

@@ -1,0 +1,1 @@
+"""Plan the steps of `join`, `tune` and `remove`."""

@@ -1,0 +1,310 @@
+"""The options, the arbitrator interface and the steps that `NewDevice` and `ExistingDevice` share.
+
+A new certificate is provisional. If the join succeeds, the run *confirms* it, and the arbitrator
+may revoke the cluster's older ones. If the join fails, the run revokes it. A *receipt* is a secret
+that proves that such a request comes from the run that obtained the certificate.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any, Protocol
+
+from thirdvote.core.portable.parsing import (
+    has_port,
+    is_malformed_ipv4,
+    parse_address,
+    parse_duration_ms,
+)
+from thirdvote.core.portable.quorum_device import DEFAULT_TIMEOUT_MS
+from thirdvote.core.portable.quoting import quoted
+from thirdvote.errors import UsageError, UserError
+from thirdvote.node_setup.conf.cluster import ConfiguredNode
+from thirdvote.node_setup.execution.host import QDEVICE_UNIT, Host
+from thirdvote.node_setup.execution.steps import Interrupted, Step, restart_on_undo_step
+from thirdvote.node_setup.failover import timeout_report
+from thirdvote.node_setup.nodes import journal
+from thirdvote.node_setup.nodes.device_status import (
+    VOTE_TIMEOUT_S,
+    describe_vote_wait,
+    wait_for_vote,
+)
+from thirdvote.node_setup.nodes.journal import JournalEntry
+from thirdvote.node_setup.nodes.running_cluster import read_cmap_value
+from thirdvote.node_setup.tasks.context import SetupContext
+
+# `--timeout default` selects Corosync's default.
+DEFAULT_TIMEOUT_WORD = "default"
+
+# How long to wait for the vote if the user has to walk to another node.
+MANUAL_STEP_TIMEOUT_S = 900.0
+
+
+@dataclass(frozen=True, slots=True)
+class JoinOptions:
+    """The user's choices for a join."""
+
+    # The address at which the nodes reach the arbitrator.
+    host: str
+    # None keeps the timeout in corosync.conf or, if there is none, chooses one.
+    timeout_ms: int | None = None
+    # Add a device even if it does more harm than good.
+    force: bool = False
+    # Replace an existing device and its certificates.
+    replace_device: bool = False
+    # Install corosync-qdevice on the nodes that lack it.
+    install_packages: bool = False
+
+
+class CertificateSource(Protocol):
+    """The arbitrator's side of a join. All methods may raise `UserError`."""
+
+    # Empty if the arbitrator needs no receipt.
+    receipt: str
+
+    def resume(self, receipt: str) -> None:
+        """Take over the certificate of a run that was killed."""
+
+    def fetch_authority(self) -> str:
+        """Return the verified certificate of the arbitrator's CA as PEM."""
+
+    def vote_port(self, cluster_name: str) -> int:
+        """Return the port for the daemons.
+
+        This also checks that a certificate would be issued, without using up a token.
+        """
+
+    def request_certificate(self, cluster_name: str, request: bytes) -> tuple[str, str]:
+        """Have a request signed, and return the cluster's and the CA's certificate as PEM."""
+
+    def send_timeout_report(
+        self, cluster_name: str, times: Mapping[str, Any], nodes: Sequence[Host]
+    ) -> float | None:
+        """Send a timeout report, with the certificate on `nodes`. Return the longest failover."""
+
+    def explain_rejection(self, cluster_name: str) -> tuple[str, str]:
+        """Return why the arbitrator rejects the nodes, and a hint. Both are "" if it does not."""
+
+    def nodes_by_certificate(
+        self, cluster_name: str
+    ) -> tuple[Collection[int], Collection[int]] | None:
+        """Return the IDs of the nodes connected with the new certificate, and with an older one.
+
+        Return None if `confirm_certificate` will not revoke any certificate.
+        """
+
+    def confirm_certificate(self, cluster_name: str) -> str:
+        """Report that the device works. Return advice for the user, or ""."""
+
+    def revoke_certificate(self, cluster_name: str) -> str:
+        """Revoke the new certificate, and return a message for the user."""
+
+
+class JoinContext:
+    """The state of one join, and the steps that start the daemons and verify the result."""
+
+    def __init__(
+        self, context: SetupContext, enrolment: CertificateSource, options: JoinOptions
+    ) -> None:
+        self.context = context
+        self.enrolment = enrolment
+        self.options = options
+        self._cluster_name = context.cluster.config.name_in_certificate
+        self._stopped_hosts: list[Host] = []
+
+    def is_applied(self, host: Host) -> bool:
+        """Return whether Corosync on the node is running with the arbitrator's address."""
+        return read_cmap_value(host, "quorum.device.net.host") == self.options.host
+
+    def restart_on_undo_step(self) -> Step:
+        """Return a step whose undo restarts the daemons that `stop_step` has stopped by then."""
+        return restart_on_undo_step(
+            self._stopped_hosts, self.context.services, self.context.print_line
+        )
+
+    def stop_step(self, host: Host) -> Step:
+        services = self.context.services
+
+        def stop() -> None:
+            self._stopped_hosts.append(host)
+            services.stop(host)
+
+        unit = services.unit(host)
+        return Step(f"{host.name}: stop {unit}, which still uses the old settings", stop)
+
+    def start_step(self, host: Host) -> Step:
+        services = self.context.services
+        unit = services.unit(host)
+        return Step(
+            f"{host.name}: start {unit}, now and at each boot",
+            partial(services.start, host),
+            undo=partial(services.stop, host),
+            undo_description=f"{host.name}: stop {unit}",
+        )
+
+    def final_steps(self, entry: JournalEntry, votes: int | None) -> list[Step]:
+        """Return the steps that follow the start of the daemons.
+
+        They mark `entry` as started in each node's journal, wait until the nodes get `votes` votes
+        from the device (None for any number), send the timeout report, and confirm the certificate
+        if there is a new one. Once the wait has succeeded, nothing is undone any more.
+        """
+        cluster = self.context.cluster
+        timeout_s = MANUAL_STEP_TIMEOUT_S if cluster.manual_nodes else VOTE_TIMEOUT_S
+        started_entry = replace(entry, is_started=True)
+        steps = [
+            Step(
+                "",
+                partial(journal.write_entry, host, started_entry),
+                undo=partial(journal.write_entry, host, entry),
+            )
+            for host in cluster.hosts
+        ]
+        verify = partial(self._verify_join, entry, votes, timeout_s)
+        steps.append(Step(describe_vote_wait(cluster, timeout_s), verify))
+        steps.append(self.report_step())
+        # In a repair, a receipt means that a killed run may have left its certificate unconfirmed.
+        if entry.task == journal.JOIN or entry.receipt:
+            steps.append(Step("", partial(self._confirm_certificate, entry), is_final=True))
+        return steps
+
+    def report_step(self) -> Step:
+        """Return a step that sends the timeout report. A failure to send it is ignored."""
+        cluster = self.context.cluster
+        name = self._cluster_name
+
+        def send_report() -> None:
+            with suppress(UserError):
+                report = timeout_report.collect_report(cluster)
+                seconds = self.enrolment.send_timeout_report(name, report, cluster.hosts)
+                timeout_report.print_failover_time(seconds, self.context.print_line)
+
+        return Step("", send_report, is_final=True)
+
+    def _verify_join(self, entry: JournalEntry, votes: int | None, timeout_s: float) -> None:
+        context = self.context
+        try:
+            wait_for_vote(
+                context.cluster.hosts, votes, context.services, context.interruption, timeout_s
+            )
+        except Interrupted:
+            raise
+        except UserError:
+            self._raise_if_rejected()
+            raise
+        if entry.task == journal.JOIN:
+            self._wait_for_new_certificate(timeout_s)
+
+    def _wait_for_new_certificate(self, timeout_s: float) -> None:
+        """Wait until all nodes use the new certificate, because confirming it revokes old ones."""
+        context = self.context
+        cluster = context.cluster
+        outdated: list[ConfiguredNode] = []
+        missing: list[ConfiguredNode] = []
+
+        def is_used_everywhere() -> bool:
+            connected = self.enrolment.nodes_by_certificate(self._cluster_name)
+            if connected is None:
+                return True
+            with_new, with_old = connected
+            reachable = [node_host.node for node_host in cluster.reachable_nodes]
+            outdated[:] = [node for node in cluster.config.nodes if node.node_id in with_old]
+            missing[:] = [node for node in reachable if node.node_id not in with_new]
+            return not outdated and not missing
+
+        try:
+            if context.interruption.wait(is_used_everywhere, timeout_s):
+                return
+        except Interrupted:
+            raise
+        except UserError as error:
+            context.print_line(
+                "warning: it could not be checked whether all nodes use the new certificate: "
+                f"{error}"
+            )
+            return
+
+        if outdated:
+            raise self._old_certificate_error(outdated[0])
+        self._raise_if_rejected()
+        context.print_line(
+            f"warning: {missing[0].label} counts the vote, but the arbitrator does not see it: "
+            "`thirdvote status` on the arbitrator says more"
+        )
+
+    def _old_certificate_error(self, node: ConfiguredNode) -> UserError:
+        hosts = [
+            node_host.host
+            for node_host in self.context.cluster.reachable_nodes
+            if node_host.node == node
+        ]
+        unit = self.context.services.unit(hosts[0]) if hosts else QDEVICE_UNIT
+        return UserError(
+            f"{node.label} still shows the cluster's earlier certificate",
+            f"a second {QDEVICE_UNIT}, started by hand, may be running there. "
+            f"Run there: `pkill corosync-qdev; sleep 2; systemctl restart {unit}`. "
+            "Then run the same command again here",
+        )
+
+    def _raise_if_rejected(self) -> None:
+        """Raise `UserError` if the arbitrator rejects the nodes.
+
+        The daemons are not told the reason, so this asks the arbitrator for it.
+        """
+        try:
+            reason, hint = self.enrolment.explain_rejection(self._cluster_name)
+        except UserError:
+            return
+        if reason:
+            raise UserError(f"the arbitrator refuses this cluster: {reason}", hint or None)
+
+    def _confirm_certificate(self, entry: JournalEntry) -> None:
+        """Confirm the certificate. A failure is not fatal, because the device already works."""
+        try:
+            advice = self.enrolment.confirm_certificate(self._cluster_name)
+            if advice:
+                self.context.print_line(f"note: {advice}")
+        except UserError as error:
+            if entry.task != journal.JOIN:
+                # The killed run may have confirmed it already, and a repeat is rejected.
+                return
+            self.context.print_line(
+                "warning: the arbitrator could not be informed that the device works, "
+                f"so older certificates stay valid: {error}"
+            )
+
+
+def parse_timeout_option(text: str) -> int:
+    """Parse the value of `--timeout` into milliseconds."""
+    try:
+        return DEFAULT_TIMEOUT_MS if text == DEFAULT_TIMEOUT_WORD else parse_duration_ms(text, "ms")
+    except ValueError:
+        raise UsageError(
+            f"--timeout is {quoted(text)}, "
+            f"which is neither a number of ms nor {DEFAULT_TIMEOUT_WORD!r}",
+            f"for example --timeout 1500 or --timeout {DEFAULT_TIMEOUT_WORD}",
+        ) from None
+
+
+def parse_address_option(option: str, text: str) -> str:
+    """Parse the arbitrator's address for corosync.conf, which allows no brackets and no port."""
+    try:
+        address = parse_address(text)
+    except ValueError as error:
+        raise UsageError(
+            f"{option} is {quoted(text)}, but must be {error}",
+            "for example 192.0.2.9 or 2001:db8::9",
+        ) from None
+    if is_malformed_ipv4(address):
+        raise UsageError(
+            f"{option} is {quoted(text)}, which is not a whole address", "for example 192.0.2.9"
+        )
+    if has_port(text):
+        raise UsageError(
+            f"{option} is {quoted(text)}, which has a port",
+            f"leave out the port: {option} {address}. The arbitrator reports it",
+        )
+    return address

@@ -1,0 +1,294 @@
+"""Tests for the task `check` and its real shell scripts, with fake programs."""
+
+import os
+import platform
+import re
+import shutil
+import signal
+import subprocess
+import time
+from contextlib import contextmanager
+from types import SimpleNamespace
+
+import pytest
+
+from tests.support.command_line import run_thirdvote
+from tests.support.fakes.guest_cluster import (
+    HANG_SCRIPT,
+    QUORUM_SCRIPT,
+    REPLICATED_CT,
+    FakeGuestCluster,
+)
+from tests.support.interpreters import find_interpreters
+from tests.support.samples.corosync_confs import PROXMOX
+from tests.support.samples.guests import CT_PATH, make_files, section
+from tests.support.waiting import poll_until
+from thirdvote.enrolment.bundler import build_script
+from thirdvote.node_setup import standalone
+from thirdvote.node_setup.conf.cluster import parse_cluster
+from thirdvote.node_setup.execution.host import OUTPUT_MARKER, LocalHost
+from thirdvote.node_setup.guests import guest_facts, guest_task
+
+URL = "https://192.0.2.9:6443/join"
+CLEAR_RE = r"no obstacle found: 100 pihole \(data \d min old\)"
+STRANDED = "! 100 pihole stays down: a disk is not on pve2. Run its replication job"
+THIRD_NODE = "nodelist {\n  node {\n    nodeid: 3\n    ring0_addr: 10.0.0.3\n  }"
+
+# A healthy command must not reach this limit, even on a busy machine.
+SHORT_TIMEOUT_S = 3
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    files = make_files(ct="") | {CT_PATH: REPLICATED_CT, "replication.cfg": "local: 100-0\n"}
+    with FakeGuestCluster(tmp_path, files).activate() as fake_cluster:
+        yield fake_cluster
+
+
+@pytest.fixture
+def check(capsys):
+    """A function that runs the task, and returns its exit status and its unwrapped output."""
+
+    def run():
+        status = standalone.main(URL, ["check"])
+        return status, " ".join("".join(capsys.readouterr()).split())
+
+    return run
+
+
+@contextmanager
+def hung_mount(directory):
+    """Let every access to a directory hang, like one to an NFS server that is off."""
+    if shutil.which("bindfs") is None or not os.access("/dev/fuse", os.W_OK):
+        pytest.skip("needs bindfs and /dev/fuse")
+    options = "attr_timeout=0,entry_timeout=0"
+    process = subprocess.Popen(
+        ["bindfs", "-f", "--no-allow-other", "-o", options, *[directory] * 2]
+    )
+    try:
+        poll_until(directory.is_mount, "bindfs has mounted the directory")
+        process.send_signal(signal.SIGSTOP)
+        yield
+    finally:
+        process.send_signal(signal.SIGCONT)
+        process.terminate()
+        process.wait()
+
+
+def test_healthy_cluster_exits_with_0(cluster, check):
+    status, output = check()
+    assert re.search(CLEAR_RE, output)
+    assert status == 0
+
+
+def test_thirdvote_command_exits_with_1_for_a_finding(cluster, capsys):
+    cluster.install("zfs", "true")
+    assert run_thirdvote("check") == 1
+    assert STRANDED in capsys.readouterr().out
+
+
+def test_cluster_without_ha_guests_is_sent_to_the_manual(cluster, check):
+    cluster.write({"ha/resources.cfg": ""})
+    status, output = check()
+    assert output.startswith("This cluster has no HA guests, so no guest restarts on another node.")
+    assert "see 'Non-HA guests' in the manual" in output
+    assert status == 0
+
+
+def test_host_without_proxmox_is_refused(cluster, check):
+    shutil.rmtree(cluster.root / "pve")
+    status, output = check()
+    assert output.startswith("error: this check needs a Proxmox VE cluster")
+    assert "corosync.conf was not found" in output
+    assert status == 1
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "count"), [("nodelist {", THIRD_NODE, 3), ("name: pve2", "name: pve1", 1)]
+)
+def test_only_two_nodes_are_supported(cluster, check, old, new, count):
+    cluster.write({"corosync.conf": PROXMOX.replace(old, new)})
+    assert f"supports only two nodes, and the cluster has {count}" in check()[1]
+
+
+@pytest.mark.parametrize(
+    ("program", "script", "text"),
+    [
+        ("pvesh", "echo no ACL >&2; exit 2", "does not report the status of its storages: no ACL"),
+        ("xargs", "echo I/O error >&2; exit 1", "/etc/pve cannot be read: I/O error"),
+        ("zfs", r"printf 'no\n\033module' >&2; exit 1", r"`zfs list` fails on pve2: no \x1bmodule"),
+        (
+            "ssh",
+            "case $* in *timeout*) echo Broken pipe >&2; exit 255 ;; esac; echo " + OUTPUT_MARKER,
+            "pve2 cannot be reached over ssh: Broken pipe",
+        ),
+        ("systemctl", "exit 1", "HA's state on pve2 is unknown"),
+        ("ssh", "echo No route >&2; exit 255", "pve2 cannot be reached over ssh: No route"),
+        ("ssh", r"printf 'a\033[2J' >&2; exit 255", r"cannot be reached over ssh: a\x1b[2J"),
+        ("corosync-quorumtool", re.sub(r".*pve2\n", "", QUORUM_SCRIPT), "pve2 is off"),
+    ],
+    ids=[
+        "pvesh",
+        "files",
+        "zfs",
+        "ssh in the probe",
+        "systemctl",
+        "ssh",
+        "control codes",
+        "node is off",
+    ],
+)
+def test_failing_program_gets_a_sentence(cluster, check, program, script, text):
+    cluster.install(program, script)
+    status, output = check()
+    assert text in output
+    assert "no obstacle" not in output
+    assert status == 1
+
+
+def test_scripts_keep_odd_bytes_and_list_only_real_facts(cluster):
+    host = LocalHost("pve1")
+    deadline = time.monotonic() + 60
+    cluster.write({CT_PATH: "#\udcff\x00\r\nno: newline"})
+    assert guest_facts.read_files(host, deadline)[CT_PATH] == "#\udcff\x00\r\nno: newline"
+
+    odd_path = f"{cluster.root}/a b\\n$HOME`*\udcff"
+    plain_path = f"{cluster.root}/pve/storage.cfg"
+    facts = guest_facts.probe_node(host, [odd_path, plain_path, "/bin/sh"], deadline).facts
+    assert facts["missing"] == {odd_path}
+    assert facts["present"] == {plain_path}
+    assert facts["executable"] == {"/bin/sh"}
+    assert "usb" not in facts
+
+    cluster.write({"../usb/1-4/idVendor": "10c4\n", "../usb/1-4/idProduct": "ea60\n"})
+    assert guest_facts.probe_node(host, [], deadline).facts["usb"] == {"10c4:ea60", "10c4:ea60 1-4"}
+
+
+def test_probe_lists_empty_directories_volumes_and_hardware(cluster):
+    ids = {
+        "vendor": "8086",
+        "device": "46d1",
+        "subsystem_vendor": "1043",
+        "subsystem_device": "8694",
+    }
+    cluster.write({f"../pci/0000:00:02.0/{name}": f"0x{value}\n" for name, value in ids.items()})
+    cluster.install("lvs", "printf '  %-20s\\n' pve/root san/vm-100-disk-1")
+    cluster.install("hostname", "echo '10.0.0.1 fd00::1 '")
+    unmounted = cluster.root / "un mounted"
+    unmounted.mkdir()
+    paths = [str(unmounted), f"{cluster.root}//pve/"]
+
+    facts = guest_facts.probe_node(LocalHost("pve1"), paths, time.monotonic() + 60).facts
+
+    assert facts["empty"] == {str(unmounted)}
+    assert "linked" not in facts
+    assert facts["address"] == {"10.0.0.1", "fd00::1"}
+    assert facts["lvm"] == {"pve/root", "san/vm-100-disk-1", "."}
+    assert facts["pci"] == {"0000:00:02.0 0x8086 0x46d1 0x1043 0x8694"}
+    assert ("sse2" in facts["flag"]) == (platform.machine() == "x86_64")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("program", "limit", "text"),
+    [
+        ("pvesh", "guest_task.CHECK", "does not report the status of its storages: timed out"),
+        ("zfs", "guest_facts.PROBE", "not checked: `zfs list` fails on pve2: timed out"),
+        ("systemctl", "guest_facts.PROBE", "HA's state on pve2 is unknown"),
+        ("ssh", "guest_task.CHECK", "pve2: ssh did not end within"),
+        ("ssh", "guest_task.CHECK", "by hand: ssh -o UpdateHostKeys=no root@10.0.0.2 true"),
+        ("corosync-quorumtool", "guest_task.CONNECT", "corosync-quorumtool did not end within"),
+    ],
+)
+def test_hung_program_gets_a_sentence(cluster, check, monkeypatch, program, limit, text):
+    monkeypatch.setattr(f"thirdvote.node_setup.guests.{limit}_TIMEOUT_S", SHORT_TIMEOUT_S)
+    cluster.install(program, HANG_SCRIPT)
+    status, output = check()
+    assert text in output
+    assert status == 1
+
+
+@pytest.mark.slow
+def test_hung_storage_affects_only_its_guests(cluster, check, monkeypatch):
+    monkeypatch.setattr(guest_facts, "PROBE_TIMEOUT_S", SHORT_TIMEOUT_S)
+    nas = cluster.root / "nas"
+    nas.mkdir()
+    cluster.write(
+        {
+            "storage.cfg": section("zfspool: tank", "pool rpool/data")
+            + section("nfs: nas", f"path {nas}"),
+            "ha/resources.cfg": "ct: 100\n\nct: 101\n",
+            "nodes/pve1/lxc/101.conf": "rootfs: nas:101/vm-101-disk-0.raw",
+        }
+    )
+    with hung_mount(nas):
+        status, output = check()
+    assert "! 101 not checked: pve2 hangs when it looks for rootfs on nas" in output
+    assert re.search(CLEAR_RE, output)
+    assert status == 1
+
+
+@pytest.mark.slow
+def test_hung_etc_pve_gets_a_sentence(cluster, check, monkeypatch):
+    monkeypatch.setattr(guest_task, "CHECK_TIMEOUT_S", 0.5)
+    with hung_mount(cluster.root / "pve"):
+        status, output = check()
+    assert output.startswith("error: this host: /etc/pve cannot be read: timed out")
+    assert status == 1
+
+
+def warn(*, is_proxmox=True):
+    """Return what the end of a setup prints."""
+    config = parse_cluster(PROXMOX)
+    nodes = [SimpleNamespace(node=node, host=LocalHost(node.label)) for node in config.nodes]
+    running_cluster = SimpleNamespace(
+        config=config,
+        is_proxmox=is_proxmox,
+        manual_nodes=(),
+        reachable_nodes=nodes,
+        hosts=[node.host for node in nodes],
+    )
+    lines = []
+    guest_task.warn_about_guests(running_cluster, lines.append)
+    return "\n".join(lines)
+
+
+def test_setup_ends_with_findings_only(cluster):
+    assert warn() == ""
+    cluster.install("zfs", "true")
+    assert STRANDED in warn()
+    assert warn(is_proxmox=False) == ""
+
+
+@pytest.mark.parametrize("script", ["exit 2", pytest.param(HANG_SCRIPT, marks=pytest.mark.slow)])
+def test_setup_survives_a_check_that_fails(cluster, monkeypatch, script):
+    monkeypatch.setattr(guest_task, "AFTER_SETUP_TIMEOUT_S", 1)
+    cluster.install("pvesh", script)
+    output = warn()
+    assert output.startswith("the guests were not checked (pve1: ")
+    assert max(map(len, output.splitlines())) <= 80
+
+
+@pytest.mark.slow
+def test_bundled_check_runs_on_the_oldest_python(cluster):
+    python = next(iter(find_interpreters().values()))
+    program = cluster.relocate(build_script(URL)).replace("os.geteuid() != 0", "False")
+
+    def run():
+        return subprocess.run(
+            [python, "-I", "-", "check"],
+            input=program.encode(),
+            env={"PATH": cluster.search_path, "LC_ALL": "C"},
+            capture_output=True,
+            check=False,
+        )
+
+    result = run()
+    assert (result.returncode, result.stderr) == (0, b"")
+    assert re.search(CLEAR_RE, result.stdout.decode())
+
+    rule = section("node-affinity: r", "resources ct:100", "nodes pve1", "strict 1")
+    cluster.write({CT_PATH: f"{REPLICATED_CT}hostname: é日\udcff\n", "ha/rules.cfg": rule})
+    result = run()
+    assert (result.returncode, result.stderr) == (1, b"")
+    assert b"stays down: the HA rule r keeps it off pve2" in result.stdout
