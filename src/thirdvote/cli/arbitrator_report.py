@@ -31,7 +31,7 @@ from thirdvote.explain.leader import describe_leader
 from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.pmxcfs_divergence import REJOINED_TEXT, remind_of_replication
 from thirdvote.explain.problems import (
-    Problem,
+    ListedProblem,
     assess_snapshot,
     is_awaited,
     list_problems,
@@ -194,7 +194,7 @@ class ArbitratorReport:
             output.line(f"refused: {text.sentence}")
             output.what_to_do(text)
 
-    def _show_problems(self, listed: Sequence[Problem]) -> None:
+    def _show_problems(self, listed: Sequence[ListedProblem]) -> None:
         if listed and not output.is_terminal():
             output.line(f"{format_count(len(self.problems), 'problem')}:")
         for index, problem in enumerate(listed):
@@ -260,7 +260,7 @@ class ArbitratorReport:
         return text
 
 
-def _show_problem(problem: Problem) -> None:
+def _show_problem(problem: ListedProblem) -> None:
     """Print a problem as a headline with its severity, followed by the details and the steps."""
     view = problem.view
     headline = problem.text.sentence

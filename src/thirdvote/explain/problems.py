@@ -36,7 +36,7 @@ FINDINGS_BY_CAUSE = {
 }
 
 
-class Problem(NamedTuple):
+class ListedProblem(NamedTuple):
     """A problem of the arbitrator, of a rejected peer, or of the cluster in `view`."""
 
     text: ProblemText
@@ -106,13 +106,13 @@ def list_problems(
     views: Sequence[ClusterView],
     offline: Sequence[Absent],
     format_time: Callable[[str], str],
-) -> list[Problem]:
+) -> list[ListedProblem]:
     """Return all problems: first the dangers to guests, and then the others by severity."""
     problems = []
     for problem in find_problems(status):
         since = f", since {format_time(problem.since)}" if problem.since else ""
         text = ProblemText(f"{problem.text}{since}", problem.hint, problem.reason)
-        problems.append(Problem(text, problem.kind.level))
+        problems.append(ListedProblem(text, problem.kind.level))
     problems += _describe_clusters(views)
 
     # The sentence about an offline cluster gives the reason why its nodes are rejected.
@@ -120,20 +120,22 @@ def list_problems(
     for entry in status.get("refused", ()):
         refused = from_json(Refused, entry)
         if refused.text not in mentioned:
-            problems.append(Problem(describe_rejection(refused), FindingKind.NODE_REFUSED.level))
+            problems.append(
+                ListedProblem(describe_rejection(refused), FindingKind.NODE_REFUSED.level)
+            )
     return sorted(problems, key=_urgency_key)
 
 
-def _describe_clusters(views: Sequence[ClusterView]) -> Iterator[Problem]:
+def _describe_clusters(views: Sequence[ClusterView]) -> Iterator[ListedProblem]:
     for view in views:
         condition = view.condition
         # Each rejected node is a problem of its own.
         if classify_problem(view) not in (None, FindingKind.NODE_REFUSED):
             sentence = f"{format_name(view.name)}: {condition.sentence}"
             text = ProblemText(sentence, condition.to_do, steps=condition.steps)
-            yield Problem(text, SEVERITIES[condition.health], view)
+            yield ListedProblem(text, SEVERITIES[condition.health], view)
 
 
-def _urgency_key(problem: Problem) -> tuple[bool, int]:
+def _urgency_key(problem: ListedProblem) -> tuple[bool, int]:
     endangers_guests = problem.view is not None and problem.view.condition.warning
     return not endangers_guests, -problem.severity

@@ -27,7 +27,7 @@ from thirdvote.errors import UsageError, UserError
 from thirdvote.node_setup import runner
 from thirdvote.node_setup.execution import steps
 from thirdvote.node_setup.execution.console import Console
-from thirdvote.node_setup.execution.steps import Interrupted, InterruptFlag, Step
+from thirdvote.node_setup.execution.steps import Interrupted, InterruptFlag, SetupStep
 from thirdvote.node_setup.nodes import node_files
 from thirdvote.node_setup.runner import AccessOptions, ClusterTask, join_task
 from thirdvote.node_setup.tasks.join_common import JoinOptions
@@ -76,12 +76,12 @@ def test_steps_are_undone_after_terminal_is_closed(monkeypatch):
     def make_reversible_step(name):
         apply = partial(log.append, name)
         undo = partial(log.append, f"not {name}")
-        return Step(name, apply, undo, f"restore {name}")
+        return SetupStep(name, apply, undo, f"restore {name}")
 
     def fail():
         raise UserError("it broke")
 
-    plan = [make_reversible_step("a"), make_reversible_step("b"), Step("c", fail)]
+    plan = [make_reversible_step("a"), make_reversible_step("b"), SetupStep("c", fail)]
 
     with pytest.raises(UserError, match="it broke"):
         steps.perform(plan, Console(assume_yes=True).print_line, InterruptFlag())

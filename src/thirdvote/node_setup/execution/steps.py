@@ -85,7 +85,7 @@ def interruptible() -> Iterator[InterruptFlag]:
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class SetupStep:
     """An action, and optionally the action that reverses it."""
 
     # Printed before `do`. A step without a description is silent.
@@ -101,20 +101,22 @@ class Step:
     progress: str | None = None
 
 
-def summarize(steps: Sequence[Step], hosts: Sequence[Host]) -> list[Step]:
+def summarize(steps: Sequence[SetupStep], hosts: Sequence[Host]) -> list[SetupStep]:
     """Print one line for each node, and one for the last step, which waits for the result."""
     lines = [f"{host.name}: set up the quorum device" for host in hosts]
-    headings = [Step("", lambda: None, progress=line) for line in lines]
+    headings = [SetupStep("", lambda: None, progress=line) for line in lines]
     last = max(index for index, step in enumerate(steps) if step.description)
     return [*headings, *(replace(step, progress="") for step in steps[:last]), *steps[last:]]
 
 
-def undo_only_step(undo: Callable[[], None], description: str = "") -> Step:
+def undo_only_step(undo: Callable[[], None], description: str = "") -> SetupStep:
     """Return a step that does nothing, to schedule `undo` after the undos of all later steps."""
-    return Step("", lambda: None, undo, description)
+    return SetupStep("", lambda: None, undo, description)
 
 
-def restart_on_undo_step(hosts: Sequence[Host], services: Systemd, print_line: LinePrinter) -> Step:
+def restart_on_undo_step(
+    hosts: Sequence[Host], services: Systemd, print_line: LinePrinter
+) -> SetupStep:
     """Return a step whose undo starts the daemons on `hosts`.
 
     Put it first, so that its undo runs after Corosync has loaded the old device again.
@@ -129,12 +131,14 @@ def restart_on_undo_step(hosts: Sequence[Host], services: Systemd, print_line: L
     return undo_only_step(undo)
 
 
-def perform(steps: Sequence[Step], print_line: LinePrinter, interruption: InterruptFlag) -> None:
+def perform(
+    steps: Sequence[SetupStep], print_line: LinePrinter, interruption: InterruptFlag
+) -> None:
     """Execute the steps. On an exception, undo those that were started, and re-raise it.
 
     Nothing is undone once a step with `is_final` has been reached.
     """
-    started: list[Step] = []
+    started: list[SetupStep] = []
     is_committed = False
     try:
         for step in steps:
@@ -153,7 +157,7 @@ def perform(steps: Sequence[Step], print_line: LinePrinter, interruption: Interr
         raise
 
 
-def _undo(steps: list[Step], print_line: LinePrinter, cause: BaseException) -> None:
+def _undo(steps: list[SetupStep], print_line: LinePrinter, cause: BaseException) -> None:
     """Undo the steps in reverse order. If an undo fails, report that and continue."""
     to_undo = [step for step in reversed(steps) if step.undo is not None]
     if to_undo:
@@ -163,7 +167,7 @@ def _undo(steps: list[Step], print_line: LinePrinter, cause: BaseException) -> N
         _undo_step(step, print_line)
 
 
-def _undo_step(step: Step, print_line: LinePrinter) -> None:
+def _undo_step(step: SetupStep, print_line: LinePrinter) -> None:
     """Undo one step, and print any error instead of raising it."""
     assert step.undo is not None
     if step.undo_description:

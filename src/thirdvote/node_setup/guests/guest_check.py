@@ -34,7 +34,7 @@ from thirdvote.node_setup.guests.guest_needs import (
     MIB,
     NOT_CHECKED,
     STAYS_DOWN,
-    Finding,
+    GuestFinding,
     GuestNeeds,
     Target,
     format_age,
@@ -157,7 +157,7 @@ class GuestCheck:
     def _compare(self, guest: Guest, target: Target) -> GuestNeeds:
         return GuestNeeds(guest, self._jobs.get(str(guest.vmid), []), target)
 
-    def _check_borrowed(self, guest: Guest, target: Target) -> Iterator[Finding]:
+    def _check_borrowed(self, guest: Guest, target: Target) -> Iterator[GuestFinding]:
         """Yield a finding if the guest could end up writing to the replica of another's disk.
 
         Only the owner's job replicates a disk. It runs on the owner's node, and discards all
@@ -172,7 +172,7 @@ class GuestCheck:
             has_replica = target.get_replication_time(self._storages[name], path)
             if is_written and has_replica and self._would_separate(guest, owner, target.name):
                 text = f"new data on a disk that guest {owner.vmid}'s replication would overwrite"
-                yield Finding("may lose", f"{text}. Use separate disks, or {TOGETHER_STEP}")
+                yield GuestFinding("may lose", f"{text}. Use separate disks, or {TOGETHER_STEP}")
 
     def _would_separate(self, guest: Guest, owner: Guest, survivor: str) -> bool:
         owner_moves = self.ha.would_move(owner.service, survivor)
@@ -189,7 +189,7 @@ class GuestCheck:
 
         stopped = []
         # The findings of each guest, and the needs of those that may start, by label.
-        findings: dict[str, list[Finding]] = {}
+        findings: dict[str, list[GuestFinding]] = {}
         starting: dict[str, GuestNeeds] = {}
         for guest in self._find_guests(node, in_ha=True):
             if self.ha.get_requested_state(guest.service) in ("stopped", "disabled"):
@@ -230,7 +230,7 @@ class GuestCheck:
                 yield f"  {heading}: {', '.join(labels)}"
 
 
-def _check_memory(needed_mib: int, target: Target) -> list[Finding]:
+def _check_memory(needed_mib: int, target: Target) -> list[GuestFinding]:
     """Return a finding if the guests that fail over may not fit into the target's memory."""
     try:
         status = target.resources[f"node/{target.name}"]
@@ -238,17 +238,17 @@ def _check_memory(needed_mib: int, target: Target) -> list[Finding]:
         cache = sum(max(int(size), 0) for size in target.probe.facts.get("cache", ()))
         free_mib = (int(status["maxmem"]) - int(status["mem"]) + cache) // MIB
     except (KeyError, ValueError, TypeError, OverflowError):
-        return [Finding(NOT_CHECKED, f"{target.name} does not report its memory")]
+        return [GuestFinding(NOT_CHECKED, f"{target.name} does not report its memory")]
     if needed_mib <= free_mib:
         return []
     text = (
         f"memory: the guests that fail over need {needed_mib} MiB, but {target.name} has "
         f"{free_mib} MiB free. Give guests less memory, or take some out of HA"
     )
-    return [Finding("may run out of", text)]
+    return [GuestFinding("may run out of", text)]
 
 
-def _format_findings(findings: Mapping[str, list[Finding]]) -> Iterator[str]:
+def _format_findings(findings: Mapping[str, list[GuestFinding]]) -> Iterator[str]:
     """Yield one line for each distinct finding, with the labels of all guests that have it."""
     # For each verdict and text, the ages of the replicas by the guests' labels.
     groups: dict[tuple[str, str], dict[str, float | None]] = {}

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 
 from thirdvote.errors import UserError
 from thirdvote.node_setup.guests.guest_config import Section, is_true, parse_sections
-from thirdvote.node_setup.guests.guest_needs import NOT_CHECKED, STAYS_DOWN, Finding, Target
+from thirdvote.node_setup.guests.guest_needs import NOT_CHECKED, STAYS_DOWN, GuestFinding, Target
 
 _RESOURCE_KEY_RE = re.compile(r"state|group|comment|max_re(start|locate)|failback|auto-rebalance")
 _GROUP_KEYS = {"nodes", "restricted", "nofailback", "comment"}
@@ -35,7 +35,7 @@ class HaManager:
             running = started.intersection(listed)
             for service in () if rule.is_on("disable") else listed:
                 self._rules.setdefault(service, []).append((rule, running))
-        self._rule_findings: dict[tuple[str, str], dict[str, Finding]] = {}
+        self._rule_findings: dict[tuple[str, str], dict[str, GuestFinding]] = {}
         self._bound_guests: dict[str, list[str]] = {}  # `_judge_rules` fills this.
         try:
             status = json.loads(files.get("ha/manager_status") or "{}")
@@ -71,7 +71,7 @@ class HaManager:
             return f"may stay down: HA's state on {node} is unknown. Run `ha-manager status`"
         return ""
 
-    def check(self, service: str, node: str) -> Iterator[Finding]:
+    def check(self, service: str, node: str) -> Iterator[GuestFinding]:
         """Yield what keeps HA from starting the guest on the node."""
         resource = self.resources[service]
         state = self.get_requested_state(service)
@@ -79,18 +79,18 @@ class HaManager:
         if state == "ignored":
             command = f"ha-manager set {service} --state started"
             remedy = f"Unless you still need that, or it must stay stopped, run `{command}`"
-            yield Finding(STAYS_DOWN, f"HA ignores it. {remedy}")
+            yield GuestFinding(STAYS_DOWN, f"HA ignores it. {remedy}")
         elif actual_state in ("error", "freeze"):
             hint = "See 'If an HA guest stays down' in the manual"
-            yield Finding(STAYS_DOWN, f"its HA state is {actual_state}. {hint}")
+            yield GuestFinding(STAYS_DOWN, f"its HA state is {actual_state}. {hint}")
         elif not _NORMAL_STATE_RE.fullmatch(actual_state):
-            yield Finding(NOT_CHECKED, f"its HA state is {actual_state}")
+            yield GuestFinding(NOT_CHECKED, f"its HA state is {actual_state}")
         group = self._groups.get(resource.get("group"), Section("group", "", {}))
         has_known_keys = all(map(_RESOURCE_KEY_RE.fullmatch, resource.values))
         if state != "started" or not has_known_keys or group.values.keys() - _GROUP_KEYS:
-            yield Finding(NOT_CHECKED, "this check does not know one of its HA settings")
+            yield GuestFinding(NOT_CHECKED, "this check does not know one of its HA settings")
         if group.is_on("restricted") and not group.lists_node(node):
-            yield Finding(STAYS_DOWN, f"the HA group {group.name} lacks {node}. Add it")
+            yield GuestFinding(STAYS_DOWN, f"the HA group {group.name} lacks {node}. Add it")
         if (service, node) not in self._rule_findings:
             self._judge_rules(service, node)
         yield from self._rule_findings[service, node].values()
@@ -116,7 +116,7 @@ class HaManager:
 
         Such guests inherit each other's rules, so judging each one would take quadratic time.
         """
-        findings: dict[str, Finding] = {}
+        findings: dict[str, GuestFinding] = {}
         members = [service]
         expanded_ids = set()
         for member in members:  # The list grows while we go through it.
@@ -142,7 +142,7 @@ def _prefers_other_node(section: Section, node: str) -> bool:
     return any(priority > priorities.get(node, -1) for priority in priorities.values())
 
 
-def _check_rule(rule: Section, node: str, has_other_guest: bool) -> Iterator[Finding]:
+def _check_rule(rule: Section, node: str, has_other_guest: bool) -> Iterator[GuestFinding]:
     affinity = rule.get("affinity", "positive")
     is_negative = affinity == "negative"
     # With one node left, guests that must stay apart cannot both run.
@@ -151,9 +151,9 @@ def _check_rule(rule: Section, node: str, has_other_guest: bool) -> Iterator[Fin
         forbids = rule.is_on("strict") and rule.lists_node(node) == is_negative
     is_known = re.fullmatch(r"(node|resource)-affinity (posi|nega)tive", f"{rule.kind} {affinity}")
     if not is_known or not rule.get("resources") or rule.values.keys() - _RULE_KEYS:
-        yield Finding(NOT_CHECKED, f"this check does not know the HA rule {rule.name}")
+        yield GuestFinding(NOT_CHECKED, f"this check does not know the HA rule {rule.name}")
     elif forbids and "nodes" not in rule.values and _THREE_GUESTS_RE.match(rule.get("resources")):
-        yield Finding(NOT_CHECKED, f"HA ignores the rule {rule.name}, which needs more nodes")
+        yield GuestFinding(NOT_CHECKED, f"HA ignores the rule {rule.name}, which needs more nodes")
     elif forbids:
         text = f"the HA rule {rule.name} keeps it off {node}. Change or disable the rule"
-        yield Finding(STAYS_DOWN, text)
+        yield GuestFinding(STAYS_DOWN, text)

@@ -107,7 +107,7 @@ _FILE_REMEDIES = {
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class GuestFinding:
     """The rest of a sentence that starts with a guest's name."""
 
     # `STAYS_DOWN`, `NOT_CHECKED`, or a verb for something that the guest would lose.
@@ -175,11 +175,13 @@ class Target:
                 volumes += [entry.get("path", "") for entry in entries]
         return sorted(set(map(self.lost_storages.find_source, volumes)) - {""})
 
-    def check_served_data(self, guest: Guest) -> list[Finding]:
+    def check_served_data(self, guest: Guest) -> list[GuestFinding]:
         # The server might fail over too, or Ceph might have a monitor on a third machine.
         remedy = "Keep that data on a server outside the cluster, or on ZFS with replication"
         return [
-            Finding("may lose", f"its storage: {self.source_name} helps to serve {name}. {remedy}")
+            GuestFinding(
+                "may lose", f"its storage: {self.source_name} helps to serve {name}. {remedy}"
+            )
             for name in self.find_served_storages(guest)
         ]
 
@@ -205,9 +207,9 @@ class GuestNeeds:
         try:
             self.findings = list(self._check_all())
         except (KeyError, ValueError, TypeError, OverflowError):
-            self.findings = [Finding(NOT_CHECKED, "its configuration has an unexpected value")]
+            self.findings = [GuestFinding(NOT_CHECKED, "its configuration has an unexpected value")]
 
-    def _check_all(self) -> Iterator[Finding]:
+    def _check_all(self) -> Iterator[GuestFinding]:
         settings = self._guest.settings
         yield from self._target.check_served_data(self._guest)
         for key, value in settings.items():
@@ -217,12 +219,12 @@ class GuestNeeds:
             if not any(re.match(start, line) for start in _HARMLESS_LINES):
                 yield from self._check_raw_line(line)
         if not any(map(DISK_KEY_RE.fullmatch, settings)):
-            yield Finding(NOT_CHECKED, "it has no disk")
+            yield GuestFinding(NOT_CHECKED, "it has no disk")
         yield from self._check_hardware()
         self.memory_mib = self._estimate_memory_mib()
         age_s = self.data_age_s
         if age_s is not None and (age_s > OLD_REPLICA_S or self._advice.is_falling_behind):
-            yield Finding("loses", f"of data. {self._advice.advise()}", age_s)
+            yield GuestFinding("loses", f"of data. {self._advice.advise()}", age_s)
 
     def _estimate_memory_mib(self) -> int:
         settings = self._guest.settings
@@ -241,7 +243,7 @@ class GuestNeeds:
             return maximum
         return int(settings.get("balloon", 0)) or maximum
 
-    def _check_setting(self, key: str, value: str) -> Iterator[Finding]:
+    def _check_setting(self, key: str, value: str) -> Iterator[GuestFinding]:
         kind = key.rstrip("0123456789")
         options = parse_options(value)
         if DISK_KEY_RE.fullmatch(key):
@@ -252,7 +254,9 @@ class GuestNeeds:
                 remedy = "Create it, and apply the network configuration"
                 yield from self._need(path, f"the bridge {options['bridge']}", remedy)
             if int(options.get("mtu", 0)) > 1500:
-                yield Finding(NOT_CHECKED, f"the bridge on {self._node} must allow {key}'s MTU")
+                yield GuestFinding(
+                    NOT_CHECKED, f"the bridge on {self._node} must allow {key}'s MTU"
+                )
         elif key == "hookscript":
             yield from self._check_volume(key, value, {})
         elif key == "cicustom":
@@ -261,27 +265,31 @@ class GuestNeeds:
                 for volume in options.values():
                     yield from self._check_volume(key, volume, {})
         elif options.keys() & {"mdev", "romfile"}:
-            yield Finding(NOT_CHECKED, f"{self._node} needs the mdev type or ROM file of {key}")
+            yield GuestFinding(
+                NOT_CHECKED, f"{self._node} needs the mdev type or ROM file of {key}"
+            )
         elif kind == "virtiofs" or (kind in ("usb", "hostpci") and "mapping" in options):
             name = options.get("mapping") or options.get("dirid") or options[""]
             yield from self._check_mapping(kind, name)
         elif kind == "usb":
-            yield Finding("runs without", f"its device {key}, unless {self._node} has one too")
+            yield GuestFinding("runs without", f"its device {key}, unless {self._node} has one too")
         elif kind == "hostpci":
             path = f"/sys/bus/pci/devices/{_complete(options.get('host') or options[''])}"
             remedy = "Use a resource mapping, or remove it, which detaches any disks on it"
             yield from self._need(path, f"its device {key}", remedy)
-            yield Finding(NOT_CHECKED, f"{key} may differ on {self._node}. Use a resource mapping")
+            yield GuestFinding(
+                NOT_CHECKED, f"{key} may differ on {self._node}. Use a resource mapping"
+            )
         elif kind in ("dev", "serial", "parallel", "rng"):
             path = options.get("path") or options.get("source") or options[""]
             yield from self._need(path, path, f"Add the device, or remove {key}")
         else:
-            yield Finding(NOT_CHECKED, f"this check does not know its setting {key}")
+            yield GuestFinding(NOT_CHECKED, f"this check does not know its setting {key}")
 
-    def _check_raw_line(self, line: str) -> Iterator[Finding]:
+    def _check_raw_line(self, line: str) -> Iterator[GuestFinding]:
         mount = _MOUNT_ENTRY_RE.fullmatch(line)
         if mount is None:
-            yield Finding(NOT_CHECKED, f"this check does not know its line {line.split()[0]}")
+            yield GuestFinding(NOT_CHECKED, f"this check does not know its line {line.split()[0]}")
             return
         path = mount[1]
         is_optional = re.search(r"[\s,]optional\b", line)
@@ -292,13 +300,13 @@ class GuestNeeds:
             if finding.verdict != STAYS_DOWN or not is_optional:
                 yield finding
             elif not self._target.source.has("missing", path):
-                yield Finding("runs without", f"{path}, which {self._node} lacks")
+                yield GuestFinding("runs without", f"{path}, which {self._node} lacks")
         is_data = not re.match(r"/(dev|proc|sys)\b", path)
         if is_data and not self._probe.has("missing", path) and not self._is_served(path):
             hint = "If both nodes share it, use a mount point with shared=1"
-            yield Finding("gets", f"{self._node}'s own {path}. {hint}")
+            yield GuestFinding("gets", f"{self._node}'s own {path}. {hint}")
 
-    def _check_hardware(self) -> Iterator[Finding]:
+    def _check_hardware(self) -> Iterator[GuestFinding]:
         own = self._target.source.machine
         other = self._probe.machine
         architecture = self._guest.settings.get("arch", own)
@@ -307,17 +315,19 @@ class GuestNeeds:
             if self._guest.is_vm:
                 yield from self._check_cpu()
         elif own == other:
-            yield Finding(NOT_CHECKED, f"{self._node} needs an emulator for {architecture}")
+            yield GuestFinding(NOT_CHECKED, f"{self._node} needs an emulator for {architecture}")
         else:
             text = f"{self._node} has another CPU architecture. Take the guest out of HA"
-            yield Finding(MAY_STAY_DOWN, text)
+            yield GuestFinding(MAY_STAY_DOWN, text)
 
-    def _check_cpu(self) -> Iterator[Finding]:
+    def _check_cpu(self) -> Iterator[GuestFinding]:
         settings = self._guest.settings
         node = self._target.resources[f"node/{self._node}"]
         sockets = int(settings.get("sockets") or settings.get("smp") or 1)
         if sockets * int(settings.get("cores", 1)) > int(node["maxcpu"]):
-            yield Finding(STAYS_DOWN, f"{self._node} has {node['maxcpu']} CPUs. Use fewer cores")
+            yield GuestFinding(
+                STAYS_DOWN, f"{self._node} has {node['maxcpu']} CPUs. Use fewer cores"
+            )
         if settings.get("kvm") == "0":
             return  # QEMU emulates the CPU.
         yield from self._need("/dev/kvm", "KVM", "Enable virtualisation in its firmware")
@@ -326,30 +336,36 @@ class GuestNeeds:
         has_same_cpu = self._probe.facts.get("cpu") == self._target.source.facts.get("cpu")
         missing = ", ".join(flag for flag in flags or () if not self._probe.has("flag", flag))
         if missing:
-            yield Finding(STAYS_DOWN, f"{self._node}'s CPU lacks {missing}. Use an older CPU type")
+            yield GuestFinding(
+                STAYS_DOWN, f"{self._node}'s CPU lacks {missing}. Use an older CPU type"
+            )
         elif (flags is None or "flags" in cpu) and not has_same_cpu:
-            yield Finding(NOT_CHECKED, f"{self._node} has another CPU, which must support its type")
+            yield GuestFinding(
+                NOT_CHECKED, f"{self._node} has another CPU, which must support its type"
+            )
 
-    def _check_mapping(self, kind: str, name: str) -> Iterator[Finding]:
+    def _check_mapping(self, kind: str, name: str) -> Iterator[GuestFinding]:
         directory = {"hostpci": "pci", "virtiofs": "directory"}.get(kind, kind)
         entries = self._target.list_mapping_entries(directory, name)
         if not entries:
-            yield Finding(STAYS_DOWN, f"the mapping {name} has no entry for {self._node}. Add one")
+            yield GuestFinding(
+                STAYS_DOWN, f"the mapping {name} has no entry for {self._node}. Add one"
+            )
         if kind == "hostpci" and self._target.used_pci_mappings & {name, ""}:
-            yield Finding(NOT_CHECKED, f"a guest on {self._node} may already use {name}")
+            yield GuestFinding(NOT_CHECKED, f"a guest on {self._node} may already use {name}")
         label = f"the device of the mapping {name}"
         remedy = "Correct the mapping"
         for entry in entries:
             if kind == "virtiofs":
                 yield from self._need(entry["path"], entry["path"], "Mount or copy it there")
             elif not self._probe.has(directory, _identify_device(kind, entry)):
-                yield Finding(STAYS_DOWN, f"{self._node} lacks {label}. {remedy}")
+                yield GuestFinding(STAYS_DOWN, f"{self._node} lacks {label}. {remedy}")
             # This is no `elif`: the first pass has no answers, but must still record the path.
             if kind == "hostpci":
                 group = f"/sys/kernel/iommu_groups/{entry.get('iommugroup')}"
                 yield from self._need(f"{group}/devices/{_complete(entry['path'])}", label, remedy)
 
-    def _check_disk(self, key: str, options: dict[str, str]) -> Iterator[Finding]:
+    def _check_disk(self, key: str, options: dict[str, str]) -> Iterator[GuestFinding]:
         volume = get_volume(options)
         if volume.startswith("/"):
             is_device = volume.startswith("/dev/")
@@ -358,17 +374,19 @@ class GuestNeeds:
             yield from self._need(volume, volume, f"{remedy}, or {detach}")
             if self._probe.has("linked", volume):
                 text = f"{volume} has a symbolic link on {self._node}. Replace that with a mount"
-                yield Finding(STAYS_DOWN, text)
+                yield GuestFinding(STAYS_DOWN, text)
             elif not is_true(options.get("shared")) and not self._is_served(volume):
                 # With a replication job, Proxmox VE accepts no change that leaves it replicated.
                 values = "shared=1 and replicate=0" if is_replicated(options) else "shared=1"
                 step = self._advise_on_disk_change(f"set {values} on {key}")
                 text = f"{self._node}'s own {volume}. If both nodes share it, {step}"
-                yield Finding("gets", text)
+                yield GuestFinding("gets", text)
         elif volume != "none":
             yield from self._check_volume(key, volume, options)
 
-    def _check_volume(self, key: str, volume: str, options: dict[str, str]) -> Iterator[Finding]:
+    def _check_volume(
+        self, key: str, volume: str, options: dict[str, str]
+    ) -> Iterator[GuestFinding]:
         name, _, path = volume.partition(":")
         storage = self._target.storages.get(name)
         status = self._target.get_status(name, self._node)
@@ -379,20 +397,20 @@ class GuestNeeds:
         file_remedy = _FILE_REMEDIES.get(content)
         source = self._target.lost_storages.find_source(volume)
         if storage is None or not path or is_new_disk(volume):
-            yield Finding(NOT_CHECKED, f"this check does not know where {key} is stored")
+            yield GuestFinding(NOT_CHECKED, f"this check does not know where {key} is stored")
         elif storage.is_on("disable") or not is_listed:
             yield self._judge_unavailable_storage(storage, file_remedy)
         elif storage.kind in _LOCAL_STORAGES and not is_shared and not file_remedy:
             yield self._judge_local_disk(storage)
         elif status.get("status") != "available":
             text = f"the storage {name} is not active on {self._node}. Run `pvesm status` there"
-            yield Finding(NOT_CHECKED, text)
+            yield GuestFinding(NOT_CHECKED, text)
         elif source:
             # If the guest's data is there too, one finding is enough.
             if source not in self._target.find_served_storages(self._guest):
                 remedy = file_remedy or f"Move {key} to another storage"
                 text = f"{self._target.source_name} helps to serve {source}. {remedy}"
-                yield Finding(MAY_STAY_DOWN, text)
+                yield GuestFinding(MAY_STAY_DOWN, text)
         elif content == "cloudinit":
             return  # Proxmox VE creates it again.
         elif storage.kind == "zfspool":
@@ -402,24 +420,26 @@ class GuestNeeds:
         elif storage.kind == "lvm":
             yield from self._check_logical_volume(storage, path)
         elif storage.kind not in _REMOTE_STORAGES or not is_shared:
-            yield Finding(NOT_CHECKED, f"this check does not know storages of type {storage.kind}")
+            yield GuestFinding(
+                NOT_CHECKED, f"this check does not know storages of type {storage.kind}"
+            )
 
-    def _judge_unavailable_storage(self, storage: Section, file_remedy: str | None) -> Finding:
+    def _judge_unavailable_storage(self, storage: Section, file_remedy: str | None) -> GuestFinding:
         remedy = file_remedy or f"Enable it for {self._node}"
         if storage.kind == "zfspool":
             remedy = f"Create its pool there, and enable the storage for {self._node}"
         elif not file_remedy and not self._target.is_shared(storage):
             return self._judge_local_disk(storage)
-        return Finding(STAYS_DOWN, f"{self._node} lacks the storage {storage.name}. {remedy}")
+        return GuestFinding(STAYS_DOWN, f"{self._node} lacks the storage {storage.name}. {remedy}")
 
-    def _judge_local_disk(self, storage: Section) -> Finding:
+    def _judge_local_disk(self, storage: Section) -> GuestFinding:
         if not self._target.has_zfs("images" if self._guest.is_vm else "rootdir"):
             remedy = self._advice.describe_joint_volume() or (
                 "Add ZFS storage for it to both nodes and check again, "
                 "or shut it down and move its disks to shared storage"
             )
-            return Finding(STAYS_DOWN, f"{storage.name} is neither shared nor ZFS. {remedy}")
-        return Finding(STAYS_DOWN, f"a disk is not on {self._node}. {self._advice.advise()}")
+            return GuestFinding(STAYS_DOWN, f"{storage.name} is neither shared nor ZFS. {remedy}")
+        return GuestFinding(STAYS_DOWN, f"a disk is not on {self._node}. {self._advice.advise()}")
 
     def _advise_on_disk_change(self, step: str) -> str:
         """Return the step, after the one without which Proxmox VE would refuse it."""
@@ -427,7 +447,7 @@ class GuestNeeds:
 
     def _check_file(
         self, key: str, storage: Section, path: str, *, is_shared: bool
-    ) -> Iterator[Finding]:
+    ) -> Iterator[GuestFinding]:
         root = get_root(storage)
         directories = {"iso": "template/iso", "snippets": "snippets", "images": "images"}
         directories.update(parse_options(storage.get("content-dirs")))
@@ -439,7 +459,9 @@ class GuestNeeds:
                 return
             yield from self._need(file, file, "Copy it there")
             if key == "hookscript" and self._probe.has("present", file):
-                yield Finding(STAYS_DOWN, f"{file} is not executable on {self._node}. Use chmod +x")
+                yield GuestFinding(
+                    STAYS_DOWN, f"{file} is not executable on {self._node}. Use chmod +x"
+                )
             return
 
         # A linked clone names its base first: "100/base-100-disk-0.qcow2/101/vm-101-disk-0.qcow2".
@@ -452,20 +474,20 @@ class GuestNeeds:
                 yield from self._need(file, f"{key} on {storage.name}", remedy)
         if not is_shared:
             hint = f"If both nodes share {storage.name}, mark it as shared"
-            yield Finding("gets", f"{self._node}'s own {key}. {hint}")
+            yield GuestFinding("gets", f"{self._node}'s own {key}. {hint}")
 
-    def _check_logical_volume(self, storage: Section, name: str) -> Iterator[Finding]:
+    def _check_logical_volume(self, storage: Section, name: str) -> Iterator[GuestFinding]:
         # Proxmox VE lets the owner mark any volume group as shared, even one on a local disk.
         if not self._probe.has("lvm", "."):
             error = self._probe.get_error("lvm")
-            yield Finding(NOT_CHECKED, f"`lvs` fails on {self._node}: {error}")
+            yield GuestFinding(NOT_CHECKED, f"`lvs` fails on {self._node}: {error}")
         elif not self._probe.has("lvm", f"{storage.get('vgname')}/{name}"):
             remedy = "If it is not really shared, turn that option off, and check again"
-            yield Finding(STAYS_DOWN, f"{self._node} lacks a disk on {storage.name}. {remedy}")
+            yield GuestFinding(STAYS_DOWN, f"{self._node} lacks a disk on {storage.name}. {remedy}")
 
     def _check_replica(
         self, storage: Section, path: str, options: dict[str, str]
-    ) -> Iterator[Finding]:
+    ) -> Iterator[GuestFinding]:
         # A linked clone names its base first: "base-100-disk-0/vm-101-disk-0".
         base, _, disk = path.rpartition("/")
         replicated_at = self._target.get_replication_time(storage, path)
@@ -480,25 +502,25 @@ class GuestNeeds:
 
         if not self._probe.has("zfs", "."):
             error = self._probe.get_error("zfs")
-            yield Finding(NOT_CHECKED, f"`zfs list` fails on {self._node}: {error}")
+            yield GuestFinding(NOT_CHECKED, f"`zfs list` fails on {self._node}: {error}")
         elif replicated_at is None:
-            yield Finding(STAYS_DOWN, f"a disk is not on {self._node}. {remedy}")
+            yield GuestFinding(STAYS_DOWN, f"a disk is not on {self._node}. {remedy}")
         elif is_excluded or not replicated_at:
-            yield Finding("gets", f"an old copy of a disk on {self._node}. {remedy}")
+            yield GuestFinding("gets", f"an old copy of a disk on {self._node}. {remedy}")
         else:
             self.data_age_s = max(self.data_age_s or 0, self._target.now - replicated_at)
 
     def _is_served(self, path: str) -> bool:
         return bool(self._target.lost_storages.find_source(path))
 
-    def _need(self, path: str, name: str, remedy: str) -> Iterator[Finding]:
+    def _need(self, path: str, name: str, remedy: str) -> Iterator[GuestFinding]:
         self.paths.append(path)
         if self._probe.has("missing", path):
-            yield Finding(STAYS_DOWN, f"{self._node} lacks {name}. {remedy}")
+            yield GuestFinding(STAYS_DOWN, f"{self._node} lacks {name}. {remedy}")
         elif self._probe.has("empty", path):
-            yield Finding("gets", f"an empty {name} on {self._node}. Mount its contents there")
+            yield GuestFinding("gets", f"an empty {name} on {self._node}. Mount its contents there")
         elif not any(self._probe.has(kind, path) for kind in ("present", "executable", "linked")):
-            yield Finding(NOT_CHECKED, f"{self._node} hangs when it looks for {name}")
+            yield GuestFinding(NOT_CHECKED, f"{self._node} hangs when it looks for {name}")
 
 
 def _is_harmless(key: str, value: str) -> bool:

@@ -33,7 +33,7 @@ from thirdvote.node_setup.execution.host import (
     try_script,
     write_file,
 )
-from thirdvote.node_setup.execution.steps import Step
+from thirdvote.node_setup.execution.steps import SetupStep
 
 # Corosync's tool, which is not the same as NSS's `certutil`. With -i it creates the database, with
 # -r a request, with -M it imports the signed certificate, and with -m a bundle.
@@ -151,14 +151,14 @@ def restore(host: Host) -> None:
     run_script(host, script, DATABASE_PATH, PEM_DIRECTORY, action="restoring old certificates")
 
 
-def install_step(host: Host, description: str, install: Callable[[], None]) -> Step:
+def install_step(host: Host, description: str, install: Callable[[], None]) -> SetupStep:
     """Return a step that backs up the certificates and calls `install`. Its undo restores them."""
 
     def back_up_and_install() -> None:
         back_up(host)
         install()
 
-    return Step(
+    return SetupStep(
         f"{host.name}: {description}",
         back_up_and_install,
         undo=partial(restore, host),

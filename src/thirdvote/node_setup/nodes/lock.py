@@ -35,7 +35,7 @@ from thirdvote.node_setup.execution.host import (
     map_hosts,
     try_script,
 )
-from thirdvote.node_setup.execution.steps import InterruptFlag, Step, undo_only_step
+from thirdvote.node_setup.execution.steps import InterruptFlag, SetupStep, undo_only_step
 from thirdvote.node_setup.nodes import journal
 from thirdvote.node_setup.nodes.journal import JournalEntry
 from thirdvote.node_setup.nodes.running_cluster import RunningCluster
@@ -145,7 +145,7 @@ class ClusterLock:
         """Remove the locks of dead runs. Raise `UserError` if another run holds a lock."""
         map_hosts(self._hosts, self._break_stale_lock)
 
-    def wrap_steps(self, steps: Sequence[Step], entry: JournalEntry) -> list[Step]:
+    def wrap_steps(self, steps: Sequence[SetupStep], entry: JournalEntry) -> list[SetupStep]:
         """Wrap `steps`: first lock the nodes and write `entry`, and finally remove both."""
         # All runs lock in the same order, so that one of two simultaneous runs gets all locks.
         lock_order = sorted(
@@ -160,9 +160,9 @@ class ClusterLock:
         return [
             *(self._lock_step(node_host.host) for node_host in lock_order),
             undo_only_step(self._clear_journal_after_undo),
-            *(Step("", partial(begin_journal, host)) for host in self._hosts),
+            *(SetupStep("", partial(begin_journal, host)) for host in self._hosts),
             *steps,
-            *(Step("", partial(self._finish, host), is_final=True) for host in self._hosts),
+            *(SetupStep("", partial(self._finish, host), is_final=True) for host in self._hosts),
         ]
 
     def _clear_journal_after_undo(self) -> None:
@@ -198,7 +198,7 @@ class ClusterLock:
             journal.end_run(host)
         self._unlock(host)
 
-    def _lock_step(self, host: Host) -> Step:
+    def _lock_step(self, host: Host) -> SetupStep:
         is_locked = False
 
         def lock() -> None:
@@ -220,7 +220,7 @@ class ClusterLock:
             if is_locked:
                 self._unlock(host)
 
-        return Step("", lock, undo=unlock)
+        return SetupStep("", lock, undo=unlock)
 
     def _unlock(self, host: Host) -> None:
         os.environ.pop(RUN_ID_ENV_VAR, None)

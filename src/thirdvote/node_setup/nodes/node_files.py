@@ -24,7 +24,7 @@ from thirdvote.node_setup.execution.host import (
     run_script,
     write_file,
 )
-from thirdvote.node_setup.execution.steps import Step
+from thirdvote.node_setup.execution.steps import SetupStep
 from thirdvote.node_setup.nodes.running_cluster import RunningCluster
 
 SOURCE_DIRECTORY = "proxmox_files"
@@ -180,7 +180,7 @@ def has_guard_files(cluster: RunningCluster) -> bool:
     return not any(map_hosts(cluster.hosts, partial(find_outdated, files=GUARD_FILES)))
 
 
-def build_steps(changes: Sequence[FileChange]) -> list[Step]:
+def build_steps(changes: Sequence[FileChange]) -> list[SetupStep]:
     """Return a step for each change. The first step on each node describes all of them."""
     steps = []
     for host, group in groupby(changes, key=lambda change: change.host):
@@ -191,7 +191,7 @@ def build_steps(changes: Sequence[FileChange]) -> list[Step]:
         for change in (first, *others):
             do = partial(change.apply, change.after)
             undo = partial(change.apply, change.before)
-            steps.append(Step(description, do, undo, undo_description))
+            steps.append(SetupStep(description, do, undo, undo_description))
             description = undo_description = ""
     return steps
 

@@ -9,7 +9,7 @@ from functools import partial
 from thirdvote.core.portable.quoting import escape_unprintable, format_command
 from thirdvote.errors import UserError
 from thirdvote.node_setup.execution.host import CommandFailedError, Host, filter_hosts, try_script
-from thirdvote.node_setup.execution.steps import Step
+from thirdvote.node_setup.execution.steps import SetupStep
 
 # The package has this name in Debian, Red Hat and SUSE. It pulls in the certificate tools.
 PACKAGE = "corosync-qdevice"
@@ -106,10 +106,10 @@ class PackageInstaller:
                     "Or add --install",
                 )
 
-    def steps(self) -> list[Step]:
+    def steps(self) -> list[SetupStep]:
         """Return the installation steps. They have no undo: the package stays installed."""
         return [
-            Step(
+            SetupStep(
                 f"{host.name}: install the package {PACKAGE} "
                 f"({format_command(*manager.display_command)})",
                 partial(_install, host, manager),

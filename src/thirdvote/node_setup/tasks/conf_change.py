@@ -38,7 +38,7 @@ from thirdvote.node_setup.execution.host import (
     run_script,
     try_script,
 )
-from thirdvote.node_setup.execution.steps import Step, undo_only_step
+from thirdvote.node_setup.execution.steps import SetupStep, undo_only_step
 from thirdvote.node_setup.nodes.journal import BACKUP_SUFFIX, encode_conf, read_conf_file
 from thirdvote.node_setup.nodes.running_cluster import (
     CONF_PATH,
@@ -129,7 +129,7 @@ class ConfChange:
         # The text to restore on each node on which `_write_new` has got as far as writing.
         self._old_texts: dict[Host, str] = {}
 
-    def steps(self, before_writing: Sequence[Step] = ()) -> list[Step]:
+    def steps(self, before_writing: Sequence[SetupStep] = ()) -> list[SetupStep]:
         """Return the steps. `before_writing` runs after the manual nodes are done."""
         path = self._cluster.conf_path
         if self._cluster.is_proxmox:
@@ -141,7 +141,7 @@ class ConfChange:
             text_to_copy = self.new_text
 
         write_steps = [
-            Step(
+            SetupStep(
                 f"{host.name}: write {path} (backup: {path}{BACKUP_SUFFIX})",
                 partial(self._write_new, host),
                 undo=partial(self._restore_old, host),
@@ -156,7 +156,7 @@ class ConfChange:
             # Undos run in reverse order, so this reload comes after all files are restored.
             undo_only_step(self._reload_old, reload_description),
             *write_steps,
-            Step(reload_description, self._reload_new),
+            SetupStep(reload_description, self._reload_new),
         ]
 
     def _write_new(self, host: Host) -> None:

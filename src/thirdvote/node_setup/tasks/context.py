@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from thirdvote.node_setup.execution.host import LinePrinter, Systemd
-from thirdvote.node_setup.execution.steps import InterruptFlag, Step
+from thirdvote.node_setup.execution.steps import InterruptFlag, SetupStep
 from thirdvote.node_setup.nodes.journal import JournalEntry
 from thirdvote.node_setup.nodes.node_files import FileChange
 from thirdvote.node_setup.nodes.running_cluster import RunningCluster
@@ -33,7 +33,7 @@ class ChangePlan:
     # A unified diff of corosync.conf.
     diff: Sequence[str]
     # If no step has a description, there is nothing to change.
-    steps: Sequence[Step]
+    steps: Sequence[SetupStep]
     # Written to the nodes in case this run is killed. None if that cannot leave anything half
     # done, in which case the nodes are not locked either.
     journal_entry: JournalEntry | None

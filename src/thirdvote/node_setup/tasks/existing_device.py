@@ -14,7 +14,7 @@ from thirdvote.errors import UserError
 from thirdvote.node_setup.conf import conf_edit
 from thirdvote.node_setup.conf.cluster import ConfiguredDevice
 from thirdvote.node_setup.execution.host import Host, filter_hosts, map_hosts
-from thirdvote.node_setup.execution.steps import Step
+from thirdvote.node_setup.execution.steps import SetupStep
 from thirdvote.node_setup.failover import sbd
 from thirdvote.node_setup.nodes import certificates, journal
 from thirdvote.node_setup.nodes.device_status import is_connected
@@ -147,7 +147,7 @@ class ExistingDevice:
                     f"to set the timeouts that it needs, {TUNE_HINT}",
                 )
 
-    def steps(self) -> list[Step]:
+    def steps(self) -> list[SetupStep]:
         """Return the repair steps, or [] if nothing is missing and all nodes have the vote."""
         join = self._join
         hosts = self._cluster.hosts
@@ -193,7 +193,7 @@ class ExistingDevice:
     def _read_files_for_manual_nodes(self) -> dict[str, bytes]:
         return {manual_steps.ARCHIVE_FILE: certificates.create_archive(self._choose_source())}
 
-    def _copy_steps(self) -> list[Step]:
+    def _copy_steps(self) -> list[SetupStep]:
         """Return the steps that copy the certificate and key to the nodes that need them."""
         source = self._choose_source()
 
@@ -203,7 +203,7 @@ class ExistingDevice:
         def install_archive(host: Host) -> None:
             certificates.extract_archive(host, self._certificate_archive)
 
-        steps = [Step(f"{source.name}: read the cluster's certificate and key", read_archive)]
+        steps = [SetupStep(f"{source.name}: read the cluster's certificate and key", read_archive)]
         for host in self._hosts_to_repair:
             install = partial(install_archive, host)
             steps.append(certificates.install_step(host, "install certificate and key", install))

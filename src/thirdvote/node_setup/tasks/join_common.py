@@ -24,7 +24,7 @@ from thirdvote.core.portable.quoting import quoted
 from thirdvote.errors import UsageError, UserError
 from thirdvote.node_setup.conf.cluster import ConfiguredNode
 from thirdvote.node_setup.execution.host import QDEVICE_UNIT, Host
-from thirdvote.node_setup.execution.steps import Interrupted, Step, restart_on_undo_step
+from thirdvote.node_setup.execution.steps import Interrupted, SetupStep, restart_on_undo_step
 from thirdvote.node_setup.failover import timeout_report
 from thirdvote.node_setup.nodes import journal
 from thirdvote.node_setup.nodes.device_status import (
@@ -119,13 +119,13 @@ class JoinContext:
         """Return whether Corosync on the node is running with the arbitrator's address."""
         return read_cmap_value(host, "quorum.device.net.host") == self.options.host
 
-    def restart_on_undo_step(self) -> Step:
+    def restart_on_undo_step(self) -> SetupStep:
         """Return a step whose undo restarts the daemons that `stop_step` has stopped by then."""
         return restart_on_undo_step(
             self._stopped_hosts, self.context.services, self.context.print_line
         )
 
-    def stop_step(self, host: Host) -> Step:
+    def stop_step(self, host: Host) -> SetupStep:
         services = self.context.services
 
         def stop() -> None:
@@ -133,19 +133,19 @@ class JoinContext:
             services.stop(host)
 
         unit = services.unit(host)
-        return Step(f"{host.name}: stop {unit}, which still uses the old settings", stop)
+        return SetupStep(f"{host.name}: stop {unit}, which still uses the old settings", stop)
 
-    def start_step(self, host: Host) -> Step:
+    def start_step(self, host: Host) -> SetupStep:
         services = self.context.services
         unit = services.unit(host)
-        return Step(
+        return SetupStep(
             f"{host.name}: start {unit}, now and at each boot",
             partial(services.start, host),
             undo=partial(services.stop, host),
             undo_description=f"{host.name}: stop {unit}",
         )
 
-    def final_steps(self, entry: JournalEntry, votes: int | None) -> list[Step]:
+    def final_steps(self, entry: JournalEntry, votes: int | None) -> list[SetupStep]:
         """Return the steps that follow the start of the daemons.
 
         They mark `entry` as started in each node's journal, wait until the nodes get `votes` votes
@@ -156,7 +156,7 @@ class JoinContext:
         timeout_s = MANUAL_STEP_TIMEOUT_S if cluster.manual_nodes else VOTE_TIMEOUT_S
         started_entry = replace(entry, is_started=True)
         steps = [
-            Step(
+            SetupStep(
                 "",
                 partial(journal.write_entry, host, started_entry),
                 undo=partial(journal.write_entry, host, entry),
@@ -164,14 +164,14 @@ class JoinContext:
             for host in cluster.hosts
         ]
         verify = partial(self._verify_join, entry, votes, timeout_s)
-        steps.append(Step(describe_vote_wait(cluster, timeout_s), verify))
+        steps.append(SetupStep(describe_vote_wait(cluster, timeout_s), verify))
         steps.append(self.report_step())
         # In a repair, a receipt means that a killed run may have left its certificate unconfirmed.
         if entry.task == journal.JOIN or entry.receipt:
-            steps.append(Step("", partial(self._confirm_certificate, entry), is_final=True))
+            steps.append(SetupStep("", partial(self._confirm_certificate, entry), is_final=True))
         return steps
 
-    def report_step(self) -> Step:
+    def report_step(self) -> SetupStep:
         """Return a step that sends the timeout report. A failure to send it is ignored."""
         cluster = self.context.cluster
         name = self._cluster_name
@@ -182,7 +182,7 @@ class JoinContext:
                 seconds = self.enrolment.send_timeout_report(name, report, cluster.hosts)
                 timeout_report.print_failover_time(seconds, self.context.print_line)
 
-        return Step("", send_report, is_final=True)
+        return SetupStep("", send_report, is_final=True)
 
     def _verify_join(self, entry: JournalEntry, votes: int | None, timeout_s: float) -> None:
         context = self.context

@@ -28,7 +28,7 @@ from thirdvote.core.portable.grammar import has_or_have
 from thirdvote.core.portable.wrapping import Verbatim
 from thirdvote.node_setup.conf.cluster import ConfiguredNode
 from thirdvote.node_setup.execution.host import QDEVICE_UNIT, Host, run_script, write_file
-from thirdvote.node_setup.execution.steps import Step, undo_only_step
+from thirdvote.node_setup.execution.steps import SetupStep, undo_only_step
 from thirdvote.node_setup.nodes import journal, node_files
 from thirdvote.node_setup.nodes.certificates import (
     CERTUTIL,
@@ -95,7 +95,9 @@ class ManualSteps:
     allows_mixed_configs: bool
 
 
-def build_steps(context: SetupContext, manual: ManualSteps, conf_text: str | None) -> list[Step]:
+def build_steps(
+    context: SetupContext, manual: ManualSteps, conf_text: str | None
+) -> list[SetupStep]:
     """Return the steps that export the files, print the commands and wait for the user.
 
     `conf_text` is the new corosync.conf, or None if the user does not have to copy it.
@@ -110,15 +112,17 @@ def build_steps(context: SetupContext, manual: ManualSteps, conf_text: str | Non
         partial(_print_undo_instructions, context, manual, conf_text),
         f"{names}: the steps that were done by hand",
     )
-    wait_step = Step(
+    wait_step = SetupStep(
         f"{names}: wait until you have run the commands there",
         partial(_instruct_and_wait, context, manual, conf_text, has_files),
     )
     if not has_files:
         return [undo_step, wait_step]
 
-    cleanup_step = Step(f"{host.name}: delete {EXPORT_DIRECTORY}", partial(_delete_export, host))
-    export_step = Step(
+    cleanup_step = SetupStep(
+        f"{host.name}: delete {EXPORT_DIRECTORY}", partial(_delete_export, host)
+    )
+    export_step = SetupStep(
         f"{host.name}: put the files for {names} into {EXPORT_DIRECTORY}",
         partial(_export_files, host, manual, conf_text),
         undo=cleanup_step.do,
@@ -193,14 +197,14 @@ def format_names(nodes: Sequence[ConfiguredNode]) -> str:
     return ", ".join(node.label for node in nodes)
 
 
-def start_step(context: SetupContext) -> Step:
+def start_step(context: SetupContext) -> SetupStep:
     """Return a step that asks the user to start the daemon on the manual nodes."""
 
     def print_instructions() -> None:
         for node in context.cluster.manual_nodes:
             context.print_line(f"{node.label}: now run there, as root: {START_COMMAND}")
 
-    return Step("", print_instructions)
+    return SetupStep("", print_instructions)
 
 
 def for_join(cluster: RunningCluster, files: FileSource) -> ManualSteps:

@@ -8,7 +8,7 @@ from thirdvote.core.portable.quorum_device import VOTE_PORT
 from thirdvote.node_setup.conf import conf_edit
 from thirdvote.node_setup.conf.cluster import DeviceChoice, describe_device_change
 from thirdvote.node_setup.execution.host import Host, filter_hosts
-from thirdvote.node_setup.execution.steps import Step
+from thirdvote.node_setup.execution.steps import SetupStep
 from thirdvote.node_setup.failover.timeouts import choose_timeouts
 from thirdvote.node_setup.nodes import certificates, journal
 from thirdvote.node_setup.nodes.journal import JournalEntry
@@ -101,7 +101,7 @@ class NewDevice:
             cluster.conf_text, self._edit_conf(cluster.conf_text), cluster.conf_path
         )
 
-    def steps(self) -> list[Step]:
+    def steps(self) -> list[SetupStep]:
         join = self._join
         manual = manual_steps.for_join(self._cluster, self._get_files_for_manual_nodes)
         change = ConfChange(self._context, self._edit_conf, join.is_applied, manual)
@@ -116,7 +116,7 @@ class NewDevice:
             *join.final_steps(self.journal_entry, self._choice.votes),
         ]
 
-    def _certificate_steps(self) -> list[Step]:
+    def _certificate_steps(self) -> list[SetupStep]:
         """Return the steps that create the key on the first node, and copy it to the others."""
         first, *others = self._cluster.hosts
         description = f"trust the arbitrator's certificate authority ({certificates.DATABASE_PATH})"
@@ -125,23 +125,23 @@ class NewDevice:
             create_database = partial(certificates.create_database, host, self._authority)
             steps.append(certificates.install_step(host, description, create_database))
         steps += [
-            Step(
+            SetupStep(
                 f"{first.name}: create the cluster's key and a certificate request",
                 self._create_request,
             ),
-            Step(
+            SetupStep(
                 "arbitrator: sign the certificate",
                 self._sign,
                 undo=self._revoke,
                 undo_description="arbitrator: revoke the certificate",
             ),
-            Step(
+            SetupStep(
                 f"{first.name}: install the certificate", partial(self._install_certificate, first)
             ),
         ]
         for host in others:
             install = partial(self._install_copy, host)
-            steps.append(Step(f"{host.name}: install certificate and key", install))
+            steps.append(SetupStep(f"{host.name}: install certificate and key", install))
         return steps
 
     def _report_unused_certificates(self) -> None:

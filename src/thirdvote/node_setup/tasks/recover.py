@@ -23,7 +23,7 @@ from thirdvote.node_setup.execution.host import (
     path_exists,
     run_checked,
 )
-from thirdvote.node_setup.execution.steps import InterruptFlag, Step
+from thirdvote.node_setup.execution.steps import InterruptFlag, SetupStep
 from thirdvote.node_setup.nodes.journal import JOURNAL_PATH, ConfFile, read_conf_file
 from thirdvote.node_setup.nodes.running_cluster import (
     CONF_PATH,
@@ -83,7 +83,7 @@ def plan_recovery(
     print_line: LinePrinter,
     confirm: Confirm,
     interruption: InterruptFlag,
-) -> list[Step]:
+) -> list[SetupStep]:
     """Return the steps that distribute the newest corosync.conf and start Corosync.
 
     There are none unless some host has a journal entry, and Corosync is down on some host. There
@@ -104,17 +104,17 @@ def plan_recovery(
     for host, file, version in zip(hosts, files, versions):
         if file and version < highest_version:
             update = partial(_update_conf, host, newest.text)
-            steps.append(Step(f"{host.name}: bring {CONF_PATH} up to date", update))
+            steps.append(SetupStep(f"{host.name}: bring {CONF_PATH} up to date", update))
     if manual_nodes:
         names = format_names(manual_nodes)
         steps.append(
-            Step("", partial(_request_manual_update, hosts[0], names, print_line, confirm))
+            SetupStep("", partial(_request_manual_update, hosts[0], names, print_line, confirm))
         )
     for host in stopped:
-        steps.append(Step(f"{host.name}: start corosync", partial(_start_corosync, host)))
+        steps.append(SetupStep(f"{host.name}: start corosync", partial(_start_corosync, host)))
     node_count = len(cluster.parse_cluster(newest.text).nodes)
     wait = partial(_wait_for_membership, hosts, node_count, interruption)
-    steps.append(Step("all nodes: wait until they see each other", wait))
+    steps.append(SetupStep("all nodes: wait until they see each other", wait))
     return steps
 
 

@@ -23,7 +23,7 @@ from thirdvote.node_setup.conf import conf_edit
 from thirdvote.node_setup.conf.cluster import ConfiguredCluster
 from thirdvote.node_setup.enrol import authenticated_requests
 from thirdvote.node_setup.execution.host import Host, filter_hosts, map_hosts, run_checked
-from thirdvote.node_setup.execution.steps import Step, restart_on_undo_step
+from thirdvote.node_setup.execution.steps import SetupStep, restart_on_undo_step
 from thirdvote.node_setup.nodes import certificates, node_files
 from thirdvote.node_setup.nodes.journal import (
     BACKUP_SUFFIX,
@@ -93,7 +93,7 @@ def plan(context: SetupContext, purge: bool, port: int) -> ChangePlan:
         or not all(map_hosts(cluster.hosts, _is_device_unloaded))
     )
     stop_steps = [
-        Step(
+        SetupStep(
             f"{host.name}: stop {services.unit(host)}, and do not start it at boot any more",
             partial(services.stop, host),
         )
@@ -146,9 +146,9 @@ def _conf_change_steps(
     context: SetupContext,
     edit: Callable[[str], str],
     running_hosts: Sequence[Host],
-    stop_steps: Sequence[Step],
+    stop_steps: Sequence[SetupStep],
     needs_vote: bool,
-) -> list[Step]:
+) -> list[SetupStep]:
     """Return the steps that stop the daemons and remove the device from corosync.conf.
 
     `needs_vote` means that some node depends on the device's vote until it loads the new file.
@@ -165,9 +165,9 @@ def _conf_change_steps(
         steps += change.steps(before_writing=stop_steps)
 
     description = "all nodes: wait for quorum without the device (corosync-quorumtool -s)"
-    steps.append(Step(description, partial(_wait_for_quorum, context)))
+    steps.append(SetupStep(description, partial(_wait_for_quorum, context)))
     entry = JournalEntry(REMOVE, is_started=True)
-    steps += [Step("", partial(write_entry, host, entry)) for host in context.cluster.hosts]
+    steps += [SetupStep("", partial(write_entry, host, entry)) for host in context.cluster.hosts]
     return steps
 
 
@@ -190,7 +190,7 @@ def _wait_for_quorum(context: SetupContext) -> None:
         )
 
 
-def _departure_step(context: SetupContext, arbitrator: str, port: int) -> Step:
+def _departure_step(context: SetupContext, arbitrator: str, port: int) -> SetupStep:
     """Return a step that notifies the arbitrator. A failure is only reported."""
     cluster = context.cluster
 
@@ -207,10 +207,10 @@ def _departure_step(context: SetupContext, arbitrator: str, port: int) -> Step:
                 f"If thirdvote runs there, run `{command}` there"
             )
 
-    return Step(f"inform {arbitrator} that the cluster has left", notify, is_final=True)
+    return SetupStep(f"inform {arbitrator} that the cluster has left", notify, is_final=True)
 
 
-def _purge_steps(context: SetupContext) -> list[Step]:
+def _purge_steps(context: SetupContext) -> list[SetupStep]:
     conf_path = context.cluster.conf_path
 
     def purge(host: Host) -> None:
@@ -223,7 +223,7 @@ def _purge_steps(context: SetupContext) -> list[Step]:
             context.print_line(f"warning: {error}")
 
     return [
-        Step(
+        SetupStep(
             f"{host.name}: delete key, certificates and the backup of corosync.conf",
             partial(purge, host),
             is_final=True,

@@ -38,7 +38,7 @@ from thirdvote.node_setup.conf.conf_edit import Timeouts
 from thirdvote.node_setup.conf.corosync_conf import ConfError
 from thirdvote.node_setup.enrol import authenticated_requests
 from thirdvote.node_setup.execution.host import NODE_DAEMON_UNIT, QDEVICE_UNIT, Host, run_checked
-from thirdvote.node_setup.execution.steps import InterruptFlag, Step
+from thirdvote.node_setup.execution.steps import InterruptFlag, SetupStep
 from thirdvote.node_setup.failover import dependencies, timeout_report
 from thirdvote.node_setup.failover.timeouts import choose_timeouts
 from thirdvote.node_setup.nodes import node_files
@@ -130,7 +130,7 @@ def plan(
         manual = manual_steps.for_tuning(cluster)
         if manual.commands:
             steps = manual_steps.build_steps(context, manual, conf_text=None) + steps
-    steps.append(Step("", partial(_send_report, context, device.host, port), is_final=True))
+    steps.append(SetupStep("", partial(_send_report, context, device.host, port), is_final=True))
 
     outcome = _TIMEOUTS_CHANGED_TEXT if changes_timeouts else _FILES_INSTALLED_TEXT
     return ChangePlan(
@@ -233,7 +233,7 @@ class TimeoutChange:
         set_old = [format_command(*command) for command in self._cmap_commands(old_ms)]
         return manual_steps.for_tuning(self._cluster, set_new, set_old)
 
-    def restart_steps(self) -> list[Step]:
+    def restart_steps(self) -> list[SetupStep]:
         """Return the steps that restart corosync-qdevice, on one node at a time."""
         hosts = [
             host for host in self._cluster.hosts if self._services.unit(host) != NODE_DAEMON_UNIT
@@ -242,9 +242,9 @@ class TimeoutChange:
         steps = [self.wait_step()] if self._cluster.manual_nodes else []
         return steps + [self._restart_step(host) for host in hosts]
 
-    def wait_step(self) -> Step:
+    def wait_step(self) -> SetupStep:
         """Return a step that waits until all nodes have the device's vote."""
-        return Step(describe_vote_wait(self._cluster, VOTE_TIMEOUT_S), self._wait_for_votes)
+        return SetupStep(describe_vote_wait(self._cluster, VOTE_TIMEOUT_S), self._wait_for_votes)
 
     def _cmap_commands(self, timeout_ms: int | str) -> list[tuple[str, ...]]:
         """Return the commands that set the timeouts in the running Corosync."""
@@ -257,7 +257,7 @@ class TimeoutChange:
         commands.append(("corosync-cmapctl", "-s", TIMEOUT_KEY, "u32", str(timeout_ms)))
         return commands
 
-    def _restart_step(self, host: Host) -> Step:
+    def _restart_step(self, host: Host) -> SetupStep:
         # Both values are text, as corosync-cmapctl prints and takes them.
         old_ms = read_cmap_value(host, TIMEOUT_KEY) or str(DEFAULT_TIMEOUT_MS)
         new_ms = old_ms if self._timeouts.timeout_ms is None else str(self._timeouts.timeout_ms)
@@ -287,7 +287,7 @@ class TimeoutChange:
                     ROLLBACK_VOTE_TIMEOUT_S,
                 )
 
-        return Step(
+        return SetupStep(
             f"{host.name}: restart {unit} with a timeout of {new_ms} ms, and wait for its vote",
             apply,
             undo=undo,

@@ -9,7 +9,7 @@ from thirdvote.errors import UserError
 from thirdvote.node_setup.execution.steps import (
     Interrupted,
     InterruptFlag,
-    Step,
+    SetupStep,
     interruptible,
     perform,
 )
@@ -33,7 +33,7 @@ class StepRecorder:
             if undo_error is not None:
                 raise undo_error
 
-        return Step(f"do {name}", do, undo, f"restore {name}")
+        return SetupStep(f"do {name}", do, undo, f"restore {name}")
 
     def run(self, *steps, interruption=None):
         perform(steps, self.output.append, interruption or InterruptFlag())
@@ -59,7 +59,7 @@ def test_signal_is_noticed_between_steps(signal_number):
     with interruptible() as interruption, pytest.raises(Interrupted):
         recorder.run(
             recorder.step("a"),
-            Step("signal", lambda: os.kill(os.getpid(), signal_number)),
+            SetupStep("signal", lambda: os.kill(os.getpid(), signal_number)),
             recorder.step("b"),
             interruption=interruption,
         )
@@ -101,7 +101,7 @@ def test_interruption_is_ignored_after_final_step():
     def interrupt():
         interruption.is_set = True
 
-    final_step = Step("succeeds", interrupt, is_final=True)
+    final_step = SetupStep("succeeds", interrupt, is_final=True)
     recorder.run(recorder.step("a"), final_step, recorder.step("b"), interruption=interruption)
 
     assert recorder.log == ["a", "b"]
@@ -109,7 +109,7 @@ def test_interruption_is_ignored_after_final_step():
 
 def test_nothing_is_undone_after_final_step():
     recorder = StepRecorder()
-    final_step = Step("succeeds", lambda: None, is_final=True)
+    final_step = SetupStep("succeeds", lambda: None, is_final=True)
     failing_step = recorder.step("d", error=UserError("it broke"))
 
     with pytest.raises(UserError, match="it broke"):

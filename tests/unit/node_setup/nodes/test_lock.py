@@ -11,7 +11,7 @@ import pytest
 from tests.support.fakes.node_hosts import create_fake_cluster
 from tests.support.samples.corosync_confs import PROXMOX
 from thirdvote.errors import UserError
-from thirdvote.node_setup.execution.steps import InterruptFlag, Step, perform
+from thirdvote.node_setup.execution.steps import InterruptFlag, SetupStep, perform
 from thirdvote.node_setup.nodes import journal, lock
 from thirdvote.node_setup.nodes.journal import JOURNAL_PATH, JournalEntry
 from thirdvote.node_setup.nodes.lock import LOCK_PATH, ClusterLock
@@ -67,7 +67,7 @@ def test_concurrent_run_is_rejected_and_names_owner(fake_cluster):
         assert lock_exists_by_host(fake_cluster) == [True, True]
 
     ensure_unlocked(fake_cluster)
-    run_locked(fake_cluster, Step("work", try_second_run))
+    run_locked(fake_cluster, SetupStep("work", try_second_run))
 
     assert lock_exists_by_host(fake_cluster) == [False, False]
     assert lock.RUN_ID_ENV_VAR not in os.environ
@@ -91,7 +91,7 @@ def test_failed_run_releases_its_locks(fake_cluster):
         raise UserError("it broke")
 
     with pytest.raises(UserError, match="it broke"):
-        run_locked(fake_cluster, Step("", fail))
+        run_locked(fake_cluster, SetupStep("", fail))
     assert lock_exists_by_host(fake_cluster) == [False, False]
 
 
@@ -115,7 +115,7 @@ def test_lock_of_killed_run_is_taken_over(fake_cluster):
         process.kill()
         os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
         ensure_unlocked(fake_cluster)  # The process is a zombie now.
-    run_locked(fake_cluster, Step("work", lambda: None))
+    run_locked(fake_cluster, SetupStep("work", lambda: None))
     assert lock_exists_by_host(fake_cluster) == [False, False]
 
 
@@ -171,7 +171,7 @@ def test_journal_exists_only_during_change(fake_cluster):
     def read_journals():
         entries.extend(journal.read_entry(host) for host in fake_cluster.hosts)
 
-    run_locked(fake_cluster, Step("work", read_journals))
+    run_locked(fake_cluster, SetupStep("work", read_journals))
     assert entries == [JOURNAL_ENTRY, JOURNAL_ENTRY]
     assert not any(host.path(JOURNAL_PATH).exists() for host in fake_cluster.hosts)
 
@@ -185,6 +185,6 @@ def test_journal_is_kept_if_undo_cannot_reach_node(fake_cluster):
 
     output = []
     with pytest.raises(UserError, match="has no power"):
-        run_locked(fake_cluster, Step("", lose_node), output=output)
+        run_locked(fake_cluster, SetupStep("", lose_node), output=output)
     assert all(host.path(JOURNAL_PATH).exists() for host in fake_cluster.hosts)
     assert "run the same command once more" in output[-1]

@@ -10,7 +10,7 @@ from tests.support.samples.corosync_confs import PROXMOX
 from thirdvote.errors import UserError
 from thirdvote.node_setup.conf.conf_edit import set_value
 from thirdvote.node_setup.execution.host import Systemd
-from thirdvote.node_setup.execution.steps import InterruptFlag, Step, perform
+from thirdvote.node_setup.execution.steps import InterruptFlag, SetupStep, perform
 from thirdvote.node_setup.nodes.journal import BACKUP_SUFFIX
 from thirdvote.node_setup.nodes.running_cluster import CONF_PATH, PROXMOX_CONF_PATH
 from thirdvote.node_setup.tasks import conf_change, manual_steps
@@ -48,7 +48,7 @@ def apply_change(fake_cluster, fails_at_the_end=False):
     )
     steps = list(change.steps())
     if fails_at_the_end:
-        steps.append(Step("fails", fail))
+        steps.append(SetupStep("fails", fail))
     perform(steps, output.append, InterruptFlag())
     return output
 

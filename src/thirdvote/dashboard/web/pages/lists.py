@@ -24,7 +24,7 @@ from thirdvote.dashboard.web.pages.text import MAX_HEADLINE_NAME_LENGTH
 from thirdvote.explain import banner
 from thirdvote.explain.banner import State, rate_cluster
 from thirdvote.explain.problems import needs_attention
-from thirdvote.explain.readiness import Check, Verdict, rate_readiness
+from thirdvote.explain.readiness import Check, ReadinessRating, rate_readiness
 from thirdvote.explain.situation import describe_situation
 from thirdvote.explain.steps import capitalize
 
@@ -98,7 +98,7 @@ class Row(NamedTuple):
     state: State
     diagram: Markup
     headline: str
-    verdict: Verdict | None
+    verdict: ReadinessRating | None
     # Empty if the history is not cached.
     days: tuple[Health | None, ...]
 
