@@ -93,6 +93,8 @@ def test_dashboard_runs_outside_the_checkout(program, tmp_path, monkeypatch):
         for path in ("/", "/static/page.css", "/help/", "/help/CHANGELOG"):
             with urlopen(f"http://{address}{path}", timeout=WAIT_TIMEOUT_S) as response:
                 assert response.read()
+        with urlopen(f"http://{address}/help/search?q=pasword", timeout=WAIT_TIMEOUT_S) as response:
+            assert b"<mark>password</mark>" in response.read()
     finally:
         status = arbitrator.stop()
     assert status == 0, arbitrator.log()
