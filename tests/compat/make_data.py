@@ -1,7 +1,7 @@
 """Create a data directory and two backups of it.
 
-It has votes, certificates, tokens, history, a node that may be off, a queued notification, and a
-login with its time zone.
+It has votes, certificates, tokens, history, a timeout report, a node that may be off, a queued
+notification, and a login with its time zone.
 
 To create them with the program in CHECKOUT:
 
@@ -41,6 +41,22 @@ BROWSER_HEADERS = {"Host": "localhost"}
 # This file in the archive has the Cookie header that the browser sends after it was restarted.
 COOKIE_FILE = "login-cookie"
 
+# Every field that a node reports. No value is a default, so that the loss of any would show.
+TIMEOUT_REPORT = {
+    "token": 4_000,
+    "timeout": 2_750,
+    "sync_timeout": 31_000,
+    "wait_for_all": True,
+    "votes": [[0, 1], [1, 1], [2, 1]],
+    "direct": True,
+    "dependencies": [{"part": "router", "node": 2}],
+    "config_version": 4,
+    "proxmox": True,
+    "boot_guard": True,
+    "boot_guard_version": 2,
+    "files_checksum": 1_234_567_890,
+}
+
 
 def thirdvote(*arguments, text=""):
     """Run a command with `text` as its standard input, and return its output."""
@@ -71,6 +87,7 @@ async def split_and_heal(arbitrator):
         await pair.heal()
         with ControlClient(arbitrator.control_path) as client:
             client.request({"command": "may-be-off", "cluster": "office", "node": 2})
+            client.request({"command": "tell-times", "cluster": "office", "times": TIMEOUT_REPORT})
         await asyncio.sleep(3)  # Let the history and the dashboard store the events.
 
 
