@@ -1,7 +1,6 @@
 """Tests for POST /take-over at real arbitrators, alone and in a group with a real etcd."""
 
 import asyncio
-import shutil
 import signal
 from contextlib import ExitStack
 from http import HTTPStatus
@@ -12,7 +11,7 @@ from tests.e2e.lab.settled_group import wait_until_settled
 from tests.support.ports import free_port
 from tests.support.servers.arbitrator_process import arbitrator_process
 from tests.support.servers.etcd import needs_etcd, run_etcd
-from tests.support.servers.group_members import wait_for_group
+from tests.support.servers.group_members import copy_group_key, wait_for_group
 from tests.support.take_over_client import (
     CLUSTER,
     build_body,
@@ -21,7 +20,6 @@ from tests.support.take_over_client import (
     take_over,
     write_settings,
 )
-from thirdvote.core.settings import GROUP_KEY_FILE
 from thirdvote.extras.group.etcd_operations import Group
 
 pytestmark = pytest.mark.slow
@@ -82,9 +80,7 @@ def test_mark_survives_a_change_of_leader(tmp_path):
         options = ("--tls", "on", "--ledger", etcd.url("takeover"), *write_settings(tmp_path))
         first = stack.enter_context(run_with_https(tmp_path / "a", first_port, *options))
         first.wait_for_log("https listens")
-        wait_for_group((first.data / GROUP_KEY_FILE).exists)
-        (tmp_path / "b" / "data").mkdir(parents=True)
-        shutil.copy(first.data / GROUP_KEY_FILE, tmp_path / "b" / "data")
+        copy_group_key(first, tmp_path / "b")
         second = stack.enter_context(run_with_https(tmp_path / "b", second_port, *options))
         assert wait_until_settled(first, second) is first
         certificate = first.authority().issue(CLUSTER)

@@ -18,6 +18,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+from thirdvote.certificates import files
 from thirdvote.common.children.child_process import call_in_subprocess_async
 from thirdvote.common.system.tasks import run_in_thread
 from thirdvote.common.system.tracebacks import report_exception
@@ -26,6 +27,7 @@ from thirdvote.core.settings.etcd_url import parse_etcd_url
 from thirdvote.errors import UserError
 from thirdvote.extras.group import file_operations
 from thirdvote.extras.group.etcd import EtcdClient, EtcdError
+from thirdvote.extras.group.shared_settings import can_share
 
 # How often to check for changed files, locally and in etcd.
 POLL_INTERVAL_S = 1.0
@@ -83,6 +85,16 @@ class FileSynchronizer:
                 return True
             await asyncio.sleep(0.1)
         return False
+
+    async def create_missing_key(self) -> None:
+        """Give a new group its key, unless it has no CA. May raise `UserError`.
+
+        Call this after `sync_while`, which fails if the group has a key that this member lacks.
+        """
+        data_dir = str(self._data_dir)
+        if can_share(data_dir) and not files.exists(self._data_dir / GROUP_KEY_FILE):
+            target = "thirdvote.extras.group.shared_files:create_key"
+            await call_in_subprocess_async(target, data_dir, timeout_s=WORKER_TIMEOUT_S)
 
     async def run(self) -> None:
         """Poll for changes until cancelled.

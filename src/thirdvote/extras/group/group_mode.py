@@ -71,6 +71,7 @@ async def _run_member(
                 ) as port:
                     # Nodes that connect in the meantime wait in the listen backlog.
                     loaded = await run_in_thread(certificates.finish)
+                    await member.prepare_signing()
                     await standby.close()
                     # The process may have been asked to stop during these awaits.
                     if not member.is_ending:

@@ -46,7 +46,7 @@ from thirdvote.core.portable.quoting import format_command, quoted
 from thirdvote.core.settings import LEDGER_FILE
 from thirdvote.core.settings.etcd_url import parse_etcd_url
 from thirdvote.errors import UserError
-from thirdvote.extras.group import etcd_operations, membership
+from thirdvote.extras.group import etcd_operations, membership, unsigned
 from thirdvote.extras.group.election import MAX_CLOCK_DRIFT, RETRY_DELAY_S, Leader, lease_ttl_s
 from thirdvote.extras.group.etcd import EtcdClient, EtcdError, random_lease_id
 from thirdvote.extras.group.etcd_operations import Candidate, ElectionResult, Group, KeyValue, Range
@@ -118,11 +118,13 @@ def _export_to_sqlite(data_dir: Path, state: GroupMembership) -> str:
     with closing(EtcdClient(parse_etcd_url(state.ledger))) as client:
         group = client.group
         term = _close_group(client, data_dir, state)
-        contents = client.run(ledger_keys(group, term, GroupKey(data_dir)).read())
+        may_read_unsigned = unsigned.use_permission(data_dir)
+        keys = ledger_keys(group, term, data_dir, may_read_unsigned=may_read_unsigned)
+        contents = client.run(keys.read())
     highest_revision = HighestRevision(data_dir / REVISION_FILE).revision
     # If this arbitrator had left before and the group was reopened, etcd lacks the votes that it
     # gave alone, and its SQLite ledger may lack those of the group. Neither can be used.
-    is_unusable = state.has_left or find_distrust_reason(contents, highest_revision, data_dir)
+    is_unusable = state.has_left or find_distrust_reason(contents, highest_revision)
     records = {} if is_unusable else decode_ledger(group, contents)
     ledger = LedgerFile(data_dir / LEDGER_FILE)
     # A new ledger always starts out incomplete.
@@ -164,9 +166,7 @@ def rejoin_group(data_dir: Path, client: EtcdClient, ledger: str) -> tuple[int, 
     state = membership.read(data_dir) or GroupMembership("")
     if state.ledger and not state.has_left:
         _check_same_group(state.ledger, client, ledger)
-    new_state = GroupMembership(
-        ledger, state.token_hash, state.closed_term, closed_as=state.closed_as
-    )
+    new_state = replace(state, ledger=ledger, has_left=False)
     if state != new_state:
         # Clear `has_left` before reopening the group. A request that times out may still reopen it
         # later, so `leave_group` must know to close it again.

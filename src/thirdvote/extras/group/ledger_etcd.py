@@ -9,7 +9,7 @@ Each new leader opens the ledger. What it starts with depends on what it finds:
     etcd has                                Records           Incomplete
     a ledger that it can trust              kept              only if already marked so
     no ledger                               none              yes
-    a ledger that another client changed    deleted           yes
+    a ledger without a valid signature      deleted           yes
     a ledger restored from a backup         deleted           yes
     no ledger, and SQLite has one           imported (*)      yes
     a ledger, and SQLite has one too        neither is used   yes
@@ -39,28 +39,14 @@ from thirdvote.core.voting.interface import ClusterRecord
 from thirdvote.extras.group import etcd_operations
 from thirdvote.extras.group.etcd import EtcdClient, EtcdError
 from thirdvote.extras.group.etcd_operations import Group, Range
-from thirdvote.extras.group.membership import (
-    GroupKey,
-    HighestRevision,
-    is_trusted,
-    require_tags,
-)
-from thirdvote.extras.group.signed_keys import (
-    Contents,
-    ForeignWriteError,
-    SignedKeys,
-)
+from thirdvote.extras.group.membership import GroupKey, HighestRevision
+from thirdvote.extras.group.signed_keys import Contents, ForeignWriteError, SignedKeys
 from thirdvote.types import ClusterName
 
 T = TypeVar("T")
 
-UNSIGNED_WRITER_TEXT = "somebody without the group's key has changed the ledger in etcd"
-
-# The key that holds the reason why the ledger is incomplete. Its name in etcd cannot change.
+# The key that holds the reason why the ledger is incomplete.
 INCOMPLETE_KEY_NAME = "doubt"
-
-# The ledger's name for `is_trusted` and `require_tags`.
-LEDGER = "ledger"
 
 # How long a vote waits for its record to be written, as a fraction of `hold_s`.
 WRITE_TIMEOUT_RATIO = 0.4
@@ -81,17 +67,18 @@ class EtcdLedger:
         highest_revision: HighestRevision,
         hold_s: float,
         data_dir: Path,
+        *,
+        may_read_unsigned: bool = False,
     ) -> None:
         """Prepare the ledger of `term`. Nothing is read from etcd until `open` is called."""
         # This file exists if the arbitrator has voted alone before.
         self._sqlite_path = data_dir / LEDGER_FILE
-        self._data_dir = data_dir
         self._client = client
         self._group = group
         self._highest_revision = highest_revision
         self._timeout_s = WRITE_TIMEOUT_RATIO * hold_s
         self._incomplete_key = group.key(INCOMPLETE_KEY_NAME)
-        self._keys = ledger_keys(group, term, GroupKey(data_dir))
+        self._keys = ledger_keys(group, term, data_dir, may_read_unsigned=may_read_unsigned)
 
     @property
     def location(self) -> str:
@@ -143,14 +130,13 @@ class EtcdLedger:
         # would make etcd look restored.
         highest_revision = self._highest_revision.revision
         contents = self._run(self._keys.read())
-        distrust_reason = find_distrust_reason(contents, highest_revision, self._data_dir)
+        distrust_reason = find_distrust_reason(contents, highest_revision)
         if distrust_reason:
             # A stale or forged record could give the vote to a second partition, so drop them all.
             self._write(
                 {self._incomplete_key: distrust_reason.encode()}, clear_prefix=self._group.ledger
             )
             self._highest_revision.reset(contents.revision)
-            require_tags(self._data_dir, LEDGER)
             return LedgerLoadResult({}, distrust_reason)
         try:
             records = decode_ledger(self._group, contents)
@@ -171,7 +157,6 @@ class EtcdLedger:
         else:
             incomplete_reason = ""
         self._set_incomplete_reason(incomplete_reason)
-        require_tags(self._data_dir, LEDGER)
         return LedgerLoadResult(
             records, incomplete_reason, is_first_start=is_first, already_reported=was_incomplete
         )
@@ -213,7 +198,8 @@ class EtcdLedger:
             is_written = self._run(self._keys.write(batch, clear_prefix))
         except ForeignWriteError:
             raise LedgerError(
-                f"{UNSIGNED_WRITER_TEXT} while this arbitrator leads",
+                "somebody without the group's key has changed the ledger in etcd "
+                "while this arbitrator leads",
                 "see who else can write to etcd",
             ) from None
         if not is_written:
@@ -226,10 +212,13 @@ class EtcdLedger:
             raise LedgerError(str(error), error.hint, needs_reopen=False) from None
 
 
-def ledger_keys(group: Group, term: int, group_key: GroupKey) -> SignedKeys:
+def ledger_keys(group: Group, term: int, data_dir: Path, *, may_read_unsigned: bool) -> SignedKeys:
     """Return the signed set of keys that makes up the ledger."""
     ranges = (Range(group.ledger, is_prefix=True), Range(group.key(INCOMPLETE_KEY_NAME)))
-    return SignedKeys(group, "changes", ranges, term, group_key.get_signer)
+    get_signer = GroupKey(data_dir).get_signer
+    return SignedKeys(
+        group, "changes", ranges, term, get_signer, may_read_unsigned=may_read_unsigned
+    )
 
 
 def decode_ledger(group: Group, contents: Contents) -> dict[ClusterName, ClusterRecord]:
@@ -244,14 +233,14 @@ def decode_ledger(group: Group, contents: Contents) -> dict[ClusterName, Cluster
     )
 
 
-def find_distrust_reason(contents: Contents, highest_revision: int, data_dir: Path) -> str:
+def find_distrust_reason(contents: Contents, highest_revision: int) -> str:
     """Return why the records cannot be trusted, or an empty string if they can.
 
     `highest_revision` must have been seen before the records were read.
     """
     if contents.revision < highest_revision:
         return "etcd was restored from a backup, so the latest records may be missing"
-    return "" if is_trusted(contents, data_dir, LEDGER) else UNSIGNED_WRITER_TEXT
+    return "" if contents.is_trusted else "the ledger in etcd was written without the group's key"
 
 
 def set_aside(path: Path) -> Path:

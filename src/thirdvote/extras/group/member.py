@@ -29,7 +29,13 @@ from thirdvote.core.settings import GROUP_STATE_FILE, LEDGER_FILE, Settings
 from thirdvote.core.settings.etcd_url import parse_etcd_url
 from thirdvote.core.voting.failover_bounds import recovery_period_s
 from thirdvote.errors import UserError
-from thirdvote.extras.group import election, etcd_operations, leader_requests, shared_settings
+from thirdvote.extras.group import (
+    election,
+    etcd_operations,
+    leader_requests,
+    shared_settings,
+    unsigned,
+)
 from thirdvote.extras.group.election import (
     Campaign,
     Input,
@@ -174,6 +180,8 @@ class GroupMember:
         self._closed_term = 0
         # Its ID at that time, or empty if that was not recorded.
         self._closer_id = ""
+        # Whether its term may begin with a ledger and a history that nobody has signed.
+        self._may_read_unsigned = False
 
         # The owner of the leader key, if that is another arbitrator.
         self.leader: Leader | None = None
@@ -228,6 +236,18 @@ class GroupMember:
             return 0.0
         return time.time() - self.leaderless_s
 
+    async def prepare_signing(self) -> None:
+        """Settle how this term verifies etcd. Call this before `create_ledger`.
+
+        Raises:
+            UserError: If a new group's key cannot be created.
+        """
+        # Without the key, the first leader would trust any ledger, and leave its own unsigned.
+        await self.files.create_missing_key()
+        self._may_read_unsigned = await run_in_thread(
+            partial(unsigned.use_permission, self._data_dir)
+        )
+
     def create_ledger(self) -> EtcdLedger:
         """Create the ledger for this term. Nodes wait until it has been read."""
         self._ledger_client.adopt_state(self._client)
@@ -238,11 +258,14 @@ class GroupMember:
             self._highest_revision,
             self._url.hold_s,
             self._data_dir,
+            may_read_unsigned=self._may_read_unsigned,
         )
 
     def create_history(self) -> SharedHistory:
         """Create the group's shared event history for this term."""
-        return SharedHistory(self._url, self.term, self._data_dir)
+        return SharedHistory(
+            self._url, self.term, self._data_dir, may_read_unsigned=self._may_read_unsigned
+        )
 
     def request_shutdown(self, will_restart: bool = False) -> None:
         """Announce that the process will exit or, with `will_restart`, restart.
@@ -363,6 +386,7 @@ class GroupMember:
             try:
                 rejoin = partial(rejoin_group, self._data_dir, self._client, self._settings.ledger)
                 self._closed_term, self._closer_id = await run_in_thread(rejoin)
+                await run_in_thread(partial(unsigned.permit_if_keyless, self._settings))
                 # Do not check tags yet. The latest group key is one of the shared files, and
                 # without it every arbitrator would look unauthenticated.
                 read_snapshot = etcd_operations.read_snapshot(self._client.group, signer=None)
@@ -504,6 +528,8 @@ class GroupMember:
     def _execute_request(self, request: Campaign | RenewLease | Resign) -> Input:
         """Execute a request, or raise `EtcdError`. This and the methods below run in a thread."""
         response: Input
+        # The group key may have been created or replaced since the last request.
+        self._candidate = replace(self._candidate, signer=self._group_key.get_signer())
         match request:
             case Campaign():
                 response = self._campaign(request.number)
@@ -527,7 +553,6 @@ class GroupMember:
             since=format_iso(time.time()),
             highest_revision=self._highest_revision.revision,
             id=self.identity.id,
-            signer=self._group_key.get_signer(),
         )
         if self._defer_candidacy():
             return election.RequestFailed(
@@ -558,9 +583,7 @@ class GroupMember:
         )
 
     def _confirm(self, request: RenewLease) -> Input:
-        # The group key may have been replaced since the last request.
-        signer = self._group_key.get_signer()
-        self._candidate = replace(self._candidate, since=self.since, signer=signer)
+        self._candidate = replace(self._candidate, since=self.since)
         confirm = etcd_operations.confirm(
             self._candidate, request.term, request.leads, self._last_hold
         )

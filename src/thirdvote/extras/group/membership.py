@@ -3,14 +3,11 @@
 A *group* is several arbitrators that share one vote through etcd. The files are in the data
 directory:
 
-    File                    Contents                                    Accessed through
-    group.json              its group, and whether it has left          `read`, `write`
-    group.id                its ID within the group                     `load_or_create_id`
-    etcd.seen               the highest etcd revision that it has seen  `HighestRevision`
-    group.key               the group's secret key                      `GroupKey`
-    enroll/etcd-tags-KIND   empty: unsigned values are now rejected     `is_trusted`, `require_tags`
-
-A *tag* is a signature made with the group key (`signing.py`). KIND is "ledger" or "history".
+    File         Contents                                    Accessed through
+    group.json   its group, and whether it has left          `read`, `write`
+    group.id     its ID within the group                     `load_or_create_id`
+    etcd.seen    the highest etcd revision that it has seen  `HighestRevision`
+    group.key    the group's secret key                      `GroupKey`
 """
 
 from __future__ import annotations
@@ -30,13 +27,12 @@ from thirdvote.core.settings import ETCD_DIRECTORY, GROUP_FILE, GROUP_ID_FILE, G
 from thirdvote.core.settings.etcd_url import FILE_OPTIONS, parse_etcd_url, replace_file_paths
 from thirdvote.core.settings.sources import ResolvedSettings
 from thirdvote.errors import UserError
-from thirdvote.extras.group.signed_keys import Contents, SignatureStatus
 from thirdvote.extras.group.signing import Signer
 
 
 @dataclass(frozen=True, slots=True)
 class GroupMembership:
-    """The contents of `group.json`. `leaving.py` explains how the last three fields change."""
+    """The contents of `group.json`. `leaving.py` explains the fields about leaving the group."""
 
     # The etcd URL. For an arbitrator that joined with a token, it is the default for `ledger`.
     ledger: str
@@ -50,6 +46,8 @@ class GroupMembership:
     has_left: bool = False
     # The ID under which it closed the group. A restored backup has this file, but a new ID.
     closed_as: str = ""
+    # Whether its next term may begin with unsigned values. See `unsigned.py`.
+    may_read_unsigned: bool = False
 
 
 def read(data: Path) -> GroupMembership | None:
@@ -62,6 +60,8 @@ def read(data: Path) -> GroupMembership | None:
             closed_term=int(fields.get("left", 0)),
             has_left=fields.get("has_left") is True,
             closed_as=str(fields.get("closed_as", "")),
+            # Only 0.1.0 and 0.2.0 omit "closed_as". `unsigned.revoke_if_signed` tells them apart.
+            may_read_unsigned=fields.get("unsigned") is True or "closed_as" not in fields,
         )
     except (OSError, ValueError, KeyError, TypeError, AttributeError):
         return None
@@ -95,6 +95,7 @@ def write(data: Path, membership: GroupMembership) -> None:
         "left": membership.closed_term,
         "has_left": membership.has_left,
         "closed_as": membership.closed_as,
+        "unsigned": membership.may_read_unsigned,
     }
     text = json.dumps(fields).encode() + b"\n"
     files.write(data / GROUP_FILE, text, files.KEY_MODE, "file about the group")
@@ -200,31 +201,6 @@ class GroupKey:
                     self._signer = Signer(keys[0])
                 self._file_version = file_version
         return self._signer
-
-
-# This marker exists once values of a kind have been signed in etcd. It is a shared file.
-TAGS_FILE = "enroll/etcd-tags-{}"
-
-
-def is_trusted(contents: Contents, data: Path, kind: str) -> bool:
-    """Return whether to trust values from etcd. Raise `UserError` if the marker is unreadable.
-
-    Version 0.1.0 writes no tags, so unsigned values are accepted until the group has signed some.
-    """
-    if contents.signature is not SignatureStatus.MISSING:
-        return contents.signature is SignatureStatus.VALID
-    is_empty = not contents.seal_revision and not contents.values
-    return is_empty or not files.exists(data / TAGS_FILE.format(kind))
-
-
-def require_tags(data: Path, kind: str) -> None:
-    """Make the whole group reject unsigned values of this kind. Call it once all are signed."""
-    path = data / TAGS_FILE.format(kind)
-    # The disk may be full, or root may own the directory. The next call tries again.
-    with suppress(UserError):
-        if (data / GROUP_KEY_FILE).exists() and not files.exists(path):
-            files.ensure_private_directory(path.parent)
-            files.write(path, b"", files.KEY_MODE, "note about tags")
 
 
 def with_stored_ledger(resolved: ResolvedSettings) -> ResolvedSettings:

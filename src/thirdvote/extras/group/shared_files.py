@@ -45,7 +45,7 @@ from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings import GROUP_KEY_FILE, GROUP_STATE_FILE, NAMES_FILE
 from thirdvote.core.settings.etcd_url import format_etcdctl_command, parse_etcd_url
 from thirdvote.errors import UserError
-from thirdvote.extras.group import encryption, file_operations
+from thirdvote.extras.group import encryption, file_operations, unsigned
 from thirdvote.extras.group.encryption import DecryptionError, GroupCipher
 from thirdvote.extras.group.etcd import EtcdClient, EtcdError
 from thirdvote.extras.group.etcd_operations import Group
@@ -251,6 +251,8 @@ class SharedFiles:
         return backup
 
     def _download(self, stored: StoredFiles) -> list[str]:
+        # A replayed manifest could delete the file which shows that the group signs.
+        unsigned.revoke_if_signed(self._data_dir)
         cipher = self._load_cipher(may_create_key=False)
         manifest = self._decrypt_manifest(stored, cipher)
         state = self._read_state()
@@ -560,6 +562,11 @@ def fetch(data_dir: str, ledger: str) -> list[str]:
     Using one keeps the CA's key and the encryption library out of the arbitrator's memory.
     """
     return SharedFiles(Path(data_dir), ledger).fetch()
+
+
+def create_key(data_dir: str) -> None:
+    """Create the key of a new group. Like `fetch`, this is an entry point for a child process."""
+    encryption.write(Path(data_dir) / GROUP_KEY_FILE, encryption.generate_key())
 
 
 def share(data_dir: str, ledger: str, term: int) -> list[str]:

@@ -23,12 +23,9 @@ from thirdvote.core.portable.quoting import escape_unprintable
 from thirdvote.core.settings.etcd_url import EtcdUrl
 from thirdvote.extras.group.etcd import EtcdClient, EtcdError
 from thirdvote.extras.group.etcd_operations import Group, Range
-from thirdvote.extras.group.membership import GroupKey, is_trusted, require_tags
+from thirdvote.extras.group.membership import GroupKey
 from thirdvote.extras.group.signed_keys import ForeignWriteError, SignedKeys
 from thirdvote.types import LogLevel
-
-# The name of the history's seal, and its kind for `is_trusted`.
-HISTORY = "history"
 
 # The number of events that etcd keeps, about 600 KB. This also bounds the queue, because any older
 # events would be deleted at once.
@@ -164,7 +161,9 @@ class SharedHistory:
     `publish` does not block.
     """
 
-    def __init__(self, url: EtcdUrl, term: int, data_dir: Path) -> None:
+    def __init__(
+        self, url: EtcdUrl, term: int, data_dir: Path, *, may_read_unsigned: bool = False
+    ) -> None:
         """Prepare the history of `term`. Nothing is read from etcd until `fetch` is called."""
         self._client = EtcdClient(url)
         self._layout = HistoryKeys(self._client.group)
@@ -173,9 +172,13 @@ class SharedHistory:
             Range(self._layout.details, is_prefix=True),
         )
         self._keys = SignedKeys(
-            self._client.group, HISTORY, ranges, term, GroupKey(data_dir).get_signer
+            self._client.group,
+            "history",
+            ranges,
+            term,
+            GroupKey(data_dir).get_signer,
+            may_read_unsigned=may_read_unsigned,
         )
-        self._data_dir = data_dir
 
         # Once `fetch` has started the background thread, only that thread uses these four.
         # The batches that count towards `MAX_EVENTS`, oldest first.
@@ -247,7 +250,7 @@ class SharedHistory:
     def _read(self, timeout_s: float) -> Sequence[LogEvent]:
         """Return the events in etcd, or none if they are forged. Start a batch after them."""
         contents = self._client.run(self._keys.read(), timeout_s)
-        self._is_forged = not is_trusted(contents, self._data_dir, HISTORY)
+        self._is_forged = not contents.is_trusted
         batches = []
         if not self._is_forged:
             batches = [
@@ -280,7 +283,6 @@ class SharedHistory:
             return False
         self._is_forged = False
         self._has_unwritten_events = False
-        require_tags(self._data_dir, HISTORY)
         self._stored_batches = [*retained, _StoredBatch(batch.number, len(batch.events))]
         return True
 

@@ -17,7 +17,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass
-from enum import Enum, auto
 
 from thirdvote.extras.group import etcd_operations
 from thirdvote.extras.group.etcd_operations import (
@@ -36,23 +35,13 @@ from thirdvote.extras.group.signing import Signer
 DIGEST_MODULUS = 1 << 256
 
 
-class SignatureStatus(Enum):
-    """The result of checking a seal."""
-
-    # An arbitrator of this group wrote the keys, or the group has no key and anyone may write.
-    VALID = auto()
-    # There is no tag. Version 0.1.0 writes none.
-    MISSING = auto()
-    # A key was changed, or old values were put back.
-    INVALID = auto()
-
-
 @dataclass(frozen=True, slots=True)
 class Contents:
     """The values of a signed set of keys, as read at one revision."""
 
     values: Mapping[bytes, bytes]
-    signature: SignatureStatus
+    # False if a client without the group key may have written them.
+    is_trusted: bool
     # The revision of the last write to the seal, or 0 if there is no seal.
     seal_revision: int
     # The revision of the whole store.
@@ -67,7 +56,8 @@ class SignedKeys:
     """Reads and writes a signed set of keys during one term.
 
     `ranges` select the keys, and `seal` is the name of their seal. `get_signer` returns the current
-    signer, which changes when the group key is replaced.
+    signer, which changes when the group key is replaced. With `may_read_unsigned`, keys without a
+    tag are trusted until they have been signed.
     """
 
     def __init__(
@@ -77,11 +67,14 @@ class SignedKeys:
         ranges: tuple[Range, ...],
         term: int,
         get_signer: Callable[[], Signer | None],
+        *,
+        may_read_unsigned: bool = False,
     ) -> None:
         self._group = group
         self._ranges = ranges
         self._term = term
         self._get_signer = get_signer
+        self._may_read_unsigned = may_read_unsigned
 
         # The state in etcd, as last read or written. A `create_revision` of 0 means no seal exists.
         self._seal = KeyValue(group.key(seal), b"", create_revision=0, mod_revision=0)
@@ -101,7 +94,10 @@ class SignedKeys:
     def read(self) -> RequestGenerator[Contents]:
         """Read all keys, and check them against the seal."""
         result = as_result((yield self._read_transaction()))
-        return self._load(result, self._get_signer())
+        values = self._load(result, self._get_signer())
+        is_new = not self._seal.create_revision and not values
+        is_trusted = is_new or self._is_intact()
+        return Contents(values, is_trusted, self._seal.mod_revision, result.revision)
 
     def write(
         self, batch: Mapping[bytes, bytes | None], clear_prefix: bytes = b""
@@ -175,7 +171,7 @@ class SignedKeys:
 
         created = self._seal.create_revision or result.revision
         self._seal = KeyValue(seal.key, seal.value, created, result.revision, version=version)
-        self._is_signed = bool(tag) or self._signer is None
+        self._set_signed(bool(tag) or self._signer is None)
         self._digest_sum = digest_sum
         self._digests.update(digests)
         for name, value in changes.items():
@@ -190,12 +186,13 @@ class SignedKeys:
         """Read the keys again, after a late write or a change of the group key."""
         result = as_result((yield self._read_transaction()))
         # Verify with the previous signer first, or we would sign forged values with the new one.
-        if self._load(result, self._signer).signature is not SignatureStatus.VALID:
+        self._load(result, self._signer)
+        if not self._is_intact():
             raise ForeignWriteError
         self._load(result, self._get_signer())
 
-    def _load(self, result: TransactionResult, signer: Signer | None) -> Contents:
-        """Replace the cached state with the result of a read, and check the seal."""
+    def _load(self, result: TransactionResult, signer: Signer | None) -> dict[bytes, bytes]:
+        """Replace the cached state with the result of a read, and return the values."""
         seals, *ranges = result.ranges
         values = {item.key: item.value for items in ranges for item in items}
         self._signer = signer
@@ -204,15 +201,20 @@ class SignedKeys:
         self._seal = (
             seals[0] if seals else KeyValue(self._seal.key, b"", create_revision=0, mod_revision=0)
         )
-        tag = self._seal.value.partition(b" ")[2]
-        self._is_signed = tag == self._tag(self._digest_sum, self._seal.version)
-        if self._is_signed:
-            status = SignatureStatus.VALID
-        elif tag:
-            status = SignatureStatus.INVALID
-        else:
-            status = SignatureStatus.MISSING
-        return Contents(values, status, self._seal.mod_revision, result.revision)
+        self._set_signed(self._stored_tag == self._tag(self._digest_sum, self._seal.version))
+        return values
+
+    @property
+    def _stored_tag(self) -> bytes:
+        return self._seal.value.partition(b" ")[2]
+
+    def _set_signed(self, is_signed: bool) -> None:
+        self._is_signed = is_signed
+        if is_signed:
+            self._may_read_unsigned = False
+
+    def _is_intact(self) -> bool:
+        return self._is_signed or (self._may_read_unsigned and not self._stored_tag)
 
     def _digest(self, name: bytes, value: bytes | None) -> int:
         return 0 if value is None or self._signer is None else self._signer.digest(name, value)

@@ -18,10 +18,10 @@ def create_ledger(memory_etcd, tmp_path):
     """Elect a leader, and return a function that creates an unopened ledger for its term."""
     _, term = memory_etcd.elect("a")
 
-    def create():
+    def create(**options):
         client = EtcdClient(parse_etcd_url(URL))
         highest_revision = HighestRevision(tmp_path / REVISION_FILE)
-        return EtcdLedger(client, GROUP, term, highest_revision, hold_s=5.0, data_dir=tmp_path)
+        return EtcdLedger(client, GROUP, term, highest_revision, 5.0, tmp_path, **options)
 
     return create
 
@@ -104,6 +104,24 @@ def test_records_are_discarded_if_the_signature_is_removed(
     overwrite_seal(memory_etcd, b"1")
 
     assert create_ledger().open().records == {}
+
+
+def test_permitted_unsigned_ledger_is_read_once(ledger, create_ledger, memory_etcd):
+    overwrite_seal(memory_etcd, b"1")
+    permitted = create_ledger(may_read_unsigned=True)
+
+    assert permitted.open().records == {WEB: NODE_1_RECORD}
+    # Opening has signed it.
+    assert create_ledger().open().records == {WEB: NODE_1_RECORD}
+
+    overwrite_seal(memory_etcd, b"1")
+    assert permitted.open().records == {}
+
+
+def test_permission_does_not_excuse_a_wrong_signature(ledger, create_ledger, memory_etcd):
+    overwrite_seal(memory_etcd, b"1 forged")
+
+    assert create_ledger(may_read_unsigned=True).open().records == {}
 
 
 def test_corrupt_record_is_reported_in_group_without_key(create_ledger, memory_etcd):

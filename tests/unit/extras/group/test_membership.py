@@ -1,20 +1,13 @@
 """Tests for the group state that an arbitrator stores in its data directory."""
 
-import os
-from pathlib import Path
-from tempfile import TemporaryDirectory
-
 import pytest
 
 from tests.support.ports import free_port
-from tests.support.rights import needs_other_users
 from thirdvote.core.settings import GROUP_KEY_FILE
-from thirdvote.errors import UserError
 from thirdvote.extras.group import membership
 from thirdvote.extras.group.encryption import encode_key, generate_key
 from thirdvote.extras.group.leaving import leave_group
-from thirdvote.extras.group.membership import GroupKey, GroupMembership, is_trusted, require_tags
-from thirdvote.extras.group.signed_keys import Contents, SignatureStatus
+from thirdvote.extras.group.membership import GroupKey, GroupMembership
 
 
 @pytest.mark.parametrize("damage", ["", "c2hvcnQ=", None], ids=["empty", "too short", "missing"])
@@ -49,29 +42,6 @@ def test_standalone_start_works_without_former_etcd(tmp_path, ledger):
     assert message.startswith(
         "this arbitrator votes alone, and cannot ask the etcd of its former group"
     )
-
-
-@needs_other_users
-def test_root_owned_directory_does_not_prevent_leading():
-    """Accidentally running the arbitrator as root may leave such a directory."""
-    signed = Contents({b"key": b"vote"}, SignatureStatus.VALID, seal_revision=1, revision=1)
-    unsigned = Contents({b"key": b"vote"}, SignatureStatus.MISSING, seal_revision=1, revision=1)
-    with TemporaryDirectory() as name:
-        data = Path(name)
-        data.chmod(0o755)
-        (data / GROUP_KEY_FILE).touch()
-        (data / "enroll").mkdir(mode=0o700)
-
-        os.seteuid(65_534)  # nobody
-        try:
-            assert is_trusted(signed, data, "ledger")
-            require_tags(data, "ledger")
-            with pytest.raises(
-                UserError, match=r"enroll/etcd-tags-ledger, cannot be used: permission denied"
-            ):
-                is_trusted(unsigned, data, "ledger")
-        finally:
-            os.seteuid(0)
 
 
 def test_etcd_files_follow_moved_data_directory(tmp_path):

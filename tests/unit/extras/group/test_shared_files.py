@@ -16,9 +16,9 @@ from tests.support.rights import needs_other_users
 from tests.support.servers.etcd import needs_etcd, run_etcd
 from thirdvote.certificates import files, revocation_list
 from thirdvote.core.portable.join_url import JoinUrl, Token
-from thirdvote.core.settings import GROUP_STATE_FILE, Settings
+from thirdvote.core.settings import GROUP_STATE_FILE, SHARED_SETTINGS_FILE, Settings
 from thirdvote.errors import UserError
-from thirdvote.extras.group import encryption, group_join, membership, shared_files
+from thirdvote.extras.group import encryption, group_join, membership, shared_files, unsigned
 from thirdvote.extras.group.election import StartLeading
 from thirdvote.extras.group.encryption import DecryptionError, GroupCipher
 from thirdvote.extras.group.etcd_operations import Group, Put, Range, Transaction
@@ -134,11 +134,11 @@ def test_other_members_fetch_files(group):
 @needs_other_users
 def test_fetch_as_root_chowns_to_data_directory_owner(group):
     """The service runs as that user, and writes there when it leads."""
-    group.write("a", "enroll/etcd-tags-ledger", b"")
+    group.write("a", "enroll/empty", b"")
     group.share("a")
     os.chown(group.directory / "b", 12_345, 12_346)
     group.fetch("b")
-    for name in ("enroll", "enroll/etcd-tags-ledger", CA):
+    for name in ("enroll", "enroll/empty", CA):
         assert (group.directory / "b" / name).stat().st_uid == 12_345
 
 
@@ -484,3 +484,17 @@ def test_join_rejects_ledger_setting_for_other_group(group, local_url):
         join_with_ledger_setting(group, data, local_url)
 
     assert not list(data.iterdir())
+
+
+def test_download_revokes_the_permission_to_read_unsigned(group):
+    """Otherwise, a replayed manifest without the shared settings would bring it back."""
+    group.write("a", SHARED_SETTINGS_FILE, b"{}")
+    group.share("a")
+    membership.write(group.directory / "b", GroupMembership("etcd://a/b", may_read_unsigned=True))
+    group.fetch("b")
+
+    (group.directory / "a" / SHARED_SETTINGS_FILE).unlink()
+    group.share("a")
+    group.fetch("b")
+
+    assert not unsigned.use_permission(group.directory / "b")

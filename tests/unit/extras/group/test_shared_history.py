@@ -118,6 +118,9 @@ def test_next_leader_gets_latest_events(etcd, monkeypatch, tmp_path):
     # A write without the group's key invalidates the whole history.
     etcd.ctl("put", "/thirdvote/next/history/0000000000009999", "[]")
     assert SharedHistory(url, term, tmp_path).fetch() == []
+    # Removing the signature does not hide that.
+    etcd.ctl("put", "/thirdvote/next/history", str(term))
+    assert SharedHistory(url, term, tmp_path).fetch() == []
     client.close()
 
 

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from tests.support.etcd_model import FIRST_CANDIDATE, GROUP, SECOND_CANDIDATE, run_operation
 from thirdvote.extras.group import etcd_operations
 from thirdvote.extras.group.etcd_operations import Delete, Put, Range, Transaction
-from thirdvote.extras.group.signed_keys import ForeignWriteError, SignatureStatus, SignedKeys
+from thirdvote.extras.group.signed_keys import ForeignWriteError, SignedKeys
 from thirdvote.extras.group.signing import Signer
 from thirdvote.sim.etcd import Store
 
@@ -58,8 +58,8 @@ def test_written_values_have_valid_signature(store, term):
     run_operation(store, ledger.write({MAIL: None, WEB: b"3"}))
     contents = read(store)
     assert contents.values == {WEB: b"3"}
-    assert contents.signature == SignatureStatus.VALID
-    assert read(store, OTHER_SIGNER).signature is SignatureStatus.INVALID
+    assert contents.is_trusted
+    assert not read(store, OTHER_SIGNER).is_trusted
 
 
 @pytest.mark.parametrize(
@@ -75,7 +75,7 @@ def test_written_values_have_valid_signature(store, term):
 def test_foreign_change_is_detected(store, term, change):
     write_ledger(store, term, web=b"1", mail=b"2")
     tamper(store, change)
-    assert read(store).signature is SignatureStatus.INVALID
+    assert not read(store).is_trusted
 
 
 def test_replayed_values_are_detected(store, term):
@@ -83,12 +83,12 @@ def test_replayed_values_are_detected(store, term):
     before = {key: store.keys[key].value for key in (WEB, SIGNATURE_KEY)}
     run_operation(store, ledger.write({WEB: b"node 2"}))
     tamper(store, *(Put(key, value) for key, value in before.items()))
-    assert read(store).signature is SignatureStatus.INVALID
+    assert not read(store).is_trusted
 
     tamper(store, Delete(SIGNATURE_KEY), Delete(WEB))
     for _ in range(3):  # until the signature key reaches its earlier version
         tamper(store, *(Put(key, value) for key, value in before.items()))
-        assert read(store).signature is SignatureStatus.INVALID
+        assert not read(store).is_trusted
 
 
 ALL_KEYS = [SIGNATURE_KEY, WEB, MAIL]
@@ -119,14 +119,15 @@ def test_no_mix_of_earlier_values_is_trusted(writes, data):
         tamper(store, Delete(name) if value is None else Put(name, value))
 
     contents = read(store)
-    if contents.signature is SignatureStatus.VALID:
+    # Without a seal, the set is new, and the ledger counts as incomplete.
+    if contents.is_trusted and contents.seal_revision:
         assert contents.values == latest_values
 
 
 def test_values_from_first_version_are_unsigned(store, term):
     tamper(store, Put(SIGNATURE_KEY, b"2"), Put(WEB, b"1"))
-    assert read(store).signature is SignatureStatus.MISSING
-    assert read(store, signer=None).signature is SignatureStatus.VALID  # nothing to verify with
+    assert not read(store).is_trusted
+    assert read(store, signer=None).is_trusted  # nothing to verify with
 
 
 def test_leader_does_not_write_after_foreign_change(store, term):
@@ -161,7 +162,7 @@ def test_new_group_key_signs_existing_values(store, term):
     run_operation(store, ledger.write({WEB: b"1"}))
     signer = OTHER_SIGNER
     run_operation(store, ledger.write({}))
-    assert read(store, OTHER_SIGNER).signature is SignatureStatus.VALID
+    assert read(store, OTHER_SIGNER).is_trusted
 
     tamper(store, Put(WEB, b"2"))
     signer = GROUP_SIGNER
@@ -185,7 +186,7 @@ def test_abandoned_write_does_not_replace_newer_one(store, term):
 
     contents = read(store)
     assert contents.values == {WEB: b"2"}
-    assert contents.signature == SignatureStatus.VALID
+    assert contents.is_trusted
 
 
 def test_write_is_retried_after_late_write(store, term):
@@ -197,14 +198,14 @@ def test_write_is_retried_after_late_write(store, term):
 
     contents = read(store)
     assert contents.values == {WEB: b"1", MAIL: b"2"}
-    assert contents.signature == SignatureStatus.VALID
+    assert contents.is_trusted
 
 
 def test_many_values_are_written_in_batches(store, term):
     many = {f"{number}": b"1" for number in range(250)}
     write_ledger(store, term, **many)
     assert len(read(store).values) == 250
-    assert read(store).signature is SignatureStatus.VALID
+    assert read(store).is_trusted
 
 
 def test_groups_are_isolated(store, term):
