@@ -11,7 +11,7 @@ from itertools import zip_longest
 
 import pytest
 
-from tests.e2e.lab.joining import joining_lab
+from tests.e2e.lab.joining import CLUSTER_NAME, joining_lab
 from tests.e2e.lab.joining_checks import assert_removal_recorded, assert_votes
 from tests.e2e.lab.pasting import is_clean, paste
 from tests.e2e.lab.terminal import Terminal
@@ -30,6 +30,14 @@ VERSIONS = [
 ]
 
 KILLED = -signal.SIGKILL
+
+# Sends `POST /nodes` to a path that does not exist, and shortens the retries.
+NODES_REQUEST_FAILS = """
+    name = "thirdvote.node_setup.enrol.token_enrolment"
+    MODULES[name] = MODULES[name].replace('"/nodes"', '"/missing"')
+    name = "thirdvote.node_setup.tasks.join_common"
+    MODULES[name] = MODULES[name].replace("wait(is_settled, timeout_s)", "wait(is_settled, 1)")
+"""
 
 
 @pytest.fixture(scope="module")
@@ -87,6 +95,41 @@ def test_join_tune_and_remove_work_on_each_python(lab, version):
     assert_succeeded(lab, result, device_votes=0)
     assert_removal_recorded(lab)
     assert [without_version(node.conf) for node in lab.nodes] == confs_before
+
+
+def list_valid_certificates(lab):
+    certificates = json.loads(lab.arbitrator.thirdvote("ca", "list", "--json"))
+    return {
+        entry["serial_number"]: entry["in_use"]
+        for entry in certificates
+        if entry["state"] == "valid"
+    }
+
+
+@pytest.mark.parametrize("remedy", ["revoke", "reconnect"])
+def test_unchecked_certificate_leaves_the_old_one_valid(lab, remedy):
+    def reconnect(**options):
+        return paste(lab, lab.token(CLUSTER_NAME, "--replace"), "--replace", "--yes", **options)
+
+    assert_succeeded(lab, reconnect(), device_votes=1)
+    (old,) = list_valid_certificates(lab)
+
+    result = reconnect(fault=NODES_REQUEST_FAILS, python=next(iter(find_interpreters().values())))
+
+    assert result.status == 1, result.output
+    assert "the older ones are still valid" in " ".join(result.output.split())
+    assert_votes(lab, 1)
+    assert is_clean(lab)
+    in_use = list_valid_certificates(lab)
+    assert (in_use.pop(old), list(in_use.values())) == (False, [True])
+
+    if remedy == "revoke":
+        lab.arbitrator.thirdvote("ca", "revoke", old)
+    else:
+        assert_succeeded(lab, reconnect(), device_votes=1)
+    assert_votes(lab, 1)
+    assert list(list_valid_certificates(lab).values()) == [True]
+    assert_succeeded(lab, paste(lab, lab.token(), "remove", "--yes"), device_votes=0)
 
 
 def test_killed_run_can_be_repeated_on_other_node(lab):

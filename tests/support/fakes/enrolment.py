@@ -23,6 +23,7 @@ class FakeEnrolment:
     advice: str = ""
     rejection: tuple = ("", "")
     receipt: str = "receipt"
+    revokes_older: bool = False
     by_certificate: tuple = ((1, 2, 3), ())
 
     def fetch_authority(self):

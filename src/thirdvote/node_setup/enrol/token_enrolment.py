@@ -53,6 +53,10 @@ _PEM_RE = re.compile(r"-----BEGIN CERTIFICATE-----\s[A-Za-z0-9+/=\s]+-----END CE
 class EnrolmentRejectedError(UserError):
     """The arbitrator rejected a request. The message contains its reason."""
 
+    def __init__(self, message: str, hint: str, status: int) -> None:
+        super().__init__(message, hint)
+        self.status = status
+
 
 class TokenEnrolment:
     """A `CertificateSource` that authenticates with a token. All methods may raise `UserError`."""
@@ -66,6 +70,8 @@ class TokenEnrolment:
         self.receipt = secrets.token_hex(RECEIPT_BYTES)
         # Whether there may be a certificate to revoke.
         self._may_be_signed = False
+        # Assumed until the arbitrator says otherwise.
+        self.revokes_older = True
 
     def resume(self, receipt: str) -> None:
         self.fetch_authority()
@@ -96,7 +102,9 @@ class TokenEnrolment:
         )
 
     def vote_port(self, cluster_name: str) -> int:
-        port = self._post("/check", {"cluster": cluster_name}).get("port")
+        response = self._post("/check", {"cluster": cluster_name})
+        self.revokes_older = response.get("replace") is not False
+        port = response.get("port")
         if not isinstance(port, int) or not 0 < port < 65_536:
             raise self._malformed_response_error()
         return port
@@ -192,7 +200,7 @@ class TokenEnrolment:
             if not message.startswith("the arbitrator "):
                 message = f"the arbitrator refuses: {message}"
             hint = _sanitize(response.get("remedy")) or "its log says why"
-            raise EnrolmentRejectedError(message, hint)
+            raise EnrolmentRejectedError(message, hint, status)
         return response
 
     def _malformed_response_error(self) -> UserError:

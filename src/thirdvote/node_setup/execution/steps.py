@@ -27,6 +27,10 @@ class Interrupted(UserError):
     """A signal asked the run to stop."""
 
 
+class FollowUpError(UserError):
+    """The change has succeeded and stays, but the user has to complete it."""
+
+
 @dataclass
 class InterruptFlag:
     """Records that a signal has arrived, so that the run can stop at a safe point."""
@@ -136,10 +140,12 @@ def perform(
 ) -> None:
     """Execute the steps. On an exception, undo those that were started, and re-raise it.
 
-    Nothing is undone once a step with `is_final` has been reached.
+    Nothing is undone once a step with `is_final` has been reached. Such a step may raise
+    `FollowUpError`, which is re-raised only after the remaining steps have cleaned up.
     """
     started: list[SetupStep] = []
     is_committed = False
+    follow_up: FollowUpError | None = None
     try:
         for step in steps:
             if step.is_final:
@@ -151,10 +157,15 @@ def perform(
             progress = step.description if step.progress is None else step.progress
             if progress:
                 print_line(progress)
-            step.do()
+            try:
+                step.do()
+            except FollowUpError as error:
+                follow_up = error
     except BaseException as error:
         _undo(started, print_line, error)
         raise
+    if follow_up is not None:
+        raise follow_up
 
 
 def _undo(steps: list[SetupStep], print_line: LinePrinter, cause: BaseException) -> None:

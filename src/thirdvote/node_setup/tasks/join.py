@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from thirdvote.core.portable.quorum_device import DEFAULT_TIMEOUT_MS, Dependency
-from thirdvote.core.portable.quoting import format_command
 from thirdvote.errors import UserError
 from thirdvote.node_setup.conf.cluster import (
     ROLLING_RESTART_HINT,
@@ -31,7 +30,12 @@ from thirdvote.node_setup.nodes.running_cluster import RunningCluster, check_rea
 from thirdvote.node_setup.tasks.context import ChangePlan, SetupContext
 from thirdvote.node_setup.tasks.existing_device import ExistingDevice
 from thirdvote.node_setup.tasks.failover_warnings import REMINDER_TEXT, warn_about_failover
-from thirdvote.node_setup.tasks.join_common import CertificateSource, JoinContext, JoinOptions
+from thirdvote.node_setup.tasks.join_common import (
+    CertificateSource,
+    JoinContext,
+    JoinOptions,
+    format_reconnect_hint,
+)
 from thirdvote.node_setup.tasks.new_device import NewDevice
 
 CLUSTER_NAME_KEY = "totem.cluster_name"
@@ -60,12 +64,12 @@ def check(config: ConfiguredCluster, options: JoinOptions) -> DeviceChoice | Non
         raise ConfError(
             f"the device of this cluster does not start: {reason}",
             advise_on_voteless_node(config)
-            or f"to choose another algorithm if one suits, {_reconnect_hint(config)}",
+            or f"to choose another algorithm if one suits, {format_reconnect_hint(config)}",
         )
     if options.timeout_ms not in (None, config.device.timeout_ms or DEFAULT_TIMEOUT_MS):
         raise ConfError(
             f"this cluster already has its device at {options.host}, with another timeout",
-            f"change it with the task `tune` and --timeout, or {_reconnect_hint(config)}",
+            f"change it with the task `tune` and --timeout, or {format_reconnect_hint(config)}",
         )
     return None
 
@@ -165,18 +169,13 @@ def _explain_other_address(join: JoinContext, address: str) -> UserError:
     if certificates.trusts_authority(cluster.hosts[0], join.enrolment.fetch_authority()):
         return UserError(
             f"this cluster already uses this arbitrator, at its address {address}",
-            f"to let the nodes use {join.options.host} instead, {_reconnect_hint(cluster.config)}",
+            f"to let the nodes use {join.options.host} instead, "
+            f"{format_reconnect_hint(cluster.config)}",
         )
     return UserError(
         f"this cluster already has a device: {address}",
         "keep it, or switch to this arbitrator with --replace",
     )
-
-
-def _reconnect_hint(config: ConfiguredCluster) -> str:
-    # Adding --replace on the node is not enough, because the arbitrator has to allow it.
-    command = format_command("thirdvote", "enroll", "open", "--cluster", config.name, "--replace")
-    return f"run `{command}` on the arbitrator, and paste the command that it prints"
 
 
 def _describe_fault_tolerance(

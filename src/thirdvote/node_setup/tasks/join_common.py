@@ -1,8 +1,9 @@
 """The options, the arbitrator interface and the steps that `NewDevice` and `ExistingDevice` share.
 
 A new certificate is provisional. If the join succeeds, the run *confirms* it, and the arbitrator
-may revoke the cluster's older ones. If the join fails, the run revokes it. A *receipt* is a secret
-that proves that such a request comes from the run that obtained the certificate.
+may revoke the cluster's older ones. If the join fails, the run revokes it. If the nodes have the
+vote, but the run cannot tell with which certificate, it does neither, and leaves that to the user.
+A *receipt* is a secret that proves that a request comes from the run that obtained the certificate.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from http import HTTPStatus
 from typing import Any, Protocol
 
 from thirdvote.core.portable.parsing import (
@@ -20,11 +22,17 @@ from thirdvote.core.portable.parsing import (
     parse_duration_ms,
 )
 from thirdvote.core.portable.quorum_device import DEFAULT_TIMEOUT_MS
-from thirdvote.core.portable.quoting import quoted
+from thirdvote.core.portable.quoting import format_command, quoted
 from thirdvote.errors import UsageError, UserError
-from thirdvote.node_setup.conf.cluster import ConfiguredNode
+from thirdvote.node_setup.conf.cluster import ConfiguredCluster, ConfiguredNode
+from thirdvote.node_setup.enrol.token_enrolment import EnrolmentRejectedError
 from thirdvote.node_setup.execution.host import QDEVICE_UNIT, Host
-from thirdvote.node_setup.execution.steps import Interrupted, SetupStep, restart_on_undo_step
+from thirdvote.node_setup.execution.steps import (
+    FollowUpError,
+    Interrupted,
+    SetupStep,
+    restart_on_undo_step,
+)
 from thirdvote.node_setup.failover import timeout_report
 from thirdvote.node_setup.nodes import journal
 from thirdvote.node_setup.nodes.device_status import (
@@ -64,6 +72,8 @@ class CertificateSource(Protocol):
 
     # Empty if the arbitrator needs no receipt.
     receipt: str
+    # Whether `confirm_certificate` may revoke the cluster's older certificates.
+    revokes_older: bool
 
     def resume(self, receipt: str) -> None:
         """Take over the certificate of a run that was killed."""
@@ -93,7 +103,7 @@ class CertificateSource(Protocol):
     ) -> tuple[Collection[int], Collection[int]] | None:
         """Return the IDs of the nodes connected with the new certificate, and with an older one.
 
-        Return None if `confirm_certificate` will not revoke any certificate.
+        Return None if the join need not check this.
         """
 
     def confirm_certificate(self, cluster_name: str) -> str:
@@ -114,6 +124,10 @@ class JoinContext:
         self.options = options
         self._cluster_name = context.cluster.config.name_in_certificate
         self._stopped_hosts: list[Host] = []
+        # Whether there is a certificate to confirm.
+        self._is_pending = False
+        # Why a node may still depend on an older certificate, or "" if none does.
+        self._doubt = ""
 
     def is_applied(self, host: Host) -> bool:
         """Return whether Corosync on the node is running with the arbitrator's address."""
@@ -166,9 +180,7 @@ class JoinContext:
         verify = partial(self._verify_join, entry, votes, timeout_s)
         steps.append(SetupStep(describe_vote_wait(cluster, timeout_s), verify))
         steps.append(self.report_step())
-        # In a repair, a receipt means that a killed run may have left its certificate unconfirmed.
-        if entry.task == journal.JOIN or entry.receipt:
-            steps.append(SetupStep("", partial(self._confirm_certificate, entry), is_final=True))
+        steps.append(SetupStep("", self._confirm_certificate, is_final=True))
         return steps
 
     def report_step(self) -> SetupStep:
@@ -195,45 +207,49 @@ class JoinContext:
         except UserError:
             self._raise_if_rejected()
             raise
-        if entry.task == journal.JOIN:
-            self._wait_for_new_certificate(timeout_s)
+        # In a repair, a receipt means that a killed run may have left its certificate unconfirmed.
+        self._is_pending = entry.task == journal.JOIN or bool(entry.receipt)
+        if self._is_pending:
+            self._wait_for_new_certificate(timeout_s, is_resumed=entry.task != journal.JOIN)
 
-    def _wait_for_new_certificate(self, timeout_s: float) -> None:
-        """Wait until all nodes use the new certificate, because confirming it revokes old ones."""
-        context = self.context
-        cluster = context.cluster
+    def _wait_for_new_certificate(self, timeout_s: float, *, is_resumed: bool) -> None:
+        """Wait until all nodes use the new certificate, because confirming it revokes old ones.
+
+        Raise `UserError` if a node is known to have failed. If that is unknown, set `_doubt`.
+        """
+        cluster = self.context.cluster
+        # A manual node may connect later, unless it would find its certificate revoked.
+        skipped = () if self.enrolment.revokes_older else cluster.manual_nodes
+        awaited = [node for node in cluster.config.nodes if node not in skipped]
         outdated: list[ConfiguredNode] = []
         missing: list[ConfiguredNode] = []
+        failure: UserError | None = None
 
-        def is_used_everywhere() -> bool:
-            connected = self.enrolment.nodes_by_certificate(self._cluster_name)
-            if connected is None:
-                return True
-            with_new, with_old = connected
-            reachable = [node_host.node for node_host in cluster.reachable_nodes]
-            outdated[:] = [node for node in cluster.config.nodes if node.node_id in with_old]
-            missing[:] = [node for node in reachable if node.node_id not in with_new]
+        def is_settled() -> bool:
+            nonlocal failure
+            try:
+                connected = self.enrolment.nodes_by_certificate(self._cluster_name)
+            except UserError as error:
+                failure = error
+                # Other failures may pass, which is worth a wait if the revocation depends on it.
+                return _is_receipt_refused(error) or not self.enrolment.revokes_older
+            failure = None
+            if connected is not None:
+                with_new, with_old = connected
+                outdated[:] = [node for node in cluster.config.nodes if node.node_id in with_old]
+                missing[:] = [node for node in awaited if node.node_id not in with_new]
             return not outdated and not missing
 
-        try:
-            if context.interruption.wait(is_used_everywhere, timeout_s):
-                return
-        except Interrupted:
-            raise
-        except UserError as error:
-            context.print_line(
-                "warning: it could not be checked whether all nodes use the new certificate: "
-                f"{error}"
-            )
-            return
-
-        if outdated:
+        self.context.interruption.wait(is_settled, timeout_s)
+        if failure is not None:
+            # A killed run may have confirmed its certificate, which voids the receipt.
+            self._is_pending = not (is_resumed and _is_receipt_refused(failure))
+            self._doubt = str(failure)
+        elif outdated:
             raise self._old_certificate_error(outdated[0])
-        self._raise_if_rejected()
-        context.print_line(
-            f"warning: {missing[0].label} counts the vote, but the arbitrator does not see it: "
-            "`thirdvote status` on the arbitrator says more"
-        )
+        elif missing:
+            self._raise_if_rejected()
+            self._doubt = f"the arbitrator does not see {missing[0].label}"
 
     def _old_certificate_error(self, node: ConfiguredNode) -> UserError:
         hosts = [
@@ -261,20 +277,54 @@ class JoinContext:
         if reason:
             raise UserError(f"the arbitrator refuses this cluster: {reason}", hint or None)
 
-    def _confirm_certificate(self, entry: JournalEntry) -> None:
-        """Confirm the certificate. A failure is not fatal, because the device already works."""
+    def _confirm_certificate(self) -> None:
+        """Confirm the certificate, unless that could revoke one that a node still needs.
+
+        Raises:
+            FollowUpError: If older certificates were to be revoked, and may still be valid.
+        """
+        if not self._is_pending:
+            return
+        revokes_older = self.enrolment.revokes_older
+        if self._doubt:
+            problem = f"it is not known whether all nodes use the new certificate ({self._doubt})"
+            if revokes_older:
+                raise self._revocation_error(f"{problem}, so the older ones are still valid")
+            self.context.print_line(
+                f"warning: {problem}. Check `thirdvote status` on the arbitrator"
+            )
         try:
             advice = self.enrolment.confirm_certificate(self._cluster_name)
-            if advice:
-                self.context.print_line(f"note: {advice}")
         except UserError as error:
-            if entry.task != journal.JOIN:
-                # The killed run may have confirmed it already, and a repeat is rejected.
-                return
-            self.context.print_line(
-                "warning: the arbitrator could not be informed that the device works, "
-                f"so older certificates stay valid: {error}"
-            )
+            problem = f"the arbitrator has not confirmed the new certificate ({error})"
+            if revokes_older:
+                # Only the response may have been lost.
+                raise self._revocation_error(
+                    f"{problem}, so the older ones may still be valid"
+                ) from None
+            self.context.print_line(f"warning: {problem}")
+            return
+        if advice:
+            self.context.print_line(f"note: {advice}")
+
+    def _revocation_error(self, problem: str) -> FollowUpError:
+        return FollowUpError(
+            f"the nodes keep the new setup, but {problem}",
+            "on the arbitrator, check with `thirdvote ca list` that all nodes use the new "
+            "certificate. Then revoke each older one with `thirdvote ca revoke SERIAL`. "
+            f"Or {format_reconnect_hint(self.context.cluster.config)}",
+        )
+
+
+def _is_receipt_refused(error: UserError) -> bool:
+    return isinstance(error, EnrolmentRejectedError) and error.status == HTTPStatus.FORBIDDEN
+
+
+def format_reconnect_hint(config: ConfiguredCluster) -> str:
+    """Return how to connect a cluster again, with a new certificate."""
+    # Adding --replace on the node is not enough, because the arbitrator has to allow it.
+    command = format_command("thirdvote", "enroll", "open", "--cluster", config.name, "--replace")
+    return f"run `{command}` on the arbitrator, and paste the command that it prints"
 
 
 def parse_timeout_option(text: str) -> int:

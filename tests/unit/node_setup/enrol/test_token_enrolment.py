@@ -132,6 +132,18 @@ def test_nodes_are_listed_by_new_and_old_certificate(enrolment_server):
     assert with_old == [2]
 
 
+def test_unknown_nodes_differ_from_a_void_receipt(enrolment_server):
+    """No arbitrator answers on the control socket here."""
+    client = start_enrolment(enrolment_server)
+    with pytest.raises(EnrolmentRejectedError) as void:
+        client.nodes_by_certificate("office")
+    client.request_certificate("office", make_csr("office"))
+    with pytest.raises(EnrolmentRejectedError) as unknown:
+        client.nodes_by_certificate("office")
+
+    assert (void.value.status, unknown.value.status) == (403, 503)
+
+
 def test_rejection_shows_arbitrator_message(shared_server):
     client = start_enrolment(shared_server)
     with pytest.raises(

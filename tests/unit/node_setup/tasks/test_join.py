@@ -6,6 +6,7 @@ withholds the device's vote, and "connections" lists round-trip times in nanosec
 """
 
 import shutil
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,9 +17,18 @@ from tests.support.setup_jobs import ARBITRATOR_HOST, make_join_job, read_node_s
 from thirdvote.errors import UserError
 from thirdvote.node_setup.conf import conf_edit
 from thirdvote.node_setup.conf.corosync_conf import ConfigDocument
+from thirdvote.node_setup.enrol.token_enrolment import EnrolmentRejectedError
 from thirdvote.node_setup.execution.steps import Interrupted, InterruptFlag
 from thirdvote.node_setup.nodes import certificates
-from thirdvote.node_setup.nodes.journal import BACKUP_SUFFIX, ORIGINAL_SUFFIX
+from thirdvote.node_setup.nodes.journal import (
+    BACKUP_SUFFIX,
+    JOIN,
+    JOURNAL_PATH,
+    ORIGINAL_SUFFIX,
+    JournalEntry,
+    write_entry,
+)
+from thirdvote.node_setup.nodes.lock import LOCK_PATH
 from thirdvote.node_setup.nodes.running_cluster import CONF_PATH
 from thirdvote.node_setup.tasks import join, join_common
 from thirdvote.node_setup.tasks.join_common import JoinOptions
@@ -341,26 +351,100 @@ def test_node_with_old_certificate_fails_join(fake_cluster, monkeypatch, enrolme
     assert read_node_states(fake_cluster) == before
 
 
-@pytest.mark.parametrize(
-    ("by_certificate", "warning"),
+RECEIPT_REFUSED = EnrolmentRejectedError("no such receipt", "make another token", 403)
+
+for_each_doubt = pytest.mark.parametrize(
+    ("by_certificate", "reason"),
     [
-        (
-            UserError("nothing is there"),
-            (
-                "warning: it could not be checked whether all nodes use the new certificate: "
-                "nothing is there"
-            ),
-        ),
-        (([1], []), "warning: pve2 counts the vote, but the arbitrator does not see it"),
+        (UserError("nothing is there"), "(nothing is there)"),
+        (RECEIPT_REFUSED, "(no such receipt)"),
+        (([1], []), "(the arbitrator does not see pve2)"),
     ],
-    ids=["query fails", "node is not seen"],
+    ids=["query fails", "query is refused", "node is not seen"],
 )
-def test_unverifiable_certificates_only_warn(fake_cluster, monkeypatch, by_certificate, warning):
+
+
+def assert_join_is_kept(fake_cluster, enrolment):
+    assert enrolment.revoked == []
+    for host in fake_cluster.hosts:
+        assert host.is_qdevice_running
+        assert ARBITRATOR_HOST in host.path(CONF_PATH).read_text()
+        assert not host.path(JOURNAL_PATH).exists()
+        assert not host.path(LOCK_PATH).is_symlink()
+
+
+@for_each_doubt
+def test_doubt_keeps_older_certificates_valid(fake_cluster, monkeypatch, by_certificate, reason):
+    monkeypatch.setattr(join_common, "VOTE_TIMEOUT_S", 0.0)
+    enrolment = FakeEnrolment(by_certificate=by_certificate, revokes_older=True)
+
+    with pytest.raises(UserError, match="the older ones are still valid") as raised:
+        run_join(fake_cluster, enrolment=enrolment)
+
+    assert reason in str(raised.value)
+    assert "thirdvote ca revoke SERIAL" in raised.value.hint
+    assert enrolment.confirmed == []
+    assert_join_is_kept(fake_cluster, enrolment)
+
+
+@for_each_doubt
+def test_doubt_only_warns_if_nothing_is_revoked(fake_cluster, monkeypatch, by_certificate, reason):
     monkeypatch.setattr(join_common, "VOTE_TIMEOUT_S", 0.0)
     enrolment = FakeEnrolment(by_certificate=by_certificate)
+
     output = run_join(fake_cluster, enrolment=enrolment)
-    assert any(line.startswith(warning) for line in output)
+
+    assert any(line.startswith("warning: ") and reason in line for line in output)
     assert enrolment.confirmed == ["office"]
+
+
+def test_check_of_the_certificates_is_retried(fake_cluster):
+    enrolment = FakeEnrolment(revokes_older=True)
+    enrolment.nodes_by_certificate = Mock(side_effect=[UserError("restarting"), ([1, 2], [])])
+
+    run_join(fake_cluster, enrolment=enrolment)
+
+    assert enrolment.confirmed == ["office"]
+
+
+def test_failed_revocation_fails_the_join(fake_cluster):
+    enrolment = FakeEnrolment(revokes_older=True)
+    enrolment.confirm_certificate = Mock(side_effect=UserError("no answer"))
+
+    with pytest.raises(UserError, match=r"\(no answer\), so the older ones may still be valid"):
+        run_join(fake_cluster, enrolment=enrolment)
+
+    assert_join_is_kept(fake_cluster, enrolment)
+
+
+def resume_killed_join(fake_cluster, enrolment):
+    """Complete a join that was killed just before it had finished."""
+    run_join(fake_cluster)
+    for host in fake_cluster.hosts:
+        write_entry(host, JournalEntry(JOIN, ARBITRATOR_HOST, "receipt", is_started=True))
+    run_join(fake_cluster, enrolment=enrolment)
+
+
+def test_resumed_join_checks_before_it_revokes(fake_cluster, monkeypatch):
+    monkeypatch.setattr(join_common, "VOTE_TIMEOUT_S", 0.0)
+    enrolment = FakeEnrolment(by_certificate=UserError("nothing is there"), revokes_older=True)
+
+    with pytest.raises(UserError, match="the older ones are still valid"):
+        resume_killed_join(fake_cluster, enrolment)
+
+    assert enrolment.signed == enrolment.confirmed == []
+
+
+@pytest.mark.parametrize(
+    ("by_certificate", "confirmed"), [(([1, 2], []), ["office"]), (RECEIPT_REFUSED, [])]
+)
+def test_resumed_join_confirms_only_once(fake_cluster, by_certificate, confirmed):
+    enrolment = FakeEnrolment(by_certificate=by_certificate, revokes_older=True)
+
+    resume_killed_join(fake_cluster, enrolment)
+
+    assert enrolment.signed == []
+    assert enrolment.confirmed == confirmed
 
 
 def test_interruption_is_undone(fake_cluster):
