@@ -12,7 +12,7 @@ from math import ceil
 import click
 
 from scripts.docs.metrics import list_metrics
-from thirdvote.api import acts, operations
+from thirdvote.api import operations
 from thirdvote.cli.main import COMMANDS, thirdvote
 from thirdvote.core.portable.quorum_device import DEFAULT_TIMEOUT_MS, RECOMMENDED_TIMEOUT_MS
 from thirdvote.core.settings import Limits, Settings
@@ -194,9 +194,9 @@ def format_metrics() -> str:
 
 def format_routes() -> str:
     """Tabulate the API's read operations, followed by its write operations."""
-    definitions = [*vars(operations).values(), *vars(acts).values()]
+    definitions = vars(operations).values()
     routes = [value for value in definitions if isinstance(value, operations.Operation)]
-    rows = [[f"`{route.method} {route.path}`", route.about] for route in routes]
+    rows = [[f"`{route.method} {route.path}`", route.description] for route in routes]
     return _format_table(["Request", "Description"], rows)
 
 

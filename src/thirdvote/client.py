@@ -26,7 +26,7 @@ from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnec
 from typing import Any, TypeVar
 from urllib.parse import quote, urlencode, urlsplit
 
-from thirdvote.api import acts, operations, shapes
+from thirdvote.api import operations, shapes
 from thirdvote.api.codec import from_json, to_json
 from thirdvote.api.operations import PREFIX, AnyOperation, Operation
 from thirdvote.errors import NotFound, UserError, convert_os_error
@@ -122,7 +122,7 @@ class Client:
 
     def cluster(self, name: str) -> shapes.ClusterView:
         """Return one cluster, or raise `NotFound`."""
-        return self._request(operations.ONE_CLUSTER, name)
+        return self._request(operations.CLUSTER, name)
 
     def plan(self, name: str) -> dict[str, Any]:
         """Return the effect of each possible failure on a cluster. See docs/api.md."""
@@ -212,47 +212,49 @@ class Client:
 
     def open_window(self, asked: shapes.OpenWindow | None = None) -> shapes.OpenedWindow:
         """Open an enrolment window: a period in which a cluster can enroll over HTTPS or SSH."""
-        return self._request(acts.OPEN_WINDOW, body=asked or shapes.OpenWindow())
+        return self._request(operations.OPEN_WINDOW, body=asked or shapes.OpenWindow())
 
     def close_windows(self, window: int | None = None) -> shapes.ClosedWindows:
         """Close the given enrolment window, or all of them."""
-        return self._request(acts.CLOSE_WINDOWS, query={"window": window})
+        return self._request(operations.CLOSE_WINDOWS, query={"window": window})
 
     def make_token(self, asked: shapes.MakeToken) -> shapes.JoinToken:
         """Create a token for `thirdvote join`."""
-        return self._request(acts.MAKE_TOKEN, body=asked)
+        return self._request(operations.MAKE_TOKEN, body=asked)
 
     def release(self, name: str, nodes: Iterable[int]) -> shapes.Released:
         """Declare that lost nodes are powered off, so that the vote can move sooner.
 
         If one of them is in fact running, two partitions may write to the same storage.
         """
-        return self._request(acts.RELEASE, name, body=shapes.Release(nodes=tuple(nodes)))
+        return self._request(operations.RELEASE, name, body=shapes.Release(nodes=tuple(nodes)))
 
     def name_node(self, name: str, node: int, called: str) -> shapes.Named:
         """Set the display name of a node in cluster `name`. An empty `called` removes it."""
-        return self._request(acts.NAME_NODE, name, body=shapes.NameNode(node=node, name=called))
+        return self._request(
+            operations.NAME_NODE, name, body=shapes.NameNode(node=node, name=called)
+        )
 
     def set_may_be_off(self, name: str, node: int, allowed: bool = True) -> shapes.MayBeOff:
         """Set whether a node of cluster `name` may be shut down without an alert."""
         body = shapes.SetMayBeOff(node=node, allowed=allowed)
-        return self._request(acts.MAY_BE_OFF, name, body=body)
+        return self._request(operations.MAY_BE_OFF, name, body=body)
 
     def forget(self, name: str) -> None:
         """Remove a cluster that has no connected nodes from the list of clusters."""
-        self._request(acts.FORGET, name)
+        self._request(operations.FORGET, name)
 
     def forget_arbitrator(self, number: str) -> None:
         """Remove a retired arbitrator from the group's list. `number` is its `id` in the status."""
-        self._request(acts.FORGET_ARBITRATOR, number)
+        self._request(operations.FORGET_ARBITRATOR, number)
 
     def test_notifications(self) -> tuple[shapes.Notified, ...]:
         """Send a test message to every notification service. Failures have `problem` set."""
-        return self._request(acts.TEST_NOTIFICATIONS)
+        return self._request(operations.TEST_NOTIFICATIONS)
 
     def revoke(self, asked: shapes.Revoke) -> shapes.Revoked:
         """Revoke one certificate, or all certificates of a cluster."""
-        return self._request(acts.REVOKE, body=asked)
+        return self._request(operations.REVOKE, body=asked)
 
     def _request(
         self,
@@ -271,7 +273,7 @@ class Client:
                 payload: Any = json.loads(self._get_response(connection).read())
             except (OSError, HTTPException, ValueError) as error:
                 raise self._connection_error(error) from None
-        return payload if operation.answer is None else from_json(operation.answer, payload)
+        return payload if operation.response is None else from_json(operation.response, payload)
 
     def _read_stream(self, last_event_id: str) -> Iterator[tuple[str, Change]]:
         """Yield the messages of one connection, each with the event ID from which to resume."""

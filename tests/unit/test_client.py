@@ -17,7 +17,7 @@ from tests.support.ports import free_port
 from tests.support.samples.clusters import build_cluster, build_degraded_cluster
 from tests.support.servers.dashboard import NOW, FakeHistoryStore, create_dashboard, serve_dashboard
 from thirdvote import client
-from thirdvote.api import acts, operations
+from thirdvote.api import operations
 from thirdvote.api.operations import Operation
 from thirdvote.api.shapes import ClusterChanges, Event, Health, Level, RoundTrip, Status
 from thirdvote.certificates import server_certificates, signing
@@ -197,16 +197,13 @@ def test_errors_do_not_leak_the_token(token):
 
 def test_client_covers_every_api_operation():
     operation_names = {
-        name
-        for module in (operations, acts)
-        for name, value in vars(module).items()
-        if isinstance(value, Operation)
+        name for name, value in vars(operations).items() if isinstance(value, Operation)
     }
     source = Path(client.__file__).read_text(encoding="utf-8")
-    used_names = set(re.findall(r"\b(?:operations|acts)\.([A-Z_]+)", source))
+    used_names = set(re.findall(r"\boperations\.([A-Z_]+)", source))
 
     # The client has no method for the OpenAPI document.
-    assert operation_names - used_names <= {"DOCUMENT"}
+    assert operation_names - used_names <= {"OPENAPI_DOCUMENT"}
 
 
 def test_address_without_scheme_is_rejected():

@@ -14,28 +14,27 @@ from thirdvote.errors import UserError
 
 T = TypeVar("T")
 
-# The hint for JSON that does not match its model.
-TOO_DIFFERENT = "install the same version of thirdvote on both sides"
+_VERSION_MISMATCH_HINT = "install the same version of thirdvote on both sides"
 
 
 def to_json(value: Any) -> Any:
     """Convert a model, or a collection of models, to plain dictionaries and lists."""
-    return json.loads(json.dumps(value, default=members))
+    return json.loads(json.dumps(value, default=encode_model))
 
 
-def members(shape: Any) -> dict[str, Any]:
+def encode_model(instance: Any) -> dict[str, Any]:
     """Return a model's fields by name. Pass this to `json.dumps` as `default`."""
-    model: Any = type(shape)
-    return {field.name: getattr(shape, field.name) for field, _ in fields_of(model)}
+    model: Any = type(instance)
+    return {field.name: getattr(instance, field.name) for field, _ in get_typed_fields(model)}
 
 
-def from_json(shape: type[T], value: Any) -> T:
-    """Convert parsed JSON to the type `shape`. Unknown keys are ignored.
+def from_json(annotation: type[T], value: Any) -> T:
+    """Convert parsed JSON to the type `annotation`. Unknown keys are ignored.
 
     Raises:
         UserError: If a required key is missing, or a value has the wrong type.
     """
-    decoded: T = _decode(shape, value, path=getattr(shape, "__name__", "the value"))
+    decoded: T = _decode(annotation, value, path=getattr(annotation, "__name__", "the value"))
     return decoded
 
 
@@ -65,23 +64,23 @@ def _decode(annotation: Any, value: Any, path: str) -> Any:
         return float(value)
     if annotation in (str, int, float, bool) and type(value) is annotation:
         return value
-    raise UserError(f"{path} is {value!r:.80}, which has the wrong type", TOO_DIFFERENT)
+    raise UserError(f"{path} is {value!r:.80}, which has the wrong type", _VERSION_MISMATCH_HINT)
 
 
 def _decode_model(model: Any, value: Any, path: str) -> Any:
     if not isinstance(value, Mapping):
-        raise UserError(f"{path} is {value!r:.80}, not an object", TOO_DIFFERENT)
+        raise UserError(f"{path} is {value!r:.80}, not an object", _VERSION_MISMATCH_HINT)
     arguments = {}
-    for field, annotation in fields_of(model):
+    for field, annotation in get_typed_fields(model):
         if field.name in value:
             arguments[field.name] = _decode(annotation, value[field.name], f"{path}.{field.name}")
         elif field.default is MISSING:
-            raise UserError(f"{path} has no {field.name}", TOO_DIFFERENT)
+            raise UserError(f"{path} has no {field.name}", _VERSION_MISMATCH_HINT)
     return model(**arguments)
 
 
 @cache
-def fields_of(kind: Any) -> tuple[tuple[Field[Any], Any], ...]:
-    """Return each field of the model class `kind`, paired with its resolved type hint."""
-    hints = get_type_hints(kind)
-    return tuple((field, hints[field.name]) for field in fields(kind))
+def get_typed_fields(model: Any) -> tuple[tuple[Field[Any], Any], ...]:
+    """Return each field of a model class, paired with its resolved type hint."""
+    hints = get_type_hints(model)
+    return tuple((field, hints[field.name]) for field in fields(model))

@@ -11,7 +11,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from thirdvote.api.codec import fields_of, members
+from thirdvote.api.codec import encode_model, get_typed_fields
 from thirdvote.api.shapes import Cluster, ClusterChanges, ClusterView, Event, Holder, Node
 from thirdvote.common.system.tasks import wait_with_timeout
 from thirdvote.dashboard.state.live_state import Change, LiveState
@@ -234,7 +234,7 @@ def _hash_stable_fields(view: ClusterView) -> int:
 def _stable_fields_getter(model: type) -> Callable[[Any], Any]:
     # Nodes and holders have volatile fields of their own, so they are hashed separately.
     excluded = VOLATILE_FIELDS | {"nodes", "holders"}
-    names = [field.name for field, _ in fields_of(model) if field.name not in excluded]
+    names = [field.name for field, _ in get_typed_fields(model) if field.name not in excluded]
     return attrgetter(*names)
 
 
@@ -250,7 +250,7 @@ def _encode_messages(messages: Sequence[Message], position: int | None) -> bytes
     whole chunk again.
     """
     events = [
-        f"event: {kind}\ndata: {json.dumps(value, separators=(',', ':'), default=members)}\n"
+        f"event: {kind}\ndata: {json.dumps(value, separators=(',', ':'), default=encode_model)}\n"
         for kind, value in messages
     ]
     text = "\n".join(events)

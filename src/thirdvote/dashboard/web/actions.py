@@ -25,8 +25,8 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
 
-from thirdvote.api import acts, shapes
-from thirdvote.api.codec import fields_of, from_json
+from thirdvote.api import operations, shapes
+from thirdvote.api.codec import from_json, get_typed_fields
 from thirdvote.api.operations import AnyOperation
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.core.model.node_names import (
@@ -335,49 +335,53 @@ def _test_notice(targets: tuple[shapes.Notified, ...]) -> FormResult:
 
 
 ACTIONS = (
-    Action(acts.OPEN_WINDOW, "/act/open-window", ActionHandlers.open_window, lambda _: None),
-    Action(acts.CLOSE_WINDOWS, "/act/close-window", ActionHandlers.close_windows, _closed_notice),
+    Action(operations.OPEN_WINDOW, "/act/open-window", ActionHandlers.open_window, lambda _: None),
     Action(
-        acts.MAKE_TOKEN,
+        operations.CLOSE_WINDOWS, "/act/close-window", ActionHandlers.close_windows, _closed_notice
+    ),
+    Action(
+        operations.MAKE_TOKEN,
         "/act/make-token",
         ActionHandlers.make_token,
         lambda token: FormResult("the token is ready", token=token),
     ),
     Action(
-        acts.RELEASE,
+        operations.RELEASE,
         "/act/release",
         ActionHandlers.release,
         _released_notice,
         confirmations=_release_confirmations,
     ),
     Action(
-        acts.NAME_NODE,
+        operations.NAME_NODE,
         "/act/name-node",
         ActionHandlers.name_node,
         lambda _: FormResult("the name is saved"),
     ),
-    Action(acts.MAY_BE_OFF, "/act/may-be-off", ActionHandlers.set_may_be_off, _may_be_off_notice),
     Action(
-        acts.REVOKE,
+        operations.MAY_BE_OFF, "/act/may-be-off", ActionHandlers.set_may_be_off, _may_be_off_notice
+    ),
+    Action(
+        operations.REVOKE,
         "/act/revoke",
         ActionHandlers.revoke,
         _revoked_notice,
         confirmations=lambda _, body: [body.certificate],
     ),
     Action(
-        acts.FORGET,
+        operations.FORGET,
         "/act/forget",
         ActionHandlers.forget,
         lambda _: FormResult("the cluster is no longer listed"),
     ),
     Action(
-        acts.FORGET_ARBITRATOR,
+        operations.FORGET_ARBITRATOR,
         "/act/forget-arbitrator",
         ActionHandlers.forget_arbitrator,
         lambda _: FormResult("the arbitrator is no longer listed"),
     ),
     Action(
-        acts.TEST_NOTIFICATIONS,
+        operations.TEST_NOTIFICATIONS,
         "/act/test-notifications",
         ActionHandlers.test_notifications,
         _test_notice,
@@ -446,14 +450,15 @@ def parse_form(operation: AnyOperation, form: Mapping[str, list[str]]) -> dict[s
         UsageError: If a required field is empty, or a number is malformed.
     """
     arguments = {
-        parameter.name: _parse_field(form, parameter.name, parameter.kind)
+        parameter.name: _parse_field(form, parameter.name, parameter.value_type)
         for parameter in operation.parameters
     }
     if operation.body is None:
         return arguments
 
     values = {
-        field: _parse_field(form, field.name, kind) for field, kind in fields_of(operation.body)
+        field: _parse_field(form, field.name, kind)
+        for field, kind in get_typed_fields(operation.body)
     }
     body_fields = {}
     for body_field, value in values.items():

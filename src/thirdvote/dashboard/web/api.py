@@ -26,9 +26,16 @@ from starlette.routing import BaseRoute, Match, Route
 from starlette.types import Receive, Scope, Send
 
 from thirdvote.api import operations
-from thirdvote.api.codec import from_json, members
-from thirdvote.api.operations import PREFIX, TEXT_LENGTH_MAX, AnyOperation, Format, Parameter, Place
-from thirdvote.api.schema import PROBLEM_TYPE, STREAM_TYPE, document
+from thirdvote.api.codec import encode_model, from_json
+from thirdvote.api.operations import (
+    MAX_TEXT_LENGTH,
+    PREFIX,
+    AnyOperation,
+    Format,
+    Location,
+    Parameter,
+)
+from thirdvote.api.schema import PROBLEM_MEDIA_TYPE, STREAM_MEDIA_TYPE, build_openapi_document
 from thirdvote.api.shapes import (
     Certificate,
     ClusterPage,
@@ -77,12 +84,12 @@ def routes(context: DashboardContext) -> list[BaseRoute]:
 
     @cache
     def build_document() -> dict[str, Any]:
-        return document([operation for operation, _ in table])
+        return build_openapi_document([operation for operation, _ in table])
 
     async def openapi(_: Arguments) -> dict[str, Any]:
         return build_document()
 
-    table.append((operations.DOCUMENT, openapi))
+    table.append((operations.OPENAPI_DOCUMENT, openapi))
 
     methods_by_path: dict[str, dict[str, tuple[AnyOperation, Handler]]] = {}
     for operation, handler in table:
@@ -115,7 +122,7 @@ class ReadHandlers:
         return (
             (operations.STATUS, self.status),
             (operations.CLUSTERS, self.clusters),
-            (operations.ONE_CLUSTER, self.cluster),
+            (operations.CLUSTER, self.cluster),
             (operations.PLAN, self.plan),
             (operations.ROUND_TRIPS, self.round_trips),
             (operations.EVENTS, self.events),
@@ -200,7 +207,7 @@ class ReadHandlers:
         return StreamingResponse(
             self._feed.read(after, arguments["begin"] is operations.Begin.STATE),
             headers=headers,
-            media_type=STREAM_TYPE,
+            media_type=STREAM_MEDIA_TYPE,
         )
 
 
@@ -315,7 +322,7 @@ def problem_response(
     details = Problem(
         type="about:blank", title=status.phrase, status=status, detail=detail, hint=hint or None
     )
-    return Response(_encode_json(details), status, headers, PROBLEM_TYPE)
+    return Response(_encode_json(details), status, headers, PROBLEM_MEDIA_TYPE)
 
 
 def _json_response(request: Request, value: Any) -> Response:
@@ -329,7 +336,7 @@ def _json_response(request: Request, value: Any) -> Response:
 
 
 def _encode_json(value: Any) -> bytes:
-    return json.dumps(value, separators=(",", ":"), default=members).encode()
+    return json.dumps(value, separators=(",", ":"), default=encode_model).encode()
 
 
 # Clients would resolve the cluster names "." and ".." as path segments, so they are escaped. No
@@ -366,7 +373,7 @@ def parse_arguments(
     query_values: dict[str, list[str]] = {}
     for name, text in query:
         query_values.setdefault(name, []).append(text)
-    declared = {parameter.name: parameter for parameter in operation.parameters_in(Place.QUERY)}
+    declared = {parameter.name: parameter for parameter in operation.get_parameters(Location.QUERY)}
     unknown = query_values.keys() - declared.keys()
     if unknown:
         raise UsageError(
@@ -375,13 +382,13 @@ def parse_arguments(
         )
 
     arguments = {}
-    for parameter in operation.parameters_in(Place.PATH):
+    for parameter in operation.get_parameters(Location.PATH):
         arguments[parameter.name] = _parse_value(
             parameter, _decode_path_segment(path[parameter.name])
         )
     for name, parameter in declared.items():
         arguments[name] = _parse_query_parameter(parameter, query_values.get(name, []))
-    for parameter in operation.parameters_in(Place.HEADER):
+    for parameter in operation.get_parameters(Location.HEADER):
         arguments[parameter.name] = headers.get(parameter.name)
     return arguments
 
@@ -392,7 +399,7 @@ def _decode_path_segment(text: str) -> str:
 
 
 def _parse_query_parameter(parameter: Parameter, texts: list[str]) -> Any:
-    if parameter.many:
+    if parameter.is_repeatable:
         return tuple(_parse_value(parameter, text) for text in texts)
     if not texts:
         return parameter.default
@@ -402,21 +409,22 @@ def _parse_query_parameter(parameter: Parameter, texts: list[str]) -> Any:
 
 
 def _parse_value(parameter: Parameter, text: str) -> Any:
-    if parameter.kind is int:
+    if parameter.value_type is int:
         is_integer = re.fullmatch("-?[0-9]{1,18}", text) is not None
-        if not is_integer or not parameter.least <= int(text) <= parameter.most:
+        if not is_integer or not parameter.minimum <= int(text) <= parameter.maximum:
             raise _invalid_value_error(
-                parameter, text, f"a number from {parameter.least} to {parameter.most}"
+                parameter, text, f"a number from {parameter.minimum} to {parameter.maximum}"
             )
         return int(text)
-    if parameter.kind is not str:
-        # Any other kind is an enum.
-        values = {member.value: member for member in parameter.kind}  # type: ignore[attr-defined]
+    if parameter.value_type is not str:
+        # Any other type is an enum.
+        enum: Any = parameter.value_type
+        values = {member.value: member for member in enum}
         if text not in values:
             raise _invalid_value_error(parameter, text, f"one of {', '.join(values)}")
         return values[text]
-    if not 0 < len(text) <= TEXT_LENGTH_MAX:
-        raise _invalid_value_error(parameter, text, f"a text of 1 to {TEXT_LENGTH_MAX} characters")
+    if not 0 < len(text) <= MAX_TEXT_LENGTH:
+        raise _invalid_value_error(parameter, text, f"a text of 1 to {MAX_TEXT_LENGTH} characters")
     if parameter.format is Format.TIME:
         return _parse_time(parameter, text)
     if parameter.format is Format.WORD and not re.fullmatch(parameter.format.value, text):

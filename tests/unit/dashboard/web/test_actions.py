@@ -16,7 +16,7 @@ from tests.support.servers.arbitrator_process import ring
 from tests.support.servers.dashboard import NOW, log_in
 from tests.support.servers.dashboard_actions import run_action_harness
 from tests.support.waiting import poll_until
-from thirdvote.api import acts
+from thirdvote.api import operations
 from thirdvote.api.shapes import OpenWindow, Release
 from thirdvote.dashboard.web.actions import parse_form
 from thirdvote.errors import UsageError
@@ -42,24 +42,26 @@ def join_both_nodes(harness, cluster, node1, node2):
     ("operation", "form", "arguments"),
     [
         pytest.param(
-            acts.OPEN_WINDOW,
+            operations.OPEN_WINDOW,
             {"cluster": [" web "], "for_s": ["60"], "replace": [""]},
             {"body": OpenWindow(cluster="web", for_s=60, replace=True)},
             id="text, number and checkbox",
         ),
         pytest.param(
-            acts.OPEN_WINDOW,
+            operations.OPEN_WINDOW,
             {"cluster": [""], "for_s": [""]},
             {"body": OpenWindow()},
             id="empty fields",
         ),
         pytest.param(
-            acts.RELEASE,
+            operations.RELEASE,
             {"cluster": ["web"], "node": ["2", "", "3"]},
             {"cluster": "web", "body": Release(nodes=(2, 3))},
             id="repeated field",
         ),
-        pytest.param(acts.CLOSE_WINDOWS, {"window": [""]}, {"window": None}, id="empty parameter"),
+        pytest.param(
+            operations.CLOSE_WINDOWS, {"window": [""]}, {"window": None}, id="empty parameter"
+        ),
     ],
 )
 def test_form_is_parsed_into_operation_arguments(operation, form, arguments):
@@ -68,12 +70,12 @@ def test_form_is_parsed_into_operation_arguments(operation, form, arguments):
 
 def test_form_with_negative_number_is_rejected():
     with pytest.raises(UsageError, match="is not a number"):
-        parse_form(acts.RELEASE, {"node": ["-1"]})
+        parse_form(operations.RELEASE, {"node": ["-1"]})
 
 
 def test_form_without_required_field_is_rejected():
     with pytest.raises(UsageError, match="node is missing"):
-        parse_form(acts.NAME_NODE, {"cluster": ["web"], "name": ["pve1"]})
+        parse_form(operations.NAME_NODE, {"cluster": ["web"], "name": ["pve1"]})
 
 
 @pytest.mark.parametrize(

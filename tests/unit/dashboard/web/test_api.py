@@ -15,7 +15,7 @@ from tests.support.ports import free_port
 from tests.support.samples.clusters import build_cluster, build_split_cluster
 from tests.support.servers.arbitrator_process import arbitrator_process
 from tests.support.servers.dashboard import FakeHistoryStore, create_dashboard
-from thirdvote.api.operations import CLUSTERS, EVENTS, ONE_CLUSTER, STREAM
+from thirdvote.api.operations import CLUSTER, CLUSTERS, EVENTS, STREAM
 from thirdvote.api.shapes import Absent, Event, Health, Level
 from thirdvote.dashboard.access.credentials import create_write_token
 from thirdvote.dashboard.web.api import parse_arguments
@@ -261,7 +261,7 @@ def test_parameters_are_parsed_by_type():
     [("a%2Fb%25", "a/b%"), ("%5Cx2e%5Cx2e", ".."), ("%5Cx2e", "."), ("%5C%5Cx2e", r"\\x2e")],
 )
 def test_names_in_the_path_are_decoded_once(sent, name):
-    assert parse_arguments(ONE_CLUSTER, {"cluster": sent}, [], {}) == {"cluster": name}
+    assert parse_arguments(CLUSTER, {"cluster": sent}, [], {}) == {"cluster": name}
 
 
 @pytest.mark.parametrize(
