@@ -43,7 +43,7 @@ def stop_holder_after_split(seed):
 def test_vote_moves_after_corosync_has_shut_down(seed):
     outcome = stop_holder_after_split(seed)
     assert outcome.failure is None
-    assert outcome.measures.overlap_s == 0.0
+    assert outcome.measurements.overlap_s == 0.0
     assert outcome.went_on_without(2, lost=1, after=STOPPED_AT) < STOPPED_AT + 1.0
 
 

@@ -75,7 +75,7 @@ EXCEPTIONS = {
 def test_exception_ends_at_its_limit(schedule, limit_s, monkeypatch):
     outcome = run(schedule)
     assert outcome.failure is None
-    assert outcome.measures.excused_overlap_s > MAX_OVERLAP_S
+    assert outcome.measurements.excused_overlap_s > MAX_OVERLAP_S
 
     real_publish = Corosync._publish
 
@@ -85,14 +85,14 @@ def test_exception_ends_at_its_limit(schedule, limit_s, monkeypatch):
     monkeypatch.setattr(Corosync, "_publish", never_lose_quorum)
     outcome = run(schedule)
     assert outcome.failure.invariant is Invariant.OVERLAP
-    assert limit_s / 2 < outcome.measures.excused_overlap_s < limit_s + 1.0
+    assert limit_s / 2 < outcome.measurements.excused_overlap_s < limit_s + 1.0
 
 
 @pytest.mark.parametrize(
     "schedule",
     [
         pytest.param(make_schedule(NODES_SPLIT, HANG), id="hang on a reachable host"),
-        pytest.param(make_schedule(*CANNOT_SEND, tells_token=True), id="token is configured"),
+        pytest.param(make_schedule(*CANNOT_SEND, has_token_setting=True), id="token is configured"),
         pytest.param(
             make_schedule(OneWayLoss(at=9.0, source=1, target=2), ISOLATED),
             id="loss in the other direction",
@@ -106,7 +106,7 @@ def test_similar_fault_does_not_excuse_early_release(schedule, monkeypatch):
     outcome = run(schedule)
 
     assert outcome.failure.invariant is Invariant.OVERLAP
-    assert outcome.measures.excused_overlap_s == 0.0
+    assert outcome.measurements.excused_overlap_s == 0.0
 
 
 def test_new_membership_prolongs_an_exception():
@@ -117,7 +117,7 @@ def test_new_membership_prolongs_an_exception():
     outcome = run(replace(DELAYED_VOTE, faults=faults))
 
     assert outcome.failure is None
-    assert outcome.measures.excused_overlap_s > 5.0
+    assert outcome.measurements.excused_overlap_s > 5.0
 
 
 @pytest.mark.parametrize(

@@ -16,9 +16,9 @@ WATCH_S = 45.0
 LOOK_INTERVAL_S = 0.1
 
 SETUPS = {
-    "tuned": Setup(token_ms=3_000, timeout_ms=2_500, tells_times=True, ha_guests=True),
+    "tuned": Setup(token_ms=3_000, timeout_ms=2_500, has_reported_timeouts=True, ha_guests=True),
     "default timeout": Setup(token_ms=3_000, ha_guests=True),
-    "thirdvote node": Setup(token_ms=3_000, own_daemons=(1, 2), ha_guests=True),
+    "thirdvote node": Setup(token_ms=3_000, thirdvote_nodes=(1, 2), ha_guests=True),
 }
 
 

@@ -34,8 +34,8 @@ from thirdvote.sim.schedule import (
 )
 from thirdvote.types import Algorithm
 
-STOCK_DAEMONS = Setup(timeout_ms=2_500, token_ms=3_000, tells_times=True, ha_guests=True)
-OWN_DAEMONS = replace(STOCK_DAEMONS, own_daemons=(1, 2))
+STOCK_DAEMONS = Setup(timeout_ms=2_500, token_ms=3_000, has_reported_timeouts=True, ha_guests=True)
+OWN_DAEMONS = replace(STOCK_DAEMONS, thirdvote_nodes=(1, 2))
 
 # A node that has run alone for this long may have taken over the other node's guests.
 STALE_AFTER_S = 30.0
@@ -234,7 +234,7 @@ def test_random_ledger_faults_are_safe(simulate):
         rng = Random(seed)
         setup = replace(
             STOCK_DAEMONS,
-            own_daemons=rng.choice(((), (), (), (1,), (1, 2))),
+            thirdvote_nodes=rng.choice(((), (), (), (1,), (1, 2))),
             algorithm=rng.choice((Algorithm.FFSPLIT, Algorithm.FFSPLIT, Algorithm.LMS)),
         )
         faults = []

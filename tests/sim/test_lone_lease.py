@@ -25,7 +25,7 @@ from thirdvote.sim.schedule import (
 from thirdvote.types import LONE_LEASE_MS, Handover
 
 LONE_LEASE_S = LONE_LEASE_MS / 1000
-THIRDVOTE_NODES = Setup(own_daemons=(1, 2))
+THIRDVOTE_NODES = Setup(thirdvote_nodes=(1, 2))
 
 NODE_2_IS_OFF = PowerCut(at=12.0, host=2)
 NODE_2_RETURNS_PARTITIONED = (Split(at=39.0, sides=((1,), (2,))), PowerOn(at=40.0, host=2))
@@ -73,7 +73,7 @@ def test_fast_handover_grants_no_lone_lease():
 
     outcome = run(Schedule(seed=5, setup=setup, faults=faults, until=90.0))
 
-    assert outcome.measures.overlap_s < 1.0
+    assert outcome.measurements.overlap_s < 1.0
 
 
 def test_returning_node_waits_for_lone_lease():

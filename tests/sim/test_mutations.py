@@ -83,15 +83,15 @@ def test_safety_check_blocks_vote_from_broken_rule(schedule, target, name, mutan
     monkeypatch.setattr(target, name, mutant)
     outcome = run(schedule)
     assert outcome.failure.invariant is Invariant.CHECK
-    assert outcome.measures.overlap_s == 0.0
+    assert outcome.measurements.overlap_s == 0.0
 
     # If the run goes on after the violation, the check still prevents an overlap.
     monkeypatch.setattr(World, "fail", lambda world, invariant, text: None)
-    assert run(schedule).measures.overlap_s <= MAX_OVERLAP_S
+    assert run(schedule).measurements.overlap_s <= MAX_OVERLAP_S
 
     # Without the check, the broken rule does cause one.
     monkeypatch.setattr(SafetyCheck, "find_blockers", lambda *arguments: [])
-    assert run(schedule).measures.overlap_s > 1.0
+    assert run(schedule).measurements.overlap_s > 1.0
 
 
 @pytest.mark.usefixtures("no_safety_check")
@@ -122,7 +122,7 @@ def test_detects_ignored_token_coefficient(monkeypatch):
     alone = Split(at=17.4, sides=((0, 1, 2, 3), (4,), (5,), (6,)))
     schedule = Schedule(
         seed=0,
-        setup=Setup(nodes=6, timeout_ms=4_000, sync_timeout_ms=12_000, tells_token=True),
+        setup=Setup(nodes=6, timeout_ms=4_000, sync_timeout_ms=12_000, has_token_setting=True),
         faults=(halves, alone),
         until=50.0,
     )
@@ -139,7 +139,7 @@ def test_detects_ignored_token_timeout_from_daemon(monkeypatch):
     alone = Split(at=31.5, sides=((0, 1, 2), (3,), (4,)))
     schedule = Schedule(
         seed=0,
-        setup=Setup(nodes=4, token_ms=10_000, own_daemons=(1, 2, 3, 4)),
+        setup=Setup(nodes=4, token_ms=10_000, thirdvote_nodes=(1, 2, 3, 4)),
         faults=(halves, alone),
         until=120.0,
     )
@@ -157,7 +157,7 @@ def test_detects_ignored_rejection_of_restarted_daemon(monkeypatch):
     """
     schedule = Schedule(
         seed=1,
-        setup=Setup(tells_token=True, persist_s=0.2),
+        setup=Setup(has_token_setting=True, persist_s=0.2),
         faults=(OneWayLoss(at=6.891, source=2, target=1), Enrol(at=9.276, node=2)),
         until=52.1,
     )
@@ -182,7 +182,7 @@ def test_detects_release_without_final_tcp_ack_check(monkeypatch):
     schedule = Schedule(seed=1, setup=Setup(), faults=faults, until=60.0)
     outcome = run(schedule)
     assert outcome.failure is None
-    assert outcome.measures.excused_overlap_s == 0.0
+    assert outcome.measurements.excused_overlap_s == 0.0
 
     monkeypatch.setattr(release_rules.ReleaseRules, "_needs_tcp_ack_check", lambda *_: False)
     assert run(schedule).failure.invariant is Invariant.OVERLAP
@@ -245,7 +245,7 @@ def test_detects_early_release_during_one_way_loss(monkeypatch):
     monkeypatch.setattr(release_rules, "compute_quorum_expiry", expire_immediately)
     outcome = run(schedule)
     assert outcome.failure.invariant is Invariant.OVERLAP
-    assert outcome.measures.excused_overlap_s > 10.0
+    assert outcome.measurements.excused_overlap_s > 10.0
 
 
 def test_detects_disk_that_never_responds(monkeypatch):

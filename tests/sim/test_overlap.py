@@ -48,9 +48,9 @@ def longest_overlap(setup, faults, seeds=SEEDS):
     """Return the longest unexcused and the longest excused overlap across the seeds."""
     outcomes = [run(Schedule(seed, setup, faults, until=faults[-1].at + QUIET_S)) for seed in seeds]
     assert [outcome.failure for outcome in outcomes if outcome.failure] == []
-    measures = [outcome.measures for outcome in outcomes]
-    unexcused_s = max(measurement.overlap_s for measurement in measures)
-    excused_s = max(measurement.excused_overlap_s for measurement in measures)
+    measurements = [outcome.measurements for outcome in outcomes]
+    unexcused_s = max(measurement.overlap_s for measurement in measurements)
+    excused_s = max(measurement.excused_overlap_s for measurement in measurements)
     return unexcused_s, excused_s
 
 
@@ -148,7 +148,7 @@ def test_power_cut_failover_is_about_as_fast_as_stock(token_ms):
 
 def test_thirdvote_node_fails_over_soon_after_new_ring():
     """This also holds with a long token timeout, where the silent node is disconnected first."""
-    setup = Setup(token_ms=3_000, own_daemons=(1, 2))
+    setup = Setup(token_ms=3_000, thirdvote_nodes=(1, 2))
     for seed in SEEDS:
         cut_at = 17.0 + seed * 0.4
         schedule = Schedule(

@@ -11,7 +11,7 @@ SPLIT = Split(at=20.0, sides=((1,), (2,)))
 @pytest.mark.parametrize(("seed", "pause_s"), [(8, 7.0), (13, 12.0), (37, 8.0), (46, 10.0)])
 def test_previous_holder_regains_vote_after_pause(seed, pause_s):
     """Both daemons time out. With these seeds, the daemon of node 2 reconnects first."""
-    setup = Setup(timeout_ms=2_500, token_ms=3_000, tells_times=True)
+    setup = Setup(timeout_ms=2_500, token_ms=3_000, has_reported_timeouts=True)
     pause = HangArbitrator(at=50.0, seconds=pause_s)
     schedule = Schedule(seed, setup, faults=(SPLIT, pause), until=90.0)
 

@@ -11,7 +11,7 @@ from thirdvote.explain.plan.quorum import (
     model_cluster,
     quorate_nodes,
 )
-from thirdvote.sim.faults import happen
+from thirdvote.sim.faults import inject
 from thirdvote.sim.schedule import ARBITRATOR, KillDaemon, PowerCut, Schedule, Setup, Split
 from thirdvote.sim.world import World
 from thirdvote.types import Algorithm, ClusterName, NodeId
@@ -80,7 +80,7 @@ def test_exactly_the_predicted_nodes_are_quorate(seed):
         )
         world = World(schedule)
         world.engine.run(FIRST_AT_S)
-        happen(world, fault)
+        inject(world, fault)
         world.engine.run(SECOND_AT_S)
 
         # A cluster without a snapshot offers nothing to predict from.
@@ -95,7 +95,7 @@ def test_exactly_the_predicted_nodes_are_quorate(seed):
             for node in quorate_nodes(plan, partition)
         }
 
-        happen(world, next_fault)
+        inject(world, next_fault)
         world.engine.run(END_S)
         quorate = {node for node, report in world.reports.latest.items() if report.quorate}
         assert quorate == predicted, (world.schedule, failure)

@@ -16,7 +16,7 @@ from thirdvote.sim.schedule import HangDaemon, PowerCut, Schedule, Setup, Split
 
 PROXY = Setup(through_proxy=True)
 NAT = Setup(behind_nat=True)
-REPORTED_DIRECT = {"tells_times": True, "tells_direct": True}
+REPORTED_DIRECT = {"has_reported_timeouts": True, "has_reported_no_proxy": True}
 FAULT_AT_S = 20.0
 
 
@@ -56,7 +56,7 @@ def test_hung_daemon_in_split_overlaps_only_if_proxied(setup, has_overlap):
     outcome = run(Schedule(seed=1, setup=setup, faults=(split, hang), until=FAULT_AT_S + 40.0))
 
     assert outcome.failure is None
-    assert (outcome.measures.excused_overlap_s > MAX_OVERLAP_S) == has_overlap
+    assert (outcome.measurements.excused_overlap_s > MAX_OVERLAP_S) == has_overlap
 
 
 @pytest.mark.slow

@@ -8,7 +8,7 @@ import pytest
 from tests.support.ha_model import run_with_guest
 from tests.support.hypothesis_examples import scale_examples
 from tests.support.samples.ha_schedules import draw_flapping, draw_usual
-from thirdvote.sim.campaign import campaign, run_all
+from thirdvote.sim.campaign import run_all, run_seeds
 from thirdvote.sim.generate import Overrides
 from thirdvote.sim.invariants import MAX_OVERLAP_S
 from thirdvote.types import Handover
@@ -19,7 +19,7 @@ STOCK_RUNS = 150
 
 
 def run_campaign(handover, first_seed, runs=RUNS_PER_BLOCK):
-    *_, summary = campaign(
+    *_, summary = run_seeds(
         first_seed=first_seed, runs=runs, jobs=1, overrides=Overrides(handover=handover)
     )
     return summary

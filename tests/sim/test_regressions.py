@@ -34,7 +34,7 @@ def test_killed_daemon_that_could_only_send_is_awaited():
     """Node 2 forms its ring first, and is then killed. `is_excused` could hide the overlap."""
     schedule = Schedule(
         seed=1,
-        setup=Setup(token_ms=10_000, timeout_ms=2_500, tells_times=True),
+        setup=Setup(token_ms=10_000, timeout_ms=2_500, has_reported_timeouts=True),
         faults=(OneWayLoss(at=20.0, source=1, target=2), KillDaemon(at=40.0, node=2)),
         until=100.0,
     )
@@ -42,7 +42,7 @@ def test_killed_daemon_that_could_only_send_is_awaited():
     outcome = run(schedule)
 
     assert outcome.failure is None
-    assert outcome.measures.excused_overlap_s == 0
+    assert outcome.measurements.excused_overlap_s == 0
 
 
 def test_whole_delay_of_the_last_echo_is_allowed_for():

@@ -29,7 +29,7 @@ def measure_failover_at(faults, seed, **setup):
 @pytest.mark.parametrize("faults", FAULTS.values(), ids=FAULTS)
 @pytest.mark.parametrize("seed", range(3))
 def test_reported_short_token_timeout_changes_nothing(faults, seed):
-    reported_at = measure_failover_at(faults, seed, token_ms=1_000, tells_times=True)
+    reported_at = measure_failover_at(faults, seed, token_ms=1_000, has_reported_timeouts=True)
     unreported_at = measure_failover_at(faults, seed, token_ms=1_000)
 
     assert reported_at == unreported_at
@@ -38,8 +38,8 @@ def test_reported_short_token_timeout_changes_nothing(faults, seed):
 @pytest.mark.parametrize("faults", FAULTS.values(), ids=FAULTS)
 @pytest.mark.parametrize("seed", range(3))
 def test_reported_long_token_timeout_shortens_no_wait(faults, seed):
-    reported_at = measure_failover_at(faults, seed, token_ms=10_000, tells_times=True)
-    unreported_at = measure_failover_at(faults, seed, token_ms=10_000, tells_times=False)
+    reported_at = measure_failover_at(faults, seed, token_ms=10_000, has_reported_timeouts=True)
+    unreported_at = measure_failover_at(faults, seed, token_ms=10_000, has_reported_timeouts=False)
 
     assert reported_at >= unreported_at - 0.01
 
@@ -52,10 +52,10 @@ def test_only_unreported_token_timeout_causes_overlap(is_reported):
     lost its token.
     """
     faults = (Split(at=27.076, sides=((1,), (0, 2))), Split(at=77.584, sides=((2,), (0, 1))))
-    setup = Setup(timeout_ms=1_250, token_ms=30_000, tells_times=is_reported)
+    setup = Setup(timeout_ms=1_250, token_ms=30_000, has_reported_timeouts=is_reported)
 
     outcome = run(Schedule(seed=301540, setup=setup, faults=faults, until=150.0))
 
-    has_overlap = outcome.measures.excused_overlap_s > MAX_OVERLAP_S
+    has_overlap = outcome.measurements.excused_overlap_s > MAX_OVERLAP_S
     assert outcome.failure is None
     assert has_overlap == (not is_reported)

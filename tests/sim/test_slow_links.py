@@ -20,7 +20,7 @@ from thirdvote.sim.schedule import (
 )
 from thirdvote.types import Algorithm, TieBreakerMode
 
-DEFAULT = Setup(token_ms=3_000, tells_times=True)
+DEFAULT = Setup(token_ms=3_000, has_reported_timeouts=True)
 TUNED = replace(DEFAULT, timeout_ms=2_500)
 ALGORITHMS = [Algorithm.FFSPLIT, Algorithm.LMS, Algorithm.TWO_NODE_LMS]
 
@@ -37,7 +37,7 @@ def run_without_overlap(setup, *faults, seed=1, watch_s=45.0):
     """Run faults that must cause no overlap, not even an excused one."""
     outcome = run(Schedule(seed, setup, faults, until=max(f.at for f in faults) + watch_s))
     assert outcome.failure is None
-    assert outcome.measures.excused_overlap_s == 0
+    assert outcome.measurements.excused_overlap_s == 0
     return outcome
 
 
@@ -45,10 +45,10 @@ class TestFailedAttempts:
     """The daemon's INIT arrives, but its connect timeout ends before the reply does."""
 
     @pytest.mark.parametrize("algorithm", ALGORITHMS)
-    @pytest.mark.parametrize("own_daemons", [(), (1, 2)])
+    @pytest.mark.parametrize("thirdvote_nodes", [(), (1, 2)])
     @pytest.mark.parametrize(("tls", "round_trip_s"), [(True, 0.6), (False, 0.9)])
-    def test_other_node_gets_the_vote(self, algorithm, own_daemons, tls, round_trip_s):
-        setup = replace(TUNED, algorithm=algorithm, own_daemons=own_daemons, tls=tls)
+    def test_other_node_gets_the_vote(self, algorithm, thirdvote_nodes, tls, round_trip_s):
+        setup = replace(TUNED, algorithm=algorithm, thirdvote_nodes=thirdvote_nodes, tls=tls)
         faults = slow_link(20.0, round_trip_s), StopDaemon(21.0, 1, restart_s=1.0), split(30.0)
 
         outcome = run_without_overlap(setup, *faults)
@@ -124,7 +124,7 @@ def test_node_without_a_vote_may_be_left_in_its_sync_wait():
 
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
 def test_longer_lease_suits_a_slow_link(algorithm):
-    setup = replace(DEFAULT, algorithm=algorithm, own_daemons=(1, 2), lease_ms=5_000)
+    setup = replace(DEFAULT, algorithm=algorithm, thirdvote_nodes=(1, 2), lease_ms=5_000)
 
     outcome = run_without_overlap(setup, slow_link(10.0, 1.5), split(40.0))
 

@@ -8,7 +8,7 @@ import json
 import pytest
 
 from bench.measurements import STEPS_PATH
-from thirdvote.sim.faults import happen
+from thirdvote.sim.faults import inject
 from thirdvote.sim.schedule import ARBITRATOR, Schedule, Setup, Split
 from thirdvote.sim.world import World
 
@@ -22,7 +22,7 @@ def measure_decision_delay_s(seed, setup):
     """Return the seconds from isolated node 2's new ring until it becomes inquorate."""
     fault = Split(at=20 + seed / 20, sides=((2,), (ARBITRATOR, 1)))
     world = World(Schedule(seed, setup, faults=(fault,), until=100.0))
-    world.engine.at(fault.at, lambda: happen(world, fault))
+    world.engine.at(fault.at, lambda: inject(world, fault))
     while world.reports.latest[2].quorate or world.engine.now <= fault.at:
         assert world.failure is None
         assert world.engine.now < 100.0, "node 2 is still quorate"

@@ -9,7 +9,9 @@ from thirdvote.sim.faults import run
 from thirdvote.sim.schedule import KillDaemon, Schedule, Setup, Split
 
 # What `join` configures for Pacemaker's SBD, which resets a node after 9 s without quorum.
-SETUP = Setup(timeout_ms=1_250, sync_timeout_ms=5_000, token_ms=3_000, tells_sync_timeout=False)
+SETUP = Setup(
+    timeout_ms=1_250, sync_timeout_ms=5_000, token_ms=3_000, has_sync_timeout_setting=False
+)
 
 
 @pytest.mark.parametrize("killed_at", [15.5, 15.9, 16.2])

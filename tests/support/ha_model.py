@@ -26,7 +26,7 @@ from thirdvote.sim.schedule import (
 )
 
 # Proxmox VE's two usual set-ups: after the pasted command, and after `pvecm qdevice setup`.
-PASTED_SETUP = Setup(timeout_ms=2_500, token_ms=3_000, tells_times=True, ha_guests=True)
+PASTED_SETUP = Setup(timeout_ms=2_500, token_ms=3_000, has_reported_timeouts=True, ha_guests=True)
 PVECM_SETUP = Setup(token_ms=3_000, ha_guests=True)
 USUAL_SETUPS = (PASTED_SETUP, PVECM_SETUP)
 

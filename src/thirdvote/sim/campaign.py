@@ -50,11 +50,11 @@ class Summary(Measurements):
         self.runs += 1
         self.steps += outcome.steps
         self.faults.update(type(fault).__name__ for fault in outcome.schedule.faults)
-        if outcome.measures.overlap_s > MAX_OVERLAP_S:
+        if outcome.measurements.overlap_s > MAX_OVERLAP_S:
             self.overlaps += 1
         if outcome.failure is not None:
             self.failures.append((outcome.schedule, outcome.failure))
-        self.include(outcome.measures)
+        self.include(outcome.measurements)
 
     def merge(self, other: Summary) -> None:
         self.runs += other.runs
@@ -65,7 +65,7 @@ class Summary(Measurements):
         self.include(other)
 
 
-def campaign(first_seed: int, runs: int, jobs: int, overrides: Overrides) -> Iterator[Summary]:
+def run_seeds(first_seed: int, runs: int, jobs: int, overrides: Overrides) -> Iterator[Summary]:
     """Run the random schedules of consecutive seeds, and yield summaries as `run_all` does."""
     return run_all((draw(seed, overrides) for seed in range(first_seed, first_seed + runs)), jobs)
 

@@ -13,7 +13,7 @@ from thirdvote.cli import output
 from thirdvote.cli.options import Command, control_options
 from thirdvote.common.system.deployment import demo_command
 from thirdvote.sim.daemon import CLUSTER, NAMES
-from thirdvote.sim.faults import happen
+from thirdvote.sim.faults import inject
 from thirdvote.sim.schedule import Fault, PowerCut, PowerOn, Schedule, Setup, Split
 from thirdvote.sim.world import World
 
@@ -68,11 +68,11 @@ def demo(fast: bool, dashboard: bool, listen: str | None, **_: Any) -> None:
 
         serve(listen)
         return
-    setup = Setup(tells_times=True, ha_guests=True)
+    setup = Setup(has_reported_timeouts=True, ha_guests=True)
     world = World(Schedule(seed=1, setup=setup, faults=(), until=0.0))
     for number, (title, faults, explanation) in enumerate(SCENES, 1):
         for fault in faults:
-            happen(world, fault)
+            inject(world, fault)
         world.engine.run(world.engine.now + SCENE_DURATION_S)
         output.paragraph((f"{number}. {title}", output.STYLE_BOLD))
         output.columns([_format_node_row(world, node) for node in world.nodes], indent=3)

@@ -117,7 +117,7 @@ def draw(seed: int, overrides: Overrides) -> schedule.Schedule:
         setup = replace(setup, sync_timeout_ms=burst_rng.choice(SYNC_TIMEOUTS_MS))
         if setup.sync_timeout_ms < DEFAULT_SYNC_TIMEOUT_MS:
             is_configured = Random(f"settings of {seed}").random() < CONFIGURED_SYNC_PROBABILITY
-            setup = replace(setup, tells_sync_timeout=is_configured)
+            setup = replace(setup, has_sync_timeout_setting=is_configured)
         faults = draw_bursts(burst_rng, setup, faults[0].at)
         at = faults[-1].at
 
@@ -164,7 +164,7 @@ def _add_features(setup: schedule.Setup, seed: int, overrides: Overrides) -> sch
     setup = _with_daemons(setup, Random(f"daemons of {seed}"), overrides.daemons)
     reports_timeouts = Random(f"times of {seed}").random() < REPORTED_TIMEOUTS_PROBABILITY
     has_ha_guests = Random(f"guests of {seed}").random() < HA_GUESTS_PROBABILITY
-    setup = replace(setup, tells_times=reports_timeouts, ha_guests=has_ha_guests)
+    setup = replace(setup, has_reported_timeouts=reports_timeouts, ha_guests=has_ha_guests)
     if overrides.arbitrators > 1:
         lease_ms = Random(f"lease of {seed}").choice((1_000, 1_000, LONG_LEASE_MS))
         setup = replace(setup, arbitrators=overrides.arbitrators, lease_ms=lease_ms)
@@ -184,7 +184,7 @@ def _with_daemons(setup: schedule.Setup, random: Random, mix: DaemonMix) -> sche
     leases_are_scarce = count > 0 and random.random() < 0.2
     return replace(
         setup,
-        own_daemons=tuple(sorted(random.sample(range(1, setup.nodes + 1), count))),
+        thirdvote_nodes=tuple(sorted(random.sample(range(1, setup.nodes + 1), count))),
         leases=random.randrange(count) if leases_are_scarce else None,
     )
 
@@ -266,7 +266,7 @@ def draw_setup(random: Random, overrides: Overrides) -> schedule.Setup:
         handover=overrides.handover,
         timeout_ms=timeout_ms,
         token_ms=token_ms,
-        tells_token=random.random() < 0.5,
+        has_token_setting=random.random() < 0.5,
         tie_breaker=_choose_weighted(
             random, {TieBreakerMode.LOWEST: 70, TieBreakerMode.HIGHEST: 30}
         ),

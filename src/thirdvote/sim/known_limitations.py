@@ -63,10 +63,10 @@ def overlap_limit_s(excuse: Excuse, setup: Setup) -> float:
     return {
         Excuse.MAJORITY: setup.sync_timeout_s,
         Excuse.ONE_WAY_LOSS: first_poll_s + 0.2 * setup.token_s,
-        Excuse.DELAYED_VOTE: 2 * setup.heartbeat_s if setup.gives_up_its_vote else inf,
+        Excuse.DELAYED_VOTE: 2 * setup.heartbeat_s if setup.withdraws_vote else inf,
         Excuse.DELAYED_VOTE_WITHOUT_DAEMON: inf,
         Excuse.UNSEEN_FAILURE: stale_quorum_s,
-        Excuse.GRANTED_BEFORE_SAFE: stale_quorum_s if setup.gives_up_its_vote else inf,
+        Excuse.GRANTED_BEFORE_SAFE: stale_quorum_s if setup.withdraws_vote else inf,
         Excuse.SLOW_TOKEN: 2.5 * setup.token_s,
     }[excuse]
 
@@ -205,7 +205,7 @@ class KnownLimitations:
     @property
     def _looks_proxied(self) -> bool:
         is_indirect = self.setup.through_proxy or self.setup.behind_nat
-        return is_indirect and not self.setup.tells_direct
+        return is_indirect and not self.setup.has_reported_no_proxy
 
     def _outvotes(self, node: int, other: int) -> bool:
         """Return whether the node needs no vote from us, while the other reports an old ring."""
@@ -232,11 +232,15 @@ class KnownLimitations:
     def _token_is_configured(self) -> bool:
         """Whether the settings have contained the token timeout throughout the run."""
         changes = (fault for fault in self.applied if isinstance(fault, ChangeSettings))
-        return self.setup.tells_token and all(change.token_ms is not None for change in changes)
+        return self.setup.has_token_setting and all(
+            change.token_ms is not None for change in changes
+        )
 
     def _counts_delayed_vote(self, node: int) -> bool:
         """Return whether the node's Corosync counts a delayed vote that is excused."""
-        return self.nodes[node].corosync.counts_delayed_vote and node not in self.setup.own_daemons
+        return (
+            self.nodes[node].corosync.counts_delayed_vote and node not in self.setup.thirdvote_nodes
+        )
 
     def _failed_unseen(self, node: int, winner: int) -> bool:
         """Return whether a failure that was hidden when `winner` got the vote prolongs quorum."""
@@ -309,8 +313,8 @@ class KnownLimitations:
         """Return whether the node waits for a token that is slower than assumed."""
         setup = self.setup
         # `thirdvote node` reports the token timeout with its lease, which a limit may refuse.
-        has_lease = node in setup.own_daemons and setup.leases is None
-        token_is_known = self._token_is_configured or setup.tells_times or has_lease
+        has_lease = node in setup.thirdvote_nodes and setup.leases is None
+        token_is_known = self._token_is_configured or setup.has_reported_timeouts or has_lease
         if token_is_known or setup.token_ms <= DEFAULT_TOKEN_MS:
             return False
         ring = self.nodes[node].corosync.ring

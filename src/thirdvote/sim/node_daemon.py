@@ -95,7 +95,7 @@ class NodeDaemon(Daemon):
                     partial(self._step, interface.HeuristicsDone(run, Heuristics.PASS))
                 )
             case interface.Connect(connection_id, address):
-                self._dial(connection_id, self.setup.places.get(address))
+                self._dial(connection_id, self.setup.hosts_by_address.get(address))
             case interface.Send(data):
                 if self._connection is not None:
                     self._connection.up.send(Payload.DATA, data)

@@ -75,7 +75,7 @@ from thirdvote.extras.group.member import explain_leader_change
 from thirdvote.extras.group.process import leader_changed
 from thirdvote.sim.arbitrator import get_reported_timeouts
 from thirdvote.sim.daemon import CLUSTER as SIMULATED_CLUSTER
-from thirdvote.sim.faults import apply, with_leader
+from thirdvote.sim.faults import apply, resolve_leader
 from thirdvote.sim.schedule import (
     ARBITRATOR,
     LEADER,
@@ -587,7 +587,7 @@ class IncidentPlayer:
 
     def install_boot_guard(self) -> None:
         def with_guard(setup):
-            timeouts = get_reported_timeouts(replace(setup, tells_times=True))
+            timeouts = get_reported_timeouts(replace(setup, has_reported_timeouts=True))
             assert timeouts is not None
             return replace(timeouts, proxmox=True, boot_guard_version=2)
 
@@ -632,7 +632,7 @@ class IncidentPlayer:
 
     def _inject(self, site: Site, fault: Fault) -> None:
         self._current_site = site
-        fault = with_leader(fault, site.world.arbitrator.host)
+        fault = resolve_leader(fault, site.world.arbitrator.host)
         site.world.applied.append(fault)
         site.world.reset_wait_timer()
         apply(site.world, fault)

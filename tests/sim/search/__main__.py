@@ -14,7 +14,7 @@ from tests.sim.search.neighbours import neighbours
 from tests.sim.search.orders import orders
 from tests.support.ha_model import run_with_guest
 from thirdvote.sim.campaign import Summary, run_all, run_and_shrink
-from thirdvote.sim.schedule import literal
+from thirdvote.sim.schedule import format_literal
 
 PROGRESS_INTERVAL_S = 30.0
 
@@ -77,7 +77,8 @@ def print_failure(schedule):
     """Shrink a failing schedule, and print it as a Python literal."""
     smallest = run_and_shrink(schedule, run_with_guest)
     print(
-        f"{smallest.failure.invariant}: {smallest.failure.text}\n    {literal(smallest.schedule)}",
+        f"{smallest.failure.invariant}: {smallest.failure.text}\n"
+        f"    {format_literal(smallest.schedule)}",
         flush=True,
     )
 

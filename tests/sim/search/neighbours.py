@@ -33,12 +33,14 @@ def make_neighbour(seed):
     rng = Random(seed)
     schedule = rng.choice(CORPUS)
     # If the arbitrator does not know a long token timeout, two faults may cause an overlap.
-    tells_token = schedule.setup.tells_token or schedule.setup.token_ms > DEFAULT_TOKEN_MS
+    has_token_setting = (
+        schedule.setup.has_token_setting or schedule.setup.token_ms > DEFAULT_TOKEN_MS
+    )
     setup = replace(
         schedule.setup,
         token_coefficient_ms=0,
         extreme=rng.random() < EXTREME_PROBABILITY,
-        tells_token=tells_token,
+        has_token_setting=has_token_setting,
     )
     faults = schedule.faults
     for _ in range(rng.choice((1, 1, 2, 3))):
@@ -91,8 +93,8 @@ def _change_setting(rng, setup, faults):
         {"keep_active_partition": not setup.keep_active_partition},
     ]
     if setup.algorithm is not Algorithm.TWO_NODE_LMS:
-        changes.append({"own_daemons": rng.choice(((), tuple(range(1, setup.nodes + 1))))})
+        changes.append({"thirdvote_nodes": rng.choice(((), tuple(range(1, setup.nodes + 1))))})
     # A `ChangeSettings` fault could leave the arbitrator with a shorter timeout than the nodes use.
     if not any(isinstance(fault, ChangeSettings) for fault in faults):
-        changes.append({"token_ms": rng.choice((1_000, 3_000, 5_000)), "tells_token": True})
+        changes.append({"token_ms": rng.choice((1_000, 3_000, 5_000)), "has_token_setting": True})
     return replace(setup, **rng.choice(changes))

@@ -57,14 +57,14 @@ TIME_SLOTS = 2 * MAX_CHANGES + len(DELAY_RANGES_S)
 DEFAULT_SETUP = Setup(token_ms=3_000)
 
 # A cluster that was connected with the setup command that users paste on a node.
-ENROLLED_SETUP = replace(DEFAULT_SETUP, timeout_ms=2_500, tells_times=True)
+ENROLLED_SETUP = replace(DEFAULT_SETUP, timeout_ms=2_500, has_reported_timeouts=True)
 
 # Typical Proxmox VE clusters.
 COMMON_SETUPS = (
     *USUAL_SETUPS,
     # The setup command of earlier versions configured this timeout.
     replace(DEFAULT_SETUP, timeout_ms=1_250, ha_guests=True),
-    replace(DEFAULT_SETUP, own_daemons=(1, 2), ha_guests=True),
+    replace(DEFAULT_SETUP, thirdvote_nodes=(1, 2), ha_guests=True),
 )
 
 SHORT_TIMEOUT_SETUP = Setup(timeout_ms=1_250, sync_timeout_ms=5_000)
@@ -75,10 +75,10 @@ OTHER_SETUPS = (
     replace(DEFAULT_SETUP, token_ms=10_000),
     replace(DEFAULT_SETUP, token_ms=30_000, timeout_ms=1_250),
     SHORT_TIMEOUT_SETUP,
-    replace(SHORT_TIMEOUT_SETUP, tells_token=True),
-    replace(SHORT_TIMEOUT_SETUP, tells_token=True, token_ms=3_000),
+    replace(SHORT_TIMEOUT_SETUP, has_token_setting=True),
+    replace(SHORT_TIMEOUT_SETUP, has_token_setting=True, token_ms=3_000),
     Setup(sync_timeout_ms=12_000),
-    Setup(sync_timeout_ms=5_000, own_daemons=(1, 2)),
+    Setup(sync_timeout_ms=5_000, thirdvote_nodes=(1, 2)),
 )
 
 # Host 0 is the arbitrator. `build_schedule` replaces the time of each fault.

@@ -26,7 +26,7 @@ from thirdvote.sim.schedule import (
     PowerOn,
     Split,
     StopDaemon,
-    literal,
+    format_literal,
 )
 
 # About half a minute of CPU time for each search.
@@ -44,7 +44,7 @@ def test_no_schedule_breaks_an_invariant(schedules):
     *_, summary = campaign.run_all(islice(schedules, SCHEDULE_COUNT), 1, run_with_guest)
     assert summary.runs == SCHEDULE_COUNT
     assert [
-        literal(campaign.run_and_shrink(schedule, run_with_guest).schedule)
+        format_literal(campaign.run_and_shrink(schedule, run_with_guest).schedule)
         for schedule, _ in summary.failures
     ] == []
 

@@ -97,13 +97,15 @@ REGRESSION_SCHEDULES = {
     ),
     "node lost while another shuts down": Schedule(
         seed=248,
-        setup=Setup(nodes=3, algorithm=LMS, timeout_ms=1_250, token_ms=3_000, tells_token=True),
+        setup=Setup(
+            nodes=3, algorithm=LMS, timeout_ms=1_250, token_ms=3_000, has_token_setting=True
+        ),
         faults=(Split(at=2.5, sides=((1,), (0, 2, 3))), Shutdown(at=3.9, node=2)),
         until=24.1,
     ),
     "one of four nodes cannot hear the arbitrator, then they split": Schedule(
         seed=201165,
-        setup=Setup(nodes=4, tells_token=True, latency_s=0.03),
+        setup=Setup(nodes=4, has_token_setting=True, latency_s=0.03),
         faults=(OneWayLoss(at=13.6, source=0, target=1), Split(at=32.8, sides=((2, 3), (1, 4)))),
         until=43.2,
     ),
@@ -116,7 +118,11 @@ REGRESSION_SCHEDULES = {
     "node lost during an arbitrator pause, token timeout configured": Schedule(
         seed=5007422,
         setup=Setup(
-            timeout_ms=1_250, tells_token=True, late_answers=False, latency_s=0.03, persist_s=0.2
+            timeout_ms=1_250,
+            has_token_setting=True,
+            late_answers=False,
+            latency_s=0.03,
+            persist_s=0.2,
         ),
         faults=(
             HangArbitrator(at=2.899, seconds=2.659),
@@ -133,7 +139,7 @@ REGRESSION_SCHEDULES = {
     ),
     "two unreachable nodes merge briefly, one with a killed daemon": Schedule(
         seed=10014830,
-        setup=Setup(tells_token=True),
+        setup=Setup(has_token_setting=True),
         faults=(
             Split(at=2.5, sides=((0, 2), (1,))),
             KillDaemon(at=12.0, node=2),
@@ -173,7 +179,7 @@ REGRESSION_SCHEDULES = {
     ),
     "daemon killed, then a ring change that the arbitrator reads late": Schedule(
         seed=40005287,
-        setup=Setup(tells_token=True),
+        setup=Setup(has_token_setting=True),
         faults=(
             KillDaemon(at=7.6, node=1),
             HangArbitrator(at=11.4, seconds=8.248),
@@ -200,7 +206,9 @@ REGRESSION_SCHEDULES = {
     "unacknowledged vote of a node that keeps voting": Schedule(
         seed=40063587,
         setup=Setup(
-            algorithm=Algorithm.TWO_NODE_LMS, tells_token=True, tie_breaker=TieBreakerMode.HIGHEST
+            algorithm=Algorithm.TWO_NODE_LMS,
+            has_token_setting=True,
+            tie_breaker=TieBreakerMode.HIGHEST,
         ),
         faults=(OneWayLoss(at=14.5, source=1, target=2), OneWayLoss(at=17.7, source=2, target=0)),
         until=50.0,
@@ -233,7 +241,7 @@ REGRESSION_SCHEDULES = {
     ),
     "daemon killed before the arbitrator knows its cluster": Schedule(
         seed=40141443,
-        setup=Setup(algorithm=LMS, tells_token=True, heuristics_s=0.3),
+        setup=Setup(algorithm=LMS, has_token_setting=True, heuristics_s=0.3),
         faults=(
             OneWayLoss(at=4.1, source=2, target=1),
             KillArbitrator(at=4.8, restart_s=0.224, disk_lost=True),
@@ -243,7 +251,9 @@ REGRESSION_SCHEDULES = {
     ),
     "node denied in a ring that lost its token, then unreachable": Schedule(
         seed=40312142,
-        setup=Setup(nodes=3, algorithm=LMS, tells_token=True, tie_breaker=TieBreakerMode.HIGHEST),
+        setup=Setup(
+            nodes=3, algorithm=LMS, has_token_setting=True, tie_breaker=TieBreakerMode.HIGHEST
+        ),
         faults=(
             OneWayLoss(at=2.3, source=2, target=3),
             KillCorosync(at=12.7, node=1),
@@ -283,7 +293,7 @@ REGRESSION_SCHEDULES = {
     ),
     "daemon stops cleanly in a ring that just lost its token": Schedule(
         seed=40741106,
-        setup=Setup(nodes=3, algorithm=LMS, tells_token=True),
+        setup=Setup(nodes=3, algorithm=LMS, has_token_setting=True),
         faults=(
             OneWayLoss(at=2.1, source=2, target=1),
             StopDaemon(at=4.5, node=1),
@@ -331,7 +341,7 @@ REGRESSION_SCHEDULES = {
     ),
     "node that keeps voting is granted in an outdated ring, arbitrator restarts": Schedule(
         seed=71163308,
-        setup=Setup(algorithm=LMS, tells_token=True, wait_for_all=True),
+        setup=Setup(algorithm=LMS, has_token_setting=True, wait_for_all=True),
         faults=(
             OneWayLoss(at=7.4, source=2, target=1),
             KillArbitrator(at=17.1, restart_s=3.416),
@@ -341,7 +351,7 @@ REGRESSION_SCHEDULES = {
     ),
     "node is quorate only through its ring peer's vote, and both are lost": Schedule(
         seed=359475,
-        setup=Setup(nodes=3, algorithm=LMS, token_ms=3_000, own_daemons=(2,)),
+        setup=Setup(nodes=3, algorithm=LMS, token_ms=3_000, thirdvote_nodes=(2,)),
         faults=(
             Split(at=5.1, sides=((2,), (0, 1, 3))),
             StopDaemon(at=5.1, node=3),
@@ -352,13 +362,13 @@ REGRESSION_SCHEDULES = {
     ),
     "thirdvote node without a lease times out during heuristics in a new ring": Schedule(
         seed=1070139,
-        setup=Setup(token_ms=3_000, heuristics_s=0.3, own_daemons=(1, 2), leases=1),
+        setup=Setup(token_ms=3_000, heuristics_s=0.3, thirdvote_nodes=(1, 2), leases=1),
         faults=(Split(at=9.7, sides=((2,), (0, 1))),),
         until=40.0,
     ),
     "daemon restarts and stops before Corosync decides in the new ring": Schedule(
         seed=9,
-        setup=Setup(token_ms=10_000, tells_token=True),
+        setup=Setup(token_ms=10_000, has_token_setting=True),
         faults=(
             Split(at=3.0, sides=((2,), (1,))),
             StopDaemon(at=25.9, node=2),
@@ -369,7 +379,7 @@ REGRESSION_SCHEDULES = {
     ),
     "daemon restarts and stops within half a second": Schedule(
         seed=137,
-        setup=Setup(timeout_ms=1_000, token_ms=3_000, tells_token=True, latency_s=0.03),
+        setup=Setup(timeout_ms=1_000, token_ms=3_000, has_token_setting=True, latency_s=0.03),
         faults=(
             Split(at=2.564, sides=((1,), (2,))),
             StopDaemon(at=9.002, node=1, restart_s=0.048),
@@ -386,7 +396,7 @@ REGRESSION_SCHEDULES = {
             timeout_ms=1_250,
             sync_timeout_ms=12_000,
             token_ms=3_000,
-            tells_token=True,
+            has_token_setting=True,
         ),
         faults=(
             StopDaemon(at=5.9, node=2),
@@ -406,7 +416,7 @@ REGRESSION_SCHEDULES = {
             timeout_ms=1_250,
             sync_timeout_ms=5_000,
             token_ms=10_000,
-            tells_token=True,
+            has_token_setting=True,
             tie_breaker=TieBreakerMode.HIGHEST,
         ),
         faults=(
@@ -418,7 +428,7 @@ REGRESSION_SCHEDULES = {
     ),
     "thirdvote node votes in a broken ring, and Corosync waits for that vote": Schedule(
         seed=5014463,
-        setup=Setup(token_ms=3_000, heuristics_s=0.3, persist_s=0.2, own_daemons=(1,)),
+        setup=Setup(token_ms=3_000, heuristics_s=0.3, persist_s=0.2, thirdvote_nodes=(1,)),
         faults=(
             Split(at=6.5, sides=((0, 2), (1,))),
             Heal(at=25.5),
@@ -429,7 +439,7 @@ REGRESSION_SCHEDULES = {
     ),
     "connected nodes are granted the vote under unsafe settings": Schedule(
         seed=5020254,
-        setup=Setup(nodes=4, own_daemons=(1, 2, 3, 4)),
+        setup=Setup(nodes=4, thirdvote_nodes=(1, 2, 3, 4)),
         faults=(
             Split(at=3.9, sides=((1, 3), (2, 4))),
             StopDaemon(at=41.5, node=3, restart_s=0.093),
@@ -482,7 +492,7 @@ REGRESSION_SCHEDULES = {
     ),
     "cleanly stopped daemon's node is still in a ring whose peer returns": Schedule(
         seed=11012426,
-        setup=Setup(token_ms=3_000, tells_token=True),
+        setup=Setup(token_ms=3_000, has_token_setting=True),
         faults=(
             OneWayLoss(at=9.7, source=2, target=1),
             StopDaemon(at=11.4, node=2),
@@ -494,7 +504,7 @@ REGRESSION_SCHEDULES = {
     ),
     "node isolated just as another shuts down": Schedule(
         seed=12000291,
-        setup=Setup(nodes=3, token_ms=3_650, own_daemons=(1, 2, 3)),
+        setup=Setup(nodes=3, token_ms=3_650, thirdvote_nodes=(1, 2, 3)),
         faults=(
             Shutdown(at=3.0, node=2),
             Split(at=3.0, sides=((0, 1, 2), (3,))),
@@ -516,7 +526,7 @@ REGRESSION_SCHEDULES = {
     ),
     "node isolated just before another shuts down, during an arbitrator pause": Schedule(
         seed=126458,
-        setup=Setup(nodes=3, token_ms=3_650, own_daemons=(1, 2, 3)),
+        setup=Setup(nodes=3, token_ms=3_650, thirdvote_nodes=(1, 2, 3)),
         faults=(
             Split(at=2.937, sides=((0, 1, 2), (3,))),
             Shutdown(at=3.0, node=2),
@@ -528,7 +538,7 @@ REGRESSION_SCHEDULES = {
     ),
     "disk fails under unsafe settings": Schedule(
         seed=31211,
-        setup=Setup(nodes=4, own_daemons=(1, 2, 3, 4)),
+        setup=Setup(nodes=4, thirdvote_nodes=(1, 2, 3, 4)),
         faults=(
             Split(at=3.9, sides=((1, 3), (2, 4))),
             DiskFails(at=41.472, seconds=9.415),
@@ -577,7 +587,7 @@ REGRESSION_SCHEDULES = {
             nodes=3,
             algorithm=LMS,
             timeout_ms=2_500,
-            tells_token=True,
+            has_token_setting=True,
             tie_breaker=TieBreakerMode.HIGHEST,
             extreme=True,
         ),
@@ -591,7 +601,7 @@ REGRESSION_SCHEDULES = {
     ),
     "node votes without an arbitrator in a ring missing from the ledger": Schedule(
         seed=375154,
-        setup=Setup(algorithm=LMS, tells_token=True, wait_for_all=True),
+        setup=Setup(algorithm=LMS, has_token_setting=True, wait_for_all=True),
         faults=(
             OneWayLoss(at=7.4, source=2, target=1),
             DiskFails(at=9.7, seconds=8.727),
@@ -602,7 +612,7 @@ REGRESSION_SCHEDULES = {
     ),
     "lost node merges with a voteless node whose daemon is dead": Schedule(
         seed=326082,
-        setup=Setup(nodes=4, tells_token=True),
+        setup=Setup(nodes=4, has_token_setting=True),
         faults=(
             Split(at=5.8, sides=((4,), (2, 3), (1,))),
             KillDaemon(at=14.8, node=4),
@@ -630,7 +640,7 @@ REGRESSION_SCHEDULES = {
     ),
     "inquorate node treated as a holder, token timeout outlasts its daemon's wait": Schedule(
         seed=2066,
-        setup=Setup(nodes=3, algorithm=LMS, own_daemons=(2, 3)),
+        setup=Setup(nodes=3, algorithm=LMS, thirdvote_nodes=(2, 3)),
         faults=(
             Split(at=4.9, sides=((1, 3), (2,))),
             ChangeSettings(at=36.0, handover=Handover.STOCK, token_ms=25_000),
@@ -646,7 +656,7 @@ REGRESSION_SCHEDULES = {
     ),
     "daemon restarts, and hangs before reporting that its node is inquorate": Schedule(
         seed=1026554,
-        setup=Setup(algorithm=Algorithm.TWO_NODE_LMS, token_ms=3000, own_daemons=(1, 2)),
+        setup=Setup(algorithm=Algorithm.TWO_NODE_LMS, token_ms=3000, thirdvote_nodes=(1, 2)),
         faults=(
             Split(at=2.6, sides=((2,), (1,))),
             StopDaemon(at=9.2, node=2, restart_s=0.0),
@@ -663,7 +673,7 @@ REGRESSION_SCHEDULES = {
     "daemon killed before any node reports its configuration, ledger lost": Schedule(
         seed=192631,
         setup=Setup(
-            algorithm=LMS, timeout_ms=2500, tells_token=True, heuristics_s=0.3, extreme=True
+            algorithm=LMS, timeout_ms=2500, has_token_setting=True, heuristics_s=0.3, extreme=True
         ),
         faults=(
             OneWayLoss(at=4.1, source=2, target=1),
@@ -675,26 +685,26 @@ REGRESSION_SCHEDULES = {
     "Corosync's sync_timeout is shorter than the settings say": Schedule(
         seed=1057177,
         setup=Setup(
-            algorithm=Algorithm.TWO_NODE_LMS, sync_timeout_ms=12_000, tells_sync_timeout=False
+            algorithm=Algorithm.TWO_NODE_LMS, sync_timeout_ms=12_000, has_sync_timeout_setting=False
         ),
         faults=(Split(at=9.6, sides=((2,), (0, 1))),),
         until=75.0,
     ),
     "node loses the arbitrator long after the token, token timeout reported": Schedule(
         seed=200314,
-        setup=Setup(timeout_ms=1_250, token_ms=10_000, tells_times=True),
+        setup=Setup(timeout_ms=1_250, token_ms=10_000, has_reported_timeouts=True),
         faults=(Split(at=9.76, sides=((1,), (2,))), Split(at=22.785, sides=((2,), (0, 1)))),
         until=47.785,
     ),
     "peer reconnects long after the token is lost, token timeout reported": Schedule(
         seed=200174,
-        setup=Setup(timeout_ms=1_250, token_ms=10_000, tells_times=True),
+        setup=Setup(timeout_ms=1_250, token_ms=10_000, has_reported_timeouts=True),
         faults=(Split(at=9.949, sides=((1,), (0, 2))), Split(at=24.95, sides=((2,), (0, 1)))),
         until=49.95,
     ),
     "hung daemon resumes after its node was cut off": Schedule(
         seed=18873,
-        setup=Setup(token_ms=3_000, timeout_ms=2_500, tells_times=True),
+        setup=Setup(token_ms=3_000, timeout_ms=2_500, has_reported_timeouts=True),
         faults=(
             HangDaemon(at=23.1006, node=1, seconds=3.0),
             Split(at=24.9931, sides=((1,), (0, 2))),
@@ -709,7 +719,7 @@ REGRESSION_SCHEDULES = {
     ),
     "restored old ledger lacks the vote that a lone node keeps": Schedule(
         seed=558,
-        setup=Setup(token_ms=3_000, timeout_ms=2_500, own_daemons=(1, 2)),
+        setup=Setup(token_ms=3_000, timeout_ms=2_500, thirdvote_nodes=(1, 2)),
         faults=(
             Split(at=10.3476, sides=((1,), (0, 2))),
             KillArbitrator(at=50.18, restart_s=1.4114, disk_old=True),
@@ -719,7 +729,7 @@ REGRESSION_SCHEDULES = {
     ),
     "ledger lost while a lone node keeps its vote": Schedule(
         seed=558,
-        setup=Setup(token_ms=3_000, timeout_ms=2_500, own_daemons=(1, 2)),
+        setup=Setup(token_ms=3_000, timeout_ms=2_500, thirdvote_nodes=(1, 2)),
         faults=(
             Split(at=10.3476, sides=((1,), (0, 2))),
             KillArbitrator(at=50.18, restart_s=1.4114, disk_lost=True),
@@ -771,7 +781,7 @@ REGRESSION_SCHEDULES = {
     ),
     "2nodelms: a node that holds no vote is lost while the settings change": Schedule(
         seed=1890,
-        setup=Setup(algorithm=Algorithm.TWO_NODE_LMS, own_daemons=(1,)),
+        setup=Setup(algorithm=Algorithm.TWO_NODE_LMS, thirdvote_nodes=(1,)),
         faults=(
             KillDaemon(at=17.973, node=1, restart_s=None),
             Split(at=18.0, sides=((1,), (0, 2))),
@@ -790,19 +800,19 @@ REGRESSION_SCHEDULES = {
     ),
     "2nodelms: the only node with a lease wins a split, and is then cut off": Schedule(
         seed=204303,
-        setup=Setup(algorithm=Algorithm.TWO_NODE_LMS, own_daemons=(1,)),
+        setup=Setup(algorithm=Algorithm.TWO_NODE_LMS, thirdvote_nodes=(1,)),
         faults=(Split(at=8.6, sides=((1,), (2,))), Split(at=19.9, sides=((1,), (0, 2)))),
         until=150.517,
     ),
     "three of four nodes have quorum, and one of them changes places with the fourth": Schedule(
         seed=201709,
-        setup=Setup(nodes=4, heuristics_s=0.3, own_daemons=(1, 2, 3, 4)),
+        setup=Setup(nodes=4, heuristics_s=0.3, thirdvote_nodes=(1, 2, 3, 4)),
         faults=(Split(at=2.8, sides=((1, 2, 3), (0, 4))), Split(at=9.5, sides=((1, 3, 4), (0, 2)))),
         until=31.205,
     ),
     "lms: a slow node confirms its NACK in a ring that the other member has left": Schedule(
         seed=304287,
-        setup=Setup(nodes=4, algorithm=LMS, token_ms=3_000, own_daemons=(3, 4)),
+        setup=Setup(nodes=4, algorithm=LMS, token_ms=3_000, thirdvote_nodes=(3, 4)),
         faults=(
             Split(at=2.0, sides=((0, 2, 4), (1, 3))),
             SlowLink(at=7.1, node=4, up_s=0.845, down_s=0.258),
@@ -820,7 +830,7 @@ REGRESSION_SCHEDULES = {
             wait_for_all=True,
             timeout_ms=2_500,
             token_ms=1_000,
-            tells_times=True,
+            has_reported_timeouts=True,
         ),
         faults=(
             Split(at=5.0, sides=((1,), (2,), (3,))),
@@ -847,7 +857,13 @@ REGRESSION_SCHEDULES = {
     ),
     "lms: spare nodes join the winner during a pause, and one of them reports first": Schedule(
         seed=1,
-        setup=Setup(nodes=3, algorithm=LMS, token_ms=3_000, tells_times=True, own_daemons=(1, 2)),
+        setup=Setup(
+            nodes=3,
+            algorithm=LMS,
+            token_ms=3_000,
+            has_reported_timeouts=True,
+            thirdvote_nodes=(1, 2),
+        ),
         faults=(
             Shutdown(at=5.0, node=2),
             Shutdown(at=20.0, node=3),

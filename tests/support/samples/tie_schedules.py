@@ -52,7 +52,7 @@ TIES = {
         {2}, replace(PASTED_SETUP, through_proxy=True), _bad_link(1), SPLIT
     ),
     "bad link with leases": _tie(
-        {2}, replace(PVECM_SETUP, own_daemons=(1, 2)), _bad_link(1), SPLIT
+        {2}, replace(PVECM_SETUP, thirdvote_nodes=(1, 2)), _bad_link(1), SPLIT
     ),
     "bad link in a half of four nodes": _tie(
         {3, 4}, replace(PASTED_SETUP, nodes=4), _bad_link(2), Split(30.0, ((1, 2), (3, 4)))

@@ -15,9 +15,9 @@ from thirdvote.sim import schedule as schedule_module
 from thirdvote.sim.campaign import (
     BATCH_SIZE,
     MAX_SHRINK_RUNS,
-    campaign,
     run_all,
     run_and_shrink,
+    run_seeds,
     shrink,
 )
 from thirdvote.sim.faults import Outcome, run
@@ -48,8 +48,8 @@ from thirdvote.sim.schedule import (
     SlowLink,
     Split,
     StopDaemon,
-    is_of_the_arbitrator,
-    literal,
+    format_literal,
+    is_arbitrator_fault,
 )
 from thirdvote.types import Algorithm, Handover, TieBreakerMode
 
@@ -59,8 +59,8 @@ STOCK = Overrides(handover=Handover.STOCK)
 @pytest.mark.slow
 def test_parallel_campaign_matches_serial_campaign(monkeypatch):
     monkeypatch.setattr(campaign_module, "BATCH_SIZE", 5)
-    *_, serial = campaign(first_seed=1, runs=13, jobs=1, overrides=STOCK)
-    *_, parallel = campaign(first_seed=1, runs=13, jobs=2, overrides=STOCK)
+    *_, serial = run_seeds(first_seed=1, runs=13, jobs=1, overrides=STOCK)
+    *_, parallel = run_seeds(first_seed=1, runs=13, jobs=2, overrides=STOCK)
 
     assert serial == parallel
     assert serial.runs == 13
@@ -207,9 +207,9 @@ def test_every_kind_of_cluster_is_drawn(random_schedules):
 
 def classify_daemons(setup):
     """Return whether "none", "some" or "all" of the nodes run `thirdvote node`."""
-    if not setup.own_daemons:
+    if not setup.thirdvote_nodes:
         return "none"
-    return "all" if len(setup.own_daemons) == setup.nodes else "some"
+    return "all" if len(setup.thirdvote_nodes) == setup.nodes else "some"
 
 
 @pytest.mark.parametrize(
@@ -233,7 +233,7 @@ def test_daemon_mix_changes_only_daemons_and_duration():
         stock = draw(seed, Overrides())
         thirdvote = draw(seed, Overrides(daemons=DaemonMix.OURS))
 
-        with_stock_daemons = replace(thirdvote.setup, own_daemons=(), leases=None)
+        with_stock_daemons = replace(thirdvote.setup, thirdvote_nodes=(), leases=None)
         assert replace(thirdvote, setup=with_stock_daemons, until=stock.until) == stock
 
 
@@ -248,7 +248,7 @@ EVAL_NAMESPACE = {
 def test_schedule_literal_round_trips():
     for seed in range(50):
         original = draw(seed, Overrides())
-        assert eval(literal(original), EVAL_NAMESPACE) == original
+        assert eval(format_literal(original), EVAL_NAMESPACE) == original
 
 
 @pytest.mark.parametrize(
@@ -266,7 +266,7 @@ def test_schedule_literal_round_trips():
     ],
 )
 def test_arbitrator_faults_are_those_sparing_nodes(fault, expected):
-    assert is_of_the_arbitrator(fault) is expected
+    assert is_arbitrator_fault(fault) is expected
 
 
 def test_same_schedule_gives_same_outcome():
@@ -276,7 +276,7 @@ def test_same_schedule_gives_same_outcome():
         second = run(schedule, tracing=True)
         assert first.steps == second.steps
         assert first.changes == second.changes
-        assert first.measures == second.measures
+        assert first.measurements == second.measurements
         assert second.trace
         assert not first.trace
 
@@ -314,7 +314,7 @@ LARGE_SCHEDULE = Schedule(
 
 def make_outcome(schedule, invariant=Invariant.OVERLAP):
     failure = None if invariant is None else Violation(invariant, at=20.0, step=100, text="")
-    return Outcome(schedule, failure=failure, measures=Measurements(), changes=(), steps=100)
+    return Outcome(schedule, failure=failure, measurements=Measurements(), changes=(), steps=100)
 
 
 def test_shrink_minimizes_failing_schedule():

@@ -145,7 +145,7 @@ def test_daemon_death_is_unseen_while_cut_off():
     assert world.nodes[2].daemon.died_unseen
 
 
-THIRDVOTE_NODES = Setup(own_daemons=(1, 2), token_ms=1_000)
+THIRDVOTE_NODES = Setup(thirdvote_nodes=(1, 2), token_ms=1_000)
 PARTITIONS = ((1,), (2,))
 SEEDS = range(scale_examples(12))
 
@@ -159,7 +159,7 @@ def run_all_seeds(*faults, setup=THIRDVOTE_NODES):
 
 def get_handover_s(outcome):
     """Return the duration of the only handover in a run."""
-    ((seconds,),) = outcome.measures.hand_overs.values()
+    ((seconds,),) = outcome.measurements.failover_times_s.values()
     return seconds
 
 
@@ -187,7 +187,7 @@ def test_vote_of_dead_daemon_expires_soon(fault):
 
 
 def test_handover_time_depends_on_lost_nodes_daemon():
-    mixed = replace(THIRDVOTE_NODES, own_daemons=(1,))
+    mixed = replace(THIRDVOTE_NODES, thirdvote_nodes=(1,))
     thirdvote_times = [
         get_handover_s(outcome) for outcome in run_all_seeds(PowerCut(at=20.0, host=1), setup=mixed)
     ]

@@ -83,7 +83,7 @@ def test_short_overlap_is_only_measured():
     world.engine.run(6.0)
 
     assert world.failure is None
-    assert world.measures.overlap_s == pytest.approx(0.05)
+    assert world.measurements.overlap_s == pytest.approx(0.05)
 
 
 def test_stock_handover_allows_overlap():
@@ -93,7 +93,7 @@ def test_stock_handover_allows_overlap():
     world.update_overlap()
 
     assert world.failure is None
-    assert world.measures.overlap_s == pytest.approx(0.5)
+    assert world.measurements.overlap_s == pytest.approx(0.5)
 
 
 def test_stalled_simulation_time_is_a_failure(monkeypatch):
@@ -118,7 +118,7 @@ def test_grant_is_detected_in_any_message():
 
 
 def test_settings_supply_timeouts_nodes_do_not_send():
-    setup = Setup(timeout_ms=1_250, sync_timeout_ms=9_000, tells_token=True)
+    setup = Setup(timeout_ms=1_250, sync_timeout_ms=9_000, has_token_setting=True)
 
     policy = build_settings(setup).get_policy(CLUSTER)
 

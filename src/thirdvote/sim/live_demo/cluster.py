@@ -189,7 +189,7 @@ class LiveCluster:
         """Inject a fault. An impossible one is ignored, because it may come from a stale page."""
         fault = self.list_actions().get(subject, {}).get(label)
         if fault is not None:
-            faults.happen(self._world, fault)
+            faults.inject(self._world, fault)
         if isinstance(fault, schedule.Split | schedule.Heal):
             self._is_split = not self._is_split
         if isinstance(fault, schedule.Shutdown):
