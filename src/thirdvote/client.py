@@ -40,16 +40,16 @@ Change = shapes.Status | shapes.ClusterChanges | shapes.Event | None
 Time = datetime | str
 
 # The timeout of each socket operation. The stream sends data at least every 15 s.
-TIMEOUT_S = 30.0
+_DEFAULT_TIMEOUT_S = 30.0
 
 # How often and for how long a lost stream is reconnected. This outlasts a reboot of the server.
-RETRY_S = 2.0
-RETRY_FOR_S = 300.0
+_RECONNECT_INTERVAL_S = 2.0
+_RECONNECT_TIMEOUT_S = 300.0
 
 # The common names of the arbitrator's CA and of its server certificate. The latter is a fixed
 # name, not the host's address.
-AUTHORITY_NAME = "QNet CA"
-SERVER_NAME = "Qnetd Server"
+_AUTHORITY_NAME = "QNet CA"
+_SERVER_NAME = "Qnetd Server"
 
 
 class _AuthError(UserError):
@@ -75,7 +75,7 @@ class Client:
         url: str,
         token: str | None = None,
         ca: str | None = None,
-        timeout_s: float = TIMEOUT_S,
+        timeout_s: float = _DEFAULT_TIMEOUT_S,
     ) -> None:
         parts = urlsplit(url)
         if parts.scheme not in ("http", "https") or not parts.hostname:
@@ -191,7 +191,7 @@ class Client:
 
         Raises:
             UserError: If the first connection fails, the token is rejected, or the stream stays
-                down for longer than `RETRY_FOR_S`.
+                down for longer than 5 minutes.
         """
         last_event_id = ""
         failing_since = None
@@ -206,9 +206,9 @@ class Client:
             except UserError:
                 if failing_since is None:
                     failing_since = time.monotonic()
-                if not last_event_id or time.monotonic() - failing_since > RETRY_FOR_S:
+                if not last_event_id or time.monotonic() - failing_since > _RECONNECT_TIMEOUT_S:
                     raise
-            time.sleep(RETRY_S)
+            time.sleep(_RECONNECT_INTERVAL_S)
 
     def open_window(self, asked: shapes.OpenWindow | None = None) -> shapes.OpenedWindow:
         """Open an enrolment window: a period in which a cluster can enroll over HTTPS or SSH."""
@@ -272,7 +272,7 @@ class Client:
                 connection.request(operation.method, target, encoded_body, self._headers)
                 payload: Any = json.loads(self._get_response(connection).read())
             except (OSError, HTTPException, ValueError) as error:
-                raise self._connection_error(error) from None
+                raise self._convert_connection_error(error) from None
         return payload if operation.response is None else from_json(operation.response, payload)
 
     def _read_stream(self, last_event_id: str) -> Iterator[tuple[str, Change]]:
@@ -290,7 +290,7 @@ class Client:
                         model = operation.events[fields["event"]]
                         yield last_event_id, from_json(model, json.loads(fields["data"]))
             except (OSError, HTTPException, ValueError) as error:
-                raise self._connection_error(error) from None
+                raise self._convert_connection_error(error) from None
 
     def _build_target(
         self,
@@ -338,7 +338,7 @@ class Client:
         error_class = _ERRORS_BY_STATUS.get(problem.status, UserError)
         return error_class(problem.detail, problem.hint)
 
-    def _connection_error(self, error: Exception) -> UserError:
+    def _convert_connection_error(self, error: Exception) -> UserError:
         if isinstance(error, ssl.SSLCertVerificationError):
             return UserError(
                 f"the certificate of {self._host} is not trusted ({error.verify_message})",
@@ -358,7 +358,7 @@ class Client:
 
 
 class _PinnedNameConnection(HTTPSConnection):
-    """An HTTPS connection that expects `SERVER_NAME` if it trusts the arbitrator's own CA.
+    """An HTTPS connection that expects `_SERVER_NAME` if it trusts the arbitrator's own CA.
 
     That CA also issues the nodes' certificates, which must not be accepted as the server's.
     """
@@ -369,13 +369,13 @@ class _PinnedNameConnection(HTTPSConnection):
         super().__init__(host, port, timeout=timeout, context=context)
         self._tls_context = context
         # `ssl` represents a subject as a tuple of RDNs, each a tuple of (type, value) pairs.
-        arbitrator_ca_subject = ((("commonName", AUTHORITY_NAME),),)
+        arbitrator_ca_subject = ((("commonName", _AUTHORITY_NAME),),)
         trusted_subjects = [authority["subject"] for authority in context.get_ca_certs()]
         self._trusts_arbitrator_ca = arbitrator_ca_subject in trusted_subjects
 
     def connect(self) -> None:
         HTTPConnection.connect(self)
-        expected_name = SERVER_NAME if self._trusts_arbitrator_ca else self.host
+        expected_name = _SERVER_NAME if self._trusts_arbitrator_ca else self.host
         self.sock = self._tls_context.wrap_socket(self.sock, server_hostname=expected_name)
 
 

@@ -88,7 +88,7 @@ def assert_sudo_is_suggested(tmp_path, monkeypatch, arguments):
     monkeypatch.setattr(cli_settings, "user_data_home", lambda: str(tmp_path))
     monkeypatch.setattr(cli_settings, "_system_config", str)
     monkeypatch.setattr(options, "is_service_inaccessible", lambda: True)
-    monkeypatch.setattr("thirdvote.cli.status.NODE_FILES", ())
+    monkeypatch.setattr("thirdvote.cli.status.COROSYNC_CONF_PATHS", ())
     monkeypatch.setattr("sys.argv", ["thirdvote", *arguments])
     monkeypatch.setattr("thirdvote.common.system.deployment._has_sudo", lambda: True)
     with pytest.raises(UserError, match="only root") as caught:

@@ -166,8 +166,8 @@ async def test_https_requires_the_arbitrators_ca(tmp_path):
 
 
 def test_client_expects_the_names_that_the_ca_issues():
-    assert client.AUTHORITY_NAME == signing.AUTHORITY_NAME
-    assert client.SERVER_NAME == signing.SERVER_NAME
+    assert client._AUTHORITY_NAME == signing.AUTHORITY_NAME
+    assert client._SERVER_NAME == signing.SERVER_NAME
 
 
 async def test_https_to_plain_dashboard_suggests_http(tmp_path):

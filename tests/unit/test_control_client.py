@@ -116,11 +116,11 @@ def test_missing_socket_suggests_serve(tmp_path):
 )
 def test_installed_service_suggests_its_start_command(tmp_path, monkeypatch, has_systemd, command):
     monkeypatch.setattr(
-        control_client, "SYSTEMD", str(tmp_path) if has_systemd else "/no-such-folder"
+        control_client, "_SYSTEMD_RUNTIME_PATH", str(tmp_path) if has_systemd else "/no-such-folder"
     )
     path = tmp_path / "none"
-    monkeypatch.setattr(control_client, "SERVICE_SOCKET", str(path))
-    monkeypatch.setattr(control_client, "SERVICES", (str(tmp_path),))
+    monkeypatch.setattr(control_client, "SERVICE_SOCKET_PATH", str(path))
+    monkeypatch.setattr(control_client, "_SERVICE_UNIT_PATHS", (str(tmp_path),))
 
     with pytest.raises(UserError, match="no arbitrator is running here") as caught:
         request_status(path)
@@ -132,7 +132,7 @@ def test_serve_is_not_suggested_on_a_cluster_node(tmp_path, monkeypatch, nodes, 
     """Packages install a corosync.conf with one node, even on the arbitrator's host."""
     file = tmp_path / "corosync.conf"
     file.write_text("ring0_addr: 10.0.0.1\n" * nodes)
-    monkeypatch.setattr(control_client, "NODE_FILES", (str(tmp_path / "none"), str(file)))
+    monkeypatch.setattr(control_client, "COROSYNC_CONF_PATHS", (str(tmp_path / "none"), str(file)))
 
     with pytest.raises(UserError) as caught:
         request_status(tmp_path / "none")

@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from thirdvote.cli.options import fetch_running_settings
 from thirdvote.cli.settings import control_path
-from thirdvote.control_client import TIMEOUT_S
 from thirdvote.core.settings.sources import ResolvedSettings
+from thirdvote.defaults import CONTROL_TIMEOUT_S
 from thirdvote.errors import UserError
 
 
@@ -24,7 +24,7 @@ class CertificateMode(NamedTuple):
     skips_client_check: bool = False
 
 
-def query_mode(resolved: ResolvedSettings, timeout_s: float = TIMEOUT_S) -> CertificateMode:
+def query_mode(resolved: ResolvedSettings, timeout_s: float = CONTROL_TIMEOUT_S) -> CertificateMode:
     """Ask the arbitrator that the settings name, or else the one in a standard location."""
     running = fetch_running_settings(control_path(resolved), timeout_s)
     skips_client_check = running.get("client-cert") == "off" and running.get("tls") != "off"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 
-from thirdvote.control_client import SERVICE_SOCKET
+from thirdvote.defaults import SERVICE_SOCKET_PATH
 
 
 def get_explicit_control_socket(
@@ -26,6 +26,6 @@ def service_control_socket(environment: Mapping[str, str]) -> str | None:
     names_another = any(
         environment.get(f"THIRDVOTE_{name}") for name in ("CONFIG", "DATA", "CONTROL")
     )
-    if os.geteuid() != 0 or names_another or not os.path.lexists(SERVICE_SOCKET):
+    if os.geteuid() != 0 or names_another or not os.path.lexists(SERVICE_SOCKET_PATH):
         return None
-    return SERVICE_SOCKET
+    return SERVICE_SOCKET_PATH
