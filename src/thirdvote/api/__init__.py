@@ -1,5 +1,5 @@
-"""The public models and operations of the HTTP API. The control socket shares the models.
+"""The models and operations of the HTTP API. The control socket shares the models.
 
-A model (or *shape*) is a frozen dataclass that mirrors a JSON object. The names in this package are
-a stable interface.
+A model is a dataclass that mirrors a JSON object. The classes that `shapes` exports are public. The
+other modules are private.
 """

@@ -1,6 +1,6 @@
-"""The public model of an invalid setting. Programs import it from `thirdvote.api.shapes`.
+"""The model of an invalid setting.
 
-Its names are frozen, and its docstring is published in the OpenAPI document.
+`thirdvote.api.shapes` exports it, so its names stay, and the OpenAPI document has its docstring.
 """
 
 from __future__ import annotations

@@ -2,8 +2,7 @@
 
 That is also their order of precedence. An invalid value is fatal unless it belongs to an
 `OptionalFeature`. In that case, the feature is disabled, and the *invalid setting* is listed
-in the result. The public API says "wrong" for "invalid", and its names are frozen. That is why the
-list is `Settings.wrong`, and each entry is a `WrongSetting`.
+in `Settings.wrong`.
 
 `resolve` works in three phases:
 

@@ -8,7 +8,7 @@ Each cluster has a `ClusterView`, and is in one of three states:
 
     connected   At least one node is connected. The view is in `LiveState.clusters`.
     offline     No node is connected. The view is in `clusters` too, but its `cluster` is None. The
-                API's model for such a cluster has the frozen name `Absent`.
+                API's model for such a cluster is `Absent`.
     awaited     It is offline, but the arbitrator has just started, and the nodes have not had time
                 to reconnect. The view is in `LiveState.awaited`, and is not published as a change.
 """
