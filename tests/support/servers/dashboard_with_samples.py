@@ -15,7 +15,8 @@ from tests.support.samples.histories import EventScript, build_week
 from tests.support.servers.dashboard import FakeHistoryStore, create_dashboard, serve_dashboard
 from thirdvote.api.shapes import Bounds, Event, Holder, Level, RoundTrip
 from thirdvote.arbitrator.node_names import NodeNameRegistry
-from thirdvote.core.model.event_details import DisconnectKind, EventDetails, from_legacy_text
+from thirdvote.common.history.legacy_details import recover_details
+from thirdvote.core.model.event_details import DisconnectKind, EventDetails, deserialize
 from thirdvote.core.model.node_names import SOURCE_CLUSTER
 from thirdvote.core.settings import Settings
 from thirdvote.dashboard.context import HeartbeatResult
@@ -125,7 +126,7 @@ SAMPLE_EVENTS = (
 
 def parse_reason_code(event, text):
     """Return the reason code for an event's text, or None if it has none."""
-    reason = from_legacy_text(event, text).reason
+    reason = deserialize(recover_details(event, text)).reason
     return None if reason is None else reason.code
 
 
@@ -133,7 +134,7 @@ def make_sample_log_events(now):
     """Return `SAMPLE_EVENTS` as log events, from which incidents are built."""
     at = now.timestamp()
     return tuple(
-        build_log_event(at - 60 * minutes, event, node, from_legacy_text(event, text))
+        build_log_event(at - 60 * minutes, event, node, deserialize(recover_details(event, text)))
         for minutes, node, event, text in SAMPLE_EVENTS
     )
 

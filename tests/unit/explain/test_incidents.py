@@ -12,7 +12,8 @@ from tests.support.incident_checks import (
     build_incidents_after_each,
 )
 from tests.support.samples.clusters import build_log_event
-from thirdvote.core.model.event_details import DisconnectKind, EventDetails, from_legacy_text
+from thirdvote.common.history.legacy_details import recover_details
+from thirdvote.core.model.event_details import DisconnectKind, EventDetails, deserialize
 from thirdvote.core.model.events import EventKind
 from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.explain.history.incidents import IncidentKind, TimelineEntry
@@ -212,7 +213,7 @@ def test_version_0_1_events_are_parsed_from_text():
         (91, "changed", 1, "reports nodes 1, 2 in ring 1.d"),
     ]
     events = [
-        build_log_event(at, event, node, from_legacy_text(event, text))
+        build_log_event(at, event, node, deserialize(recover_details(event, text)))
         for at, event, node, text in texts
     ]
 

@@ -23,6 +23,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from thirdvote.common.history.legacy_details import recover_details
 from thirdvote.common.history.replay import replay_events
 from thirdvote.common.storage.database import (
     CorruptDatabaseError,
@@ -57,6 +58,12 @@ CREATE TABLE events (
 CREATE UNIQUE INDEX events_of_bucket ON events (bucket, number);
 """
 
+# The `application_id` of a file whose old events have got their details. A higher `user_version`
+# would make earlier releases refuse the file after a rollback.
+MIGRATED_ID = 1
+
+_MIGRATE_SQL = "UPDATE events SET fact = recover_details(event, text) WHERE fact IS NULL"
+
 # The fraction of the total limit that is freed at once. Counting the events is slow, so it happens
 # only once for that many new events.
 TRIM_RATIO = 0.05
@@ -86,7 +93,7 @@ UNAUTHENTICATED_EVENTS = frozenset(
 
 _LEVELS_BY_VALUE = {level.value: level for level in LogLevel}
 
-# The columns that `row_to_event` expects. Only constants are interpolated into the SQL below.
+# The columns that `_row_to_event` expects. Only constants are interpolated into the SQL below.
 COLUMNS = "id, time, level, event, text, cluster, node, address, fact"
 
 # A query is answered in two steps. `find_id_range` finds the first and the last ID with one of the
@@ -215,6 +222,19 @@ class HistoryFile(DatabaseFile):
         columns = [name for _, name, *_ in self._database.execute("PRAGMA table_info(events)")]
         if "fact" not in columns:
             self._database.execute("ALTER TABLE events ADD COLUMN fact TEXT")
+        self._is_migrated = self._fetch_one("PRAGMA application_id") == (MIGRATED_ID,)
+        self._migrate_if_due()
+
+    def _migrate_if_due(self) -> None:
+        """Store the details of old events, once. A file on a full disk is left as it is."""
+        if self._is_migrated:
+            return
+        self._database.create_function("recover_details", 2, recover_details)
+        with suppress(sqlite3.OperationalError):
+            with self.transaction():
+                self._database.execute(_MIGRATE_SQL)
+                self._database.execute(f"PRAGMA application_id = {MIGRATED_ID}")
+            self._is_migrated = True
 
     def append(self, events: Sequence[LogEvent], min_id: int = 0) -> int:
         """Add events atomically, and return the ID of the first, which is at least `min_id`."""
@@ -330,7 +350,7 @@ class HistoryFile(DatabaseFile):
         """
         rows = self._database.execute(_REPLAY_SQL, {"until": until, "latest": REPLAY_LIMIT})
         clock_offset_s = time.monotonic() - time.time()
-        return replay_events(map(row_to_event, rows), clock_offset_s)
+        return replay_events(map(self._row_to_event, rows), clock_offset_s)
 
     def find_id_range(self, query: HistoryQuery) -> tuple[int, int]:
         """Return the IDs of the first and last selected event, or the empty range (1, 0)."""
@@ -348,9 +368,21 @@ class HistoryFile(DatabaseFile):
         """Read up to `PAGE_SIZE` of the selected events in an inclusive range of IDs."""
         parameters = asdict(query) | {"first": first_id, "last": last_id, "page": PAGE_SIZE}
         rows = self._database.execute(_PAGE_SQL, parameters).fetchall()
-        text = ", ".join(_event_to_json(transform(row_to_event(row))) for row in rows)
+        text = ", ".join(_event_to_json(transform(self._row_to_event(row))) for row in rows)
         last_read_id = rows[-1][0] if rows else last_id
         return Page(text, next_id=last_read_id + 1)
+
+    def _row_to_event(self, row: Sequence[Any]) -> LogEvent:
+        """Convert a row of `COLUMNS` to an event."""
+        event_id, at, stored_level, kind, text, cluster, node, address, details_json = row
+        # Tolerate an invalid level, because one corrupt row must not hide all the others.
+        level = _LEVELS_BY_VALUE.get(stored_level, LogLevel.WARNING)
+        if not self._is_migrated:
+            details_json = details_json or recover_details(kind, text)
+        details = event_details.deserialize(details_json)
+        return LogEvent(
+            level, kind, text, cluster, node, address=address, details=details, at=at, id=event_id
+        )
 
 
 def read_events(
@@ -399,17 +431,6 @@ def choose_bucket(event: LogEvent) -> str:
     if event.cluster is None:
         return ARBITRATOR_BUCKET
     return CLUSTER_BUCKET_PREFIX + event.cluster
-
-
-def row_to_event(row: Sequence[Any]) -> LogEvent:
-    """Convert a row of `COLUMNS` to an event."""
-    event_id, at, stored_level, kind, text, cluster, node, address, details_json = row
-    # Tolerate an invalid level, because one corrupt row must not hide all the others.
-    level = _LEVELS_BY_VALUE.get(stored_level, LogLevel.WARNING)
-    details = event_details.from_stored_event(kind, text, details_json)
-    return LogEvent(
-        level, kind, text, cluster, node, address=address, details=details, at=at, id=event_id
-    )
 
 
 def _event_to_row(event: LogEvent, event_id: int, bucket: str, number: int) -> tuple[object, ...]:

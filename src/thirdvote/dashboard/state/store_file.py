@@ -24,7 +24,7 @@ from pathlib import Path
 
 from thirdvote.api.shapes import Cluster, Event, EventPage, Gap, Level, NodeName, RoundTrip
 from thirdvote.common.history import history_file
-from thirdvote.common.history.history_file import COLUMNS, HistoryFile, row_to_event
+from thirdvote.common.history.history_file import COLUMNS, HistoryFile
 from thirdvote.common.system.formatting import format_iso_ms, format_time
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.node_names import names_by_id
@@ -87,7 +87,7 @@ PRIMARY KEY (cluster, node)
 # Selects the events of a node that was lost without a clean stop, or was refused the vote.
 _IS_FAILURE_SQL = """
   event IN ('left', 'vote-sent') AND CASE
-    WHEN fact IS NULL OR NOT json_valid(fact) THEN event = 'left'
+    WHEN json_valid(fact) IS NOT 1 THEN event = 'left'
     WHEN event = 'vote-sent' THEN json_extract(fact, '$.why.why') = 'no-vote'
     ELSE json_extract(fact, '$.ending') != 'stopped'
       AND json_extract(fact, '$.probably_stopped') IS NULL
@@ -131,7 +131,7 @@ AND (cluster = ? OR bucket = 'voter') ORDER BY id
 _DELETE_EXPIRED_EVENTS_SQL = """
 WITH last_rings AS (
   SELECT cluster, max(events.id) AS id FROM events JOIN clusters ON name = cluster
-  WHERE time < :before AND event = 'changed' AND (fact IS NULL OR instr(fact, '"members"'))
+  WHERE time < :before AND event = 'changed' AND instr(fact, '"members"')
     AND node IN (SELECT value FROM json_each(nodes))
   GROUP BY cluster, node
 ), firsts AS (SELECT cluster, min(id) AS id, count(*) AS witnesses FROM last_rings GROUP BY cluster)
@@ -360,9 +360,12 @@ class StoreFile(HistoryFile):
 
         The events from which the state of a cluster at that time follows are retained.
         """
+        self._migrate_if_due()
         with self.transaction():
             self._database.execute("DELETE FROM clusters WHERE seen < ?", (before,))
-            self._database.execute(_DELETE_EXPIRED_EVENTS_SQL, {"before": before})
+            # The events that must stay are recognized by their details.
+            if self._is_migrated:
+                self._database.execute(_DELETE_EXPIRED_EVENTS_SQL, {"before": before})
             # A gap stays for as long as older events do, because it may have ended their state.
             (oldest_at,) = self._fetch_one("SELECT min(time) FROM events WHERE node IS NOT NULL")
             self._database.execute(
@@ -460,7 +463,7 @@ class StoreFile(HistoryFile):
         }
         sql = _ALL_EVENTS_SQL if query.cluster is None else _CLUSTER_EVENTS_SQL
         # The statement fetches one extra row, which shows whether there is another page.
-        events = [row_to_event(row) for row in self._database.execute(sql, values)]
+        events = list(map(self._row_to_event, self._database.execute(sql, values)))
         page = events[: query.limit]
         is_last_page = len(events) == len(page)
 
@@ -493,7 +496,7 @@ class StoreFile(HistoryFile):
     def read_history(self, cluster: str) -> StoredHistory:
         """Return the events of a cluster and of the arbitrator from which a record is built."""
         values = (" ".join(f" {name} " for name in RECORD_EVENTS), cluster)
-        events = [row_to_event(row) for row in self._database.execute(_INCIDENT_EVENTS_SQL, values)]
+        events = list(map(self._row_to_event, self._database.execute(_INCIDENT_EVENTS_SQL, values)))
         gaps = [HistoryGap(*row) for row in self._database.execute("SELECT * FROM gaps")]
         # Earlier releases did not store their last sign of life before a crash in an event.
         starts = [event.at for event in events if event.event == EventKind.STARTED]

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from thirdvote.common.history.history_file import UNAUTHENTICATED_EVENTS
+from thirdvote.common.history.legacy_details import recover_details
 from thirdvote.core.model import event_details
 from thirdvote.core.model.events import LogEvent
 from thirdvote.core.portable.quoting import escape_unprintable
@@ -139,9 +140,8 @@ def _decode_event(
         and all(isinstance(value, str) for value in texts)
     ):
         raise ValueError("a field has the wrong type")
-    details = event_details.from_stored_event(
-        event, text, None if raw_details is None else str(raw_details)
-    )
+    serialized = recover_details(event, text) if raw_details is None else str(raw_details)
+    details = event_details.deserialize(serialized)
     return LogEvent(
         LogLevel(level),
         event,

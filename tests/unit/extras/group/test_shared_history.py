@@ -4,6 +4,7 @@
 """
 
 import threading
+from dataclasses import replace
 
 import pytest
 
@@ -11,7 +12,7 @@ from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.support.servers.etcd import needs_etcd, run_etcd
 from tests.support.waiting import poll_until
 from thirdvote.common.history.history_file import HistoryFile
-from thirdvote.core.model.event_details import NO_DETAILS, EventDetails
+from thirdvote.core.model.event_details import NO_DETAILS, EventDetails, OperatorAction
 from thirdvote.core.model.events import LogEvent
 from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.core.settings.etcd_url import parse_etcd_url
@@ -56,6 +57,16 @@ def test_events_round_trip():
 
     assert HISTORY_KEYS.decode_batches(stored) == [older, newer]
     assert HISTORY_KEYS.keys_before(values, newer.number) == list(HISTORY_KEYS.encode_batch(older))
+
+
+@pytest.mark.parametrize("others", [(), make_events(2, details=DETAILS)], ids=["0.1", "0.7"])
+def test_old_batch_gets_details_from_its_texts(others):
+    event = replace(make_event(1), event="operator", text="may be off, as set by user 0")
+    values = HISTORY_KEYS.encode_batch(Batch(1, (event, *others)))
+
+    (batch,) = HISTORY_KEYS.decode_batches({key: value for key, value in values.items() if value})
+
+    assert batch.events[0].details.action is OperatorAction.MAY_BE_OFF
 
 
 @pytest.mark.parametrize(
