@@ -38,11 +38,6 @@ class Form(IntEnum):
     HEADLINE = 3
     NOTICE = 4
 
-    @classmethod
-    def _missing_(cls, _value: object) -> Form:
-        # Version 0.6.0 also stored 1 and 2, for two other shortened forms.
-        return cls.HEADLINE
-
 
 def render_headline(items: Sequence[MessageItem]) -> RenderedMessage:
     """Return only the headline, in ASCII and without the link, which a spam filter may reject."""
