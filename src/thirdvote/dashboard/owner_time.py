@@ -65,10 +65,9 @@ def _choose_zone(data: Path) -> tuple[tzinfo | None, bool]:
 
 def _read_zone(data: Path) -> ZoneInfo | None:
     try:
-        content = files.read(data / ZONE_FILE, _FILE_LABEL)
+        return _find_zone(files.read_text(data / ZONE_FILE, _FILE_LABEL).strip())
     except UserError:
         return None
-    return _find_zone(content.decode("ascii", "replace").strip())
 
 
 def _find_zone(name: str) -> ZoneInfo | None:

@@ -236,13 +236,15 @@ def test_notes_need_an_address_that_browsers_reach(tmp_path):
 
 
 def test_password_is_read_from_standard_input(tmp_path, monkeypatch):
-    monkeypatch.setattr("sys.stdin", io.StringIO("correct horse battery\n"))
+    monkeypatch.setattr(
+        "sys.stdin", io.TextIOWrapper(io.BytesIO(b"\xef\xbb\xbfcorrect horse battery\r\n"))
+    )
     assert run_thirdvote("dashboard", "password", "--data", tmp_path) == 0
     assert Credentials(tmp_path).check_password("correct horse battery")
 
 
 def test_short_password_is_rejected(tmp_path, monkeypatch):
-    monkeypatch.setattr("sys.stdin", io.StringIO("short\n"))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"short\n")))
     with pytest.raises(UserError, match="12 to 128"):
         run_thirdvote("dashboard", "--data", tmp_path, "password")
 

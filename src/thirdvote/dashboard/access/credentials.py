@@ -32,7 +32,7 @@ from thirdvote.common.storage.hangs import get_disk_watch
 from thirdvote.common.system.deployment import format_host_command
 from thirdvote.common.system.wall_clock import EARLIEST_PLAUSIBLE_DATE
 from thirdvote.core.portable.quoting import format_command
-from thirdvote.core.settings.text import decode_text_file
+from thirdvote.core.settings.text import NotUtf8Error, reject_control_characters
 from thirdvote.dashboard.state.enrolment_progress import EnrolmentProgress
 from thirdvote.errors import UserError
 
@@ -91,12 +91,10 @@ class TextFile:
         """
         if not files.exists(self.path):
             return ""
-        data = files.read(self.path, self.description)
         try:
-            return decode_text_file(data, self.description).strip()
-        except UserError:
-            message = f"the {self.description}, {self.path}, is damaged"
-            raise UserError(message, self.repair_hint) from None
+            return files.read_text(self.path, self.description).strip()
+        except NotUtf8Error as error:
+            raise UserError(str(error), self.repair_hint) from None
 
 
 class Credentials:
@@ -266,6 +264,7 @@ class Credentials:
         password = self._plaintext_password.read()
         if not password:
             return ""
+        reject_control_characters(password, str(self._plaintext_password.path))
         password_id = digest(password)
         if password_id != self._cached_password_id:
             self._cached_hash = hash_password(password)

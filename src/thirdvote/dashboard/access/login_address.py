@@ -53,7 +53,7 @@ def record_login_origin(data: Path, host: str, *, secure: bool) -> None:
 def _read_origin(data: Path) -> str:
     """Return the stored origin, or "" if the file is missing, unreadable or corrupt."""
     try:
-        origin = files.read(data / ORIGIN_FILE, _FILE_LABEL).decode("ascii", "replace").strip()
+        origin = files.read_text(data / ORIGIN_FILE, _FILE_LABEL).strip()
     except UserError:
         return ""
     return origin if _parse_host(origin) else ""

@@ -12,7 +12,6 @@ from pathlib import Path
 
 from thirdvote.certificates import files
 from thirdvote.core.settings import Settings
-from thirdvote.core.settings.text import decode_text_file
 
 _FILE_LABEL = "list of saved URLs"
 
@@ -28,7 +27,7 @@ def read_saved(settings: Settings, name: str) -> str:
     # `thirdvote notify test --notify URL`.
     if not os.path.exists(path):  # noqa: PTH110
         return ""
-    return decode_text_file(files.read(path, _FILE_LABEL), str(path))
+    return files.read_text(path, _FILE_LABEL)
 
 
 def write_saved(settings: Settings, name: str, text: str) -> None:

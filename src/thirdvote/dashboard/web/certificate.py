@@ -14,7 +14,7 @@ from thirdvote.common.children.dashboard_settings import DashboardSettings
 from thirdvote.common.storage.private_file import memfd_path
 from thirdvote.common.system.log import WarnOnce
 from thirdvote.core.portable.quoting import format_command
-from thirdvote.core.settings.text import strip_bom
+from thirdvote.core.settings.text import clean_pem_or_der
 from thirdvote.errors import UserError, describe_error
 
 # How often the files are checked for a renewed certificate.
@@ -110,7 +110,7 @@ def _diagnose(certificate: Path, key: Path) -> tuple[str, str] | None:
 
 def _read(path: Path) -> bytes:
     with path.open("rb") as file:
-        return strip_bom(file.read(MAX_FILE_BYTES))
+        return clean_pem_or_der(file.read(MAX_FILE_BYTES), f"the dashboard's TLS file {path}")
 
 
 async def reload_periodically(loader: TlsContextLoader, report: EventReporter) -> None:

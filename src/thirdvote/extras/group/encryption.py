@@ -65,22 +65,22 @@ class GroupCipher:
 
 def load_cipher(path: Path) -> GroupCipher:
     """Return the cipher for the current key in a key file."""
-    return GroupCipher(decode_key(_read_key_file(path)))
+    return GroupCipher(decode_key(files.read_text(path, KEY_LABEL)))
 
 
 def load_previous_ciphers(path: Path) -> list[GroupCipher]:
     """Return ciphers for the previous keys, which values in etcd may still be encrypted with."""
-    return [GroupCipher(decode_key(line)) for line in _read_key_file(path).split()[1:]]
+    return [GroupCipher(decode_key(line)) for line in files.read_text(path, KEY_LABEL).split()[1:]]
 
 
 def drop_previous_keys(path: Path) -> None:
     """Remove all but the current key from a key file."""
-    write(path, decode_key(_read_key_file(path)))
+    write(path, decode_key(files.read_text(path, KEY_LABEL)))
 
 
 def rotated_key_file(path: Path) -> bytes:
     """Return the contents of the key file with a new key in front, without writing them."""
-    return f"{encode_key(generate_key())}\n{_read_key_file(path)}".encode()
+    return f"{encode_key(generate_key())}\n{files.read_text(path, KEY_LABEL)}".encode()
 
 
 def write(path: Path, key: bytes) -> None:
@@ -107,7 +107,3 @@ def decode_key(text: str) -> bytes:
     if len(key) != KEY_BYTES:
         raise ValueError(f"it has {len(key)} bytes, not {KEY_BYTES}")
     return key
-
-
-def _read_key_file(path: Path) -> str:
-    return files.read(path, KEY_LABEL).decode("ascii", "replace")

@@ -23,7 +23,11 @@ from typing import TypeVar, assert_never
 from thirdvote.common.net import resolver
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings.etcd_url import HEALTH_HINT, EtcdUrl, format_etcdctl_command
-from thirdvote.core.settings.text import decode_text_file
+from thirdvote.core.settings.text import (
+    clean_pem_or_der,
+    decode_text_file,
+    reject_control_characters,
+)
 from thirdvote.errors import UserError, describe_error
 from thirdvote.extras.group import protobuf
 from thirdvote.extras.group.etcd_operations import (
@@ -476,7 +480,9 @@ class _CredentialFiles:
         if not path:
             return ""
         content = _read_file(path, Path.read_bytes)
-        return decode_text_file(content, f"the password file {path}").rstrip("\r\n")
+        password = decode_text_file(content, f"the password file {path}").rstrip("\r\n")
+        reject_control_characters(password, f"the password file {path}")
+        return password
 
     def context(self) -> ssl.SSLContext | None:
         """Return the TLS context, or None if the URL does not use TLS."""
@@ -496,6 +502,9 @@ def _file_version(path: Path) -> tuple[int, int, int]:
 
 
 def _create_tls_context(url: EtcdUrl) -> ssl.SSLContext:
+    # OpenSSL's own error would not say that a file is not UTF-8.
+    for name in filter(None, (url.ca, url.cert, url.key)):
+        clean_pem_or_der(_read_file(name, Path.read_bytes), f"etcd's TLS file {name}")
     if url.ca:
         context = _read_file(url.ca, lambda path: ssl.create_default_context(cafile=path))
     else:

@@ -91,7 +91,7 @@ def test_password_can_be_read_from_plaintext_file(tmp_path):
 def test_corrupt_token_hint_names_command(tmp_path):
     create_read_token(tmp_path)
     (tmp_path / "dashboard" / "token").write_bytes(b"\xff\xfe\xfd")
-    with pytest.raises(UserError, match="token, is damaged") as caught:
+    with pytest.raises(UserError, match="token, is not UTF-8") as caught:
         ensure_token(tmp_path)
 
     assert "`thirdvote dashboard token --new`" in caught.value.hint

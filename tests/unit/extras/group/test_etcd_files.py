@@ -37,11 +37,11 @@ def test_replaced_files_are_reloaded(tmp_path):
         files.context()
 
 
-def test_password_file_accepts_utf16_but_not_latin1(tmp_path):
+def test_password_file_accepts_utf8_but_not_latin1(tmp_path):
     file = tmp_path / "password"
     files = _CredentialFiles(parse_etcd_url(f"etcd://me@127.0.0.1?password-file={file}"))
 
-    file.write_text("größer\r\n", encoding="utf-16", newline="")
+    file.write_text("größer\r\n", encoding="utf-8-sig", newline="")
     assert files.password() == "größer"
 
     file.write_text("größer\n", encoding="latin-1")

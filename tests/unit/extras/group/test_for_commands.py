@@ -57,7 +57,7 @@ def read_files(directory):
     ],
 )
 def test_standby_changes_nothing_and_names_leader(data, command, monkeypatch):
-    monkeypatch.setattr("sys.stdin", io.StringIO("a long password\n"))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"a long password\n")))
     before = read_files(data)
     with (
         fake_arbitrator(data, as_standby()),
