@@ -44,6 +44,7 @@ from thirdvote.common.system.deployment import format_repair_command
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings import GROUP_KEY_FILE, GROUP_STATE_FILE, NAMES_FILE
 from thirdvote.core.settings.etcd_url import format_etcdctl_command, parse_etcd_url
+from thirdvote.core.settings.text import decode_text_file
 from thirdvote.errors import UserError
 from thirdvote.extras.group import encryption, file_operations, unsigned
 from thirdvote.extras.group.encryption import DecryptionError, GroupCipher
@@ -278,6 +279,11 @@ class SharedFiles:
             for name, entry in manifest.files.items()
             if name not in unchanged
         }
+        if _REVOCATION_LIST in contents and _REVOCATION_LIST in local:
+            contents[_REVOCATION_LIST] = _merge_revocation_lists(
+                decode_text_file(contents[_REVOCATION_LIST], f"the leader's {_REVOCATION_LIST}"),
+                decode_text_file(local[_REVOCATION_LIST].content, f"the local {_REVOCATION_LIST}"),
+            )
         changed_locally = [
             name
             for name in differing
@@ -298,8 +304,6 @@ class SharedFiles:
                     f"The files that only this arbitrator had are in {backup}: {names}"
                 )
             for name, content in contents.items():
-                if name == _REVOCATION_LIST and name in local:
-                    content = _merge_revocation_lists(content, local[name].content)
                 self._write_file(self._data_dir / name, content, manifest.files[name].mode)
             for name in differing:
                 if name not in manifest.files and name != _REVOCATION_LIST:
@@ -519,13 +523,13 @@ def _unchanged_entries(
     }
 
 
-def _merge_revocation_lists(remote: bytes, local: bytes) -> bytes:
+def _merge_revocation_lists(remote: str, local: str) -> bytes:
     """Return the union of two revocation lists, or `remote` if that would be too large."""
-    remote_list = revocation_list.parse(remote.decode(errors="replace"), skip_invalid=True)
-    local_list = revocation_list.parse(local.decode(errors="replace"), skip_invalid=True)
+    remote_list = revocation_list.parse(remote, skip_invalid=True)
+    local_list = revocation_list.parse(local, skip_invalid=True)
     with suppress(revocation_list.MalformedListError):
         return revocation_list.serialize(remote_list.merged(local_list)).encode()
-    return remote
+    return remote.encode()
 
 
 def _find_cipher(ciphers: list[GroupCipher], stored: StoredFiles) -> GroupCipher | None:

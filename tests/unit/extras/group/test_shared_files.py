@@ -304,6 +304,21 @@ def test_revocation_lists_are_merged(group):
     }
 
 
+@pytest.mark.parametrize(("member", "owner"), [("a", "leader's"), ("b", "local")])
+def test_revocation_list_in_utf16_is_not_merged(group, member, owner):
+    group.write("a", REVOKED, b"")
+    group.share("a")
+    group.fetch("b")
+    group.write("a", REVOKED, b"cluster - lab\n")
+    group.write(member, REVOKED, "cluster - web\n".encode("utf-16"))
+    group.share("a")
+    before = group.read("b", REVOKED)
+
+    with pytest.raises(UserError, match=f"the {owner} pki/revoked is not UTF-8"):
+        group.fetch("b")
+    assert group.read("b", REVOKED) == before
+
+
 def test_large_file_is_shared(group):
     content = secrets.token_bytes(5 << 20)
     group.write("a", "pki/inventory.db", content)
