@@ -31,7 +31,7 @@ PURE_PACKAGES = (
 # Modules that do not block, read a clock, generate random numbers or access the system.
 PURE_STANDARD_LIBRARY = frozenset(
     {
-        "__future__", "abc", "base64", "binascii", "bisect", "collections", "contextlib",
+        "__future__", "abc", "base64", "binascii", "bisect", "codecs", "collections", "contextlib",
         "dataclasses", "difflib", "enum", "errno", "functools", "heapq", "hmac", "ipaddress",
         "itertools", "json", "math", "operator", "re", "shlex", "string", "struct", "tomllib",
         "types", "typing", "unicodedata",

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.support.servers.dashboard import create_dashboard
-from thirdvote.certificates import nss_read, qnetd_migration, server_certificates, stock
+from thirdvote.certificates import qnetd_migration, server_certificates
 from thirdvote.cli import backup, ca, secret_url, settings
 from thirdvote.common.children.dashboard_settings import DashboardSettings
 from thirdvote.core.settings import Settings
@@ -51,8 +51,6 @@ READERS = PASSWORD_READERS | {
     "etcd key": lambda path: etcd_files(f"127.0.0.1?cert=/dev/null&key={path}").context(),
     "mqtt CA": lambda path: publisher._create_tls_context(str(path)),
     "group key": encryption.load_cipher,
-    "stock password": nss_read._read_password,
-    "stock serial": lambda path: stock._increment_serial_file(path.parent),
     "stock certificate": qnetd_migration._read_der_or_pem,
 }
 
@@ -60,12 +58,12 @@ READERS = PASSWORD_READERS | {
 @pytest.mark.parametrize("encoding", ["utf-16", "latin-1"])
 @pytest.mark.parametrize("reader", READERS)
 def test_other_encoding_is_rejected(tmp_path, reader, encoding):
-    path = tmp_path / stock.SERIAL_FILE
+    path = tmp_path / "file"
     path.write_text(SECRET, encoding=encoding)
 
     with pytest.raises(UserError, match=f"{path},? is not UTF-8") as caught:
         READERS[reader](path)
-    assert caught.value.hint == "save it as UTF-8"
+    assert caught.value.hint.startswith("save it as UTF-8")
     assert "horse" not in str(caught.value)
 
 
@@ -79,17 +77,29 @@ def test_utf16_without_a_mark_is_not_a_password(tmp_path, reader, encoding):
         PASSWORD_READERS[reader](path)
 
 
-@pytest.mark.parametrize("encoding", ["utf-16", "latin-1"])
 @pytest.mark.parametrize("name", ["revoked", "ca.crt", "server.crt", "server.key"])
-def test_pki_file_in_other_encoding_is_left_alone(tmp_path, name, encoding):
+def test_pki_file_in_utf16_is_left_alone(tmp_path, name):
     server_certificates.ensure(tmp_path)
     path = tmp_path / "pki" / name
-    content = "cluster - büro\n".encode(encoding)
+    content = "cluster - büro\n".encode("utf-16")
     path.write_bytes(content)
 
     with pytest.raises(UserError, match=f"{path}, is not UTF-8"):
         server_certificates.ensure(tmp_path)
     assert path.read_bytes() == content
+
+
+@pytest.mark.parametrize("name", ["revoked", "ca.crt", "server.crt", "server.key"])
+def test_stray_bytes_in_a_pki_file_do_not_prevent_a_start(tmp_path, name):
+    """In PEM, they are a comment. A revocation list is repaired, and keeps its valid lines."""
+    server_certificates.ensure(tmp_path)
+    (tmp_path / "pki" / "revoked").write_text("cluster - web\n")
+    path = tmp_path / "pki" / name
+    path.write_bytes(b"M\xfcller\n" + path.read_bytes())
+
+    server_certificates.ensure(tmp_path)
+
+    assert "cluster - web" in (tmp_path / "pki" / "revoked").read_text(errors="replace")
 
 
 @pytest.mark.parametrize("read", [ca._read_request, secret_url.read_url])

@@ -204,7 +204,7 @@ def _read_cluster_certificates(
 
 
 def _read_der_or_pem(path: Path) -> x509.Certificate:
-    content = files.read(path, "certificate of a cluster")
+    content = files.read_pem_or_der(path, "certificate of a cluster")
     try:
         if content.lstrip().startswith(b"-----"):
             return x509.load_pem_x509_certificate(content)

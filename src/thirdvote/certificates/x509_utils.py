@@ -77,7 +77,7 @@ class CertificateInfo:
 
 def read_certificate(path: Path, label: str, hint: str = RESTORE_HINT) -> x509.Certificate:
     """Read a PEM certificate. If it is corrupt, raise a `UserError` with `hint`."""
-    pem = files.read(path, label)
+    pem = files.read_pem_or_der(path, label)
     try:
         return x509.load_pem_x509_certificate(pem)
     except (ValueError, x509.InvalidVersion):
@@ -86,7 +86,7 @@ def read_certificate(path: Path, label: str, hint: str = RESTORE_HINT) -> x509.C
 
 def read_key(path: Path, label: str, hint: str = RESTORE_HINT) -> SupportedPrivateKey:
     """Read an unencrypted PEM private key. If it is corrupt, raise a `UserError` with `hint`."""
-    pem = files.read(path, label)
+    pem = files.read_pem_or_der(path, label)
     try:
         key = serialization.load_pem_private_key(pem, password=None)
     except TypeError:

@@ -44,7 +44,6 @@ from thirdvote.common.system.deployment import format_repair_command
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings import GROUP_KEY_FILE, GROUP_STATE_FILE, NAMES_FILE
 from thirdvote.core.settings.etcd_url import format_etcdctl_command, parse_etcd_url
-from thirdvote.core.settings.text import decode_text_file
 from thirdvote.errors import UserError
 from thirdvote.extras.group import encryption, file_operations, unsigned
 from thirdvote.extras.group.encryption import DecryptionError, GroupCipher
@@ -281,8 +280,7 @@ class SharedFiles:
         }
         if _REVOCATION_LIST in contents and _REVOCATION_LIST in local:
             contents[_REVOCATION_LIST] = _merge_revocation_lists(
-                decode_text_file(contents[_REVOCATION_LIST], f"the leader's {_REVOCATION_LIST}"),
-                decode_text_file(local[_REVOCATION_LIST].content, f"the local {_REVOCATION_LIST}"),
+                contents[_REVOCATION_LIST], local[_REVOCATION_LIST].content
             )
         changed_locally = [
             name
@@ -523,13 +521,13 @@ def _unchanged_entries(
     }
 
 
-def _merge_revocation_lists(remote: str, local: str) -> bytes:
+def _merge_revocation_lists(remote: bytes, local: bytes) -> bytes:
     """Return the union of two revocation lists, or `remote` if that would be too large."""
-    remote_list = revocation_list.parse(remote, skip_invalid=True)
-    local_list = revocation_list.parse(local, skip_invalid=True)
+    remote_list = revocation_list.salvage(remote, f"the leader's {_REVOCATION_LIST}")
+    local_list = revocation_list.salvage(local, f"the local {_REVOCATION_LIST}")
     with suppress(revocation_list.MalformedListError):
         return revocation_list.serialize(remote_list.merged(local_list)).encode()
-    return remote.encode()
+    return remote
 
 
 def _find_cipher(ciphers: list[GroupCipher], stored: StoredFiles) -> GroupCipher | None:

@@ -221,7 +221,7 @@ def _sign(directory: Path, request_path: str, cluster_name: str) -> int:
         return _fail("You have to specify cluster name", EXIT_MISSING_ARGUMENT)
     if not nss_read.exists(directory):
         return _fail(f"Certificate database doesn't exists. Use {sys.argv[0]} -i to create it")
-    request = files.read(Path(request_path), "certificate request")
+    request = files.read_pem_or_der(Path(request_path), "certificate request")
     stock.sign(directory, request, cluster_name, _print_progress)
     return output.EXIT_OK
 

@@ -460,8 +460,9 @@ def test_non_member_is_told_how_to_join(group):
 
 
 def test_etcd_credential_files_are_copied_verbatim(group):
+    """A certificate may have a comment in any encoding."""
     certificate = group.directory / "ca.pem"
-    certificate.write_bytes("# Müller\n".encode())
+    certificate.write_bytes("# Müller\n".encode("latin-1"))
     invitation = group_join.create_invitation(
         group.directory / "a", f"etcds://192.0.2.1/x?ca={certificate}"
     )
