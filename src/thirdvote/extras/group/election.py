@@ -399,8 +399,8 @@ class LeaderElection:
             return now
         # We may count from the confirmation that we saw only if it really was the last one.
         saw_last_confirmation = 0 < elected.confirmation_revision == self._confirmation_revision
-        # Versions before 0.3.0 confirm without writing `hold`, so one of them could have led
-        # unnoticed since our last poll. That takes at least one lease TTL.
+        # A member that confirms without writing `hold` could have led unnoticed since our last
+        # poll, and nothing keeps such a member out. That takes at least one lease TTL.
         polled_recently = now < self._polled_at + MIN_LEASE_TTL_S * (1 - MAX_CLOCK_DRIFT)
         wait_from = self._confirmation_seen_at if saw_last_confirmation and polled_recently else now
         hold_s = max(elected.hold_s, self._predecessor_hold_s)
