@@ -70,3 +70,14 @@ class Desktop(Machine):
         with Path(f"/proc/{self.pid}/ns/net").open("rb") as namespace:
             if libc.setns(namespace.fileno(), CLONE_NEWNET) != 0:
                 raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+
+@contextmanager
+def running_desktop(switch, folder):
+    """Yield a `Desktop` that is powered on."""
+    desktop = Desktop(switch, folder)
+    try:
+        desktop.power_on()
+        yield desktop
+    finally:
+        desktop.end()

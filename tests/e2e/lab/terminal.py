@@ -83,6 +83,22 @@ class Terminal:
         status = self.wait_for_prompt(seconds)
         return status, self.screen[start:]
 
+    def run_with_defaults(self, line, *questions, seconds=WAIT_TIMEOUT_S):
+        """Like `run`, but press Enter at each of the `questions` that appears, in any order."""
+        pattern = re.compile("|".join(map(re.escape, questions)))
+
+        def find_question():
+            return pattern.search(self.screen, self._offset)
+
+        start = len(self.screen)
+        self.type(f"{line}\n")
+        while True:
+            self._read_until(lambda: find_question() or self._find_prompt(), "a prompt", seconds)
+            if not (question := find_question()):
+                return self.wait_for_prompt(seconds), self.screen[start:]
+            self._offset = question.end()
+            self.type("\n")
+
     def wait_for(self, text, seconds=WAIT_TIMEOUT_S):
         """Wait for `text` to appear after the previous match. Fail if the command ends first."""
 
