@@ -3,6 +3,7 @@
 import re
 import subprocess
 
+from tests.compat.releases import LAST_RELEASE
 from tests.e2e.lab.debian import ROOT
 from tests.e2e.lab.namespaces import run
 
@@ -14,20 +15,27 @@ CHANGELOG_ENTRY = "## {}\n\n- It is newer.\n\n"
 def copy_checkout(folder):
     """Create the repository in `folder`.
 
-    If this checkout's history includes the oldest release, the copy has it as the tag `first`.
+    If this checkout's history includes the oldest and the latest release, the copy has them as the
+    tags `first` and `last`.
     """
     run(["git", "init", "--quiet", "--initial-branch=main", str(folder)])
-    release = subprocess.run(
-        ["git", "-C", str(ROOT), "archive", FIRST_RELEASE_COMMIT], capture_output=True, check=False
-    )
-    if release.returncode == 0:
-        subprocess.run(["tar", "-x", "-C", str(folder)], input=release.stdout, check=True)
-        commit_all(folder, "the first release")
-        _git(folder, "tag", "first")
-        _git(folder, "rm", "-r", "--quiet", ".")
+    _commit_release(folder, FIRST_RELEASE_COMMIT, "first")
+    _commit_release(folder, LAST_RELEASE, "last")
     run(["git", f"--git-dir={folder}/.git", f"--work-tree={ROOT}", "add", "--all"])
     _commit(folder, "as it is here")
     _git(folder, "reset", "--quiet", "--hard")
+
+
+def _commit_release(folder, commit, tag):
+    """Commit and tag a release's files, if this checkout has them, and leave `folder` empty."""
+    release = subprocess.run(
+        ["git", "-C", str(ROOT), "archive", commit], capture_output=True, check=False
+    )
+    if release.returncode == 0:
+        subprocess.run(["tar", "-x", "-C", str(folder)], input=release.stdout, check=True)
+        commit_all(folder, f"the {tag} release")
+        _git(folder, "tag", tag)
+        _git(folder, "rm", "-r", "--quiet", ".")
 
 
 def commit_version(folder, version):
@@ -52,7 +60,7 @@ def commit_all(repository, subject):
 
 def _commit(repository, subject):
     identity = ("-c", "user.name=a developer", "-c", "user.email=developer@example.com")
-    _git(repository, *identity, "commit", "--quiet", "--message", subject)
+    _git(repository, *identity, "commit", "--quiet", "--allow-empty", "--message", subject)
 
 
 def _git(repository, *arguments):
