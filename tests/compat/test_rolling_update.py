@@ -64,6 +64,9 @@ def members(tls, last_source, tmp_path):
             member.start()
             members.append(member)
             wait_until_leader(members[0])
+        wait_until_settled(*members)
+        # The leader may have sent its first heartbeat before it created the group's key.
+        wait_for_group(lambda: all(map(lists_three_proven_members, members)))
         yield members
 
 
@@ -79,7 +82,7 @@ def select_source(member, source):
 async def test_group_is_updated_and_rolled_back_member_by_member(members, tls, last_source):
     """The nodes run in the event loop, so everything that blocks runs in a thread."""
     has_tls = tls != "off"
-    leader = await asyncio.to_thread(wait_until_settled, *members)
+    leader = members[0]
     context = leader.client_context(CLUSTER) if has_tls else None
     address = ArbitratorAddress("127.0.0.1", leader.port, context)
     name = ClusterName(CLUSTER.encode())
@@ -89,6 +92,7 @@ async def test_group_is_updated_and_rolled_back_member_by_member(members, tls, l
         # Without TLS, a group shares only its ledger and its history.
         if has_tls:
             await asyncio.to_thread(fill_shared_files, leader)
+            await asyncio.to_thread(wait_for_shared_files, members)
 
         for source in (ROOT / "src", last_source):
             events = await asyncio.to_thread(wait_for_vote_in_history, leader)
@@ -128,11 +132,14 @@ def replace_member(members, member, source):
 
     leader = wait_until_settled(*members)
     for observer in members:
-        group = observer.status()["group"]
-        assert [listed["proven"] for listed in group["members"]] == [True, True, True]
-        assert group["problem"] is None
+        assert lists_three_proven_members(observer)
+        assert observer.status()["group"]["problem"] is None
     check_logs(members)
     return leader
+
+
+def lists_three_proven_members(observer):
+    return [member["proven"] for member in observer.status()["group"]["members"]] == [True] * 3
 
 
 def check_logs(members):
@@ -175,6 +182,12 @@ def fill_shared_files(leader):
     run_command(leader, "may-be-off", CLUSTER, "2")
     with ControlClient(leader.control_path) as client:
         client.request({"command": "tell-times", "cluster": CLUSTER, "times": TIMEOUT_REPORT})
+
+
+def wait_for_shared_files(members):
+    """Wait for the last change. The leader needs some seconds to share it, and is stopped soon."""
+    paths = [member.data / "names.jsonl" for member in members]
+    wait_for_group(lambda: all(path.exists() and '"times"' in path.read_text() for path in paths))
 
 
 def check_shared_files(leader):
