@@ -21,7 +21,6 @@ from pathlib import Path
 from textwrap import indent
 
 from thirdvote import __version__
-from thirdvote.core.portable import join_url as urls
 from thirdvote.node_setup.nodes import node_files
 
 _PACKAGE_ROOT = Path(__file__).parents[1]
@@ -138,17 +137,9 @@ def start(url):
 '''
 
 
-def build_script(join_url: str) -> str:
-    """Return the script for a join URL.
-
-    The URL need not contain a token. The script can remove the vote without one.
-
-    Raises:
-        UserError: If the URL has a token, but is malformed.
-    """
-    if urls.has_token(join_url):
-        urls.parse(join_url)
-    return f"{_TRUNCATION_GUARD}\n{_build_body()}\n\nfinally:\n    start({join_url.strip()!r})\n"
+def build_script(url: str) -> str:
+    """Return the script that `url` serves. It gets its token from the node's environment."""
+    return f"{_TRUNCATION_GUARD}\n{_build_body()}\n\nfinally:\n    start({url!r})\n"
 
 
 @cache

@@ -12,17 +12,16 @@ from pathlib import Path
 import pytest
 
 from tests.support.interpreters import OLDEST_PYTHON, find_interpreters
-from thirdvote.core.portable.join_url import JoinUrl, Token
+from thirdvote.core.portable.bootstrap_command import TOKEN_ENV_VAR
+from thirdvote.core.portable.join_url import Token
 from thirdvote.enrolment import bundler
-from thirdvote.errors import UserError
 from thirdvote.node_setup import standalone
 from thirdvote.node_setup.enrol.token_enrolment import ArbitratorUnreachableError
 from thirdvote.node_setup.execution.host import SBIN_PATH
 from thirdvote.node_setup.nodes import node_files
 
 ZERO_TOKEN = Token(bytes(8), bytes(16), bytes(32))
-URL = JoinUrl("10.0.0.9", 5443, ZERO_TOKEN).text
-URL_WITHOUT_TOKEN = "https://10.0.0.9:5443/join"
+URL = "https://10.0.0.9:5443/join"
 
 # Names that are missing from the oldest Python, with the version that added them.
 NEWER_NAMES = {
@@ -195,14 +194,14 @@ class TestHostWithoutCorosync:
     def test_join_is_refused(self, environment):
         script = bundler.build_script(URL).replace(SBIN_PATH, environment["PATH"])
 
-        result = run_script(script, "--yes", env=environment)
+        result = run_script(script, "--yes", env=environment | {TOKEN_ENV_VAR: ZERO_TOKEN.text})
 
         assert result.returncode == 1
         assert "this host does not seem to be a cluster node" in result.stderr
         assert "pvecm qdevice setup" not in result.stderr  # That is the hint without Python.
 
     def test_script_without_token_cannot_join(self, environment):
-        result = run_script(bundler.build_script(URL_WITHOUT_TOKEN), env=environment)
+        result = run_script(bundler.build_script(URL), env=environment)
 
         assert "there is no token, so this command cannot connect" in result.stderr
 
@@ -219,13 +218,8 @@ class TestHostWithoutCorosync:
         assert expected in result.stderr
 
 
-def test_invalid_url_is_rejected():
-    with pytest.raises(UserError):
-        bundler.build_script("https://10.0.0.9/join/x")
-
-
-def test_url_without_token_is_accepted():
-    script = bundler.build_script(URL_WITHOUT_TOKEN)
+def test_script_starts_with_its_url():
+    script = bundler.build_script(URL)
 
     assert "start('https://10.0.0.9:5443/join')" in script
 
@@ -237,7 +231,7 @@ def test_program_is_readable_source(modules):
 
 
 def test_unreachable_arbitrator_shows_alternatives(monkeypatch, capsys):
-    def run_unreachable(url, arguments):
+    def run_unreachable(url, token, arguments):
         raise ArbitratorUnreachableError(
             "192.0.2.20:5443 cannot be reached (no answer)", "is port 5443 open from here?"
         )

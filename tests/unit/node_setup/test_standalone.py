@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from thirdvote.core.portable.bootstrap_command import TOKEN_ENV_VAR
-from thirdvote.core.portable.join_url import JoinUrl, Token
+from thirdvote.core.portable.join_url import Token
 from thirdvote.node_setup import standalone
 from thirdvote.node_setup.execution.console import DeclinedError
 from thirdvote.node_setup.execution.steps import Interrupted
@@ -14,17 +14,17 @@ from thirdvote.node_setup.runner import AccessOptions
 from thirdvote.node_setup.tasks.join_common import JoinOptions
 
 TOKEN = Token(bytes(8), bytes(16), bytes(32))
-URL = JoinUrl("192.0.2.9", 6443, TOKEN).text
-URL_WITHOUT_TOKEN = "https://192.0.2.9:6443/join"
+URL = "https://192.0.2.9:6443/join"
 
 
 @pytest.fixture(autouse=True)
 def runner(monkeypatch):
-    """Pretend to be root, and return a mock that replaces the functions of `runner`."""
+    """Pretend to be root with a token, and return a mock of the functions of `runner`."""
     runner = Mock()
     for name in ("run_task", "join_task", "tune_task", "remove_task"):
         monkeypatch.setattr(standalone, name, getattr(runner, name))
     monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setenv(TOKEN_ENV_VAR, TOKEN.text)
     return runner
 
 
@@ -51,24 +51,24 @@ def test_options_reach_the_join(runner):
     assert access == AccessOptions(None, ("ssh", "-i", "my key"), dry_run=True, by_hand=True)
 
 
-def test_token_is_taken_out_of_the_environment(runner, monkeypatch):
-    monkeypatch.setenv(TOKEN_ENV_VAR, TOKEN.text)
-
-    standalone.main(URL_WITHOUT_TOKEN, ["tune", "--timeout", "default"])
+def test_token_is_taken_out_of_the_environment(runner):
+    standalone.main(URL, ["tune", "--timeout", "default"])
 
     runner.tune_task.assert_called_once_with(10_000, 6443)
     assert TOKEN_ENV_VAR not in os.environ, "child processes would inherit the token"
 
 
-def test_only_joining_needs_a_token(runner, capsys):
-    assert standalone.main(URL_WITHOUT_TOKEN, ["join"]) == standalone.EXIT_FAILURE
+def test_only_joining_needs_a_token(runner, monkeypatch, capsys):
+    monkeypatch.delenv(TOKEN_ENV_VAR)
+
+    assert standalone.main(URL, ["join"]) == standalone.EXIT_FAILURE
     assert "there is no token" in capsys.readouterr().err
     runner.run_task.assert_not_called()
 
-    assert standalone.main(URL_WITHOUT_TOKEN, ["tune"]) == standalone.EXIT_OK
+    assert standalone.main(URL, ["tune"]) == standalone.EXIT_OK
     runner.tune_task.assert_called_once_with(None, 6443)
 
-    assert standalone.main(URL_WITHOUT_TOKEN, ["remove"]) == standalone.EXIT_OK
+    assert standalone.main(URL, ["remove"]) == standalone.EXIT_OK
     runner.remove_task.assert_called_once_with(purge=True, port=6443)
 
 
@@ -126,6 +126,7 @@ def test_bug_shows_a_traceback_only_on_request(runner, monkeypatch, capsys):
     assert alternatives == standalone.ALTERNATIVES_HINT
 
     monkeypatch.setenv("THIRDVOTE_DEBUG", "1")
+    monkeypatch.setenv(TOKEN_ENV_VAR, TOKEN.text)
     with pytest.raises(ValueError, match="two"):
         standalone.main(URL, [])
 

@@ -19,7 +19,6 @@ def test_url_round_trip(host):
 
     program_url = url.text.replace(":5443/", ":5443/join/")
     assert join_url.parse(program_url) == url
-    assert join_url.has_token(program_url) is True
 
 
 def test_url_pasted_from_email_is_accepted():
@@ -36,7 +35,6 @@ def test_ipv6_address_needs_brackets():
 
 
 def test_url_without_token_cannot_join():
-    assert not join_url.has_token("https://arbitrator:5443/join")
     with pytest.raises(UserError, match="not a token"):
         join_url.parse("https://arbitrator:5443/join")
 
