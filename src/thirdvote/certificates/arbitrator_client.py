@@ -19,8 +19,9 @@ from typing import Any
 from thirdvote.certificates import inventory, paths
 from thirdvote.certificates.inventory import CertificateUse, IssuedCertificate
 from thirdvote.control_client import ControlClient, NotRunning
-from thirdvote.core.model.node_names import SOURCE_CLUSTER, format_node
+from thirdvote.core.model.node_names import SOURCE_CLUSTER, format_node, join_words
 from thirdvote.core.portable.fault_tolerance import count_reported_votes
+from thirdvote.core.portable.grammar import has_or_have
 from thirdvote.core.settings import CONTROL_SOCKET, ENROLMENT_SOCKET, ENROLMENT_TIMEOUT_S
 from thirdvote.errors import UserError
 
@@ -165,10 +166,7 @@ def find_dependent_nodes(cluster: ClusterJson, node_ids: Iterable[int] | None = 
 
 def format_quorum_warning(cluster: str, nodes: Sequence[str]) -> str:
     """Format the warning that the named nodes, at least one, would lose quorum."""
-    if len(nodes) == 1:
-        opening = f"{nodes[0]} of {cluster} has"
-    else:
-        opening = f"{', '.join(nodes[:-1])} and {nodes[-1]} of {cluster} have"
+    opening = f"{join_words(nodes)} of {cluster} {has_or_have(nodes)}"
     return f"{opening} quorum only with the arbitrator's vote now, and would lose it"
 
 

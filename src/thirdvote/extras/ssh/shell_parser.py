@@ -21,6 +21,7 @@ import re
 from dataclasses import dataclass
 from typing import NoReturn
 
+from thirdvote.core.portable.quoting import quoted
 from thirdvote.errors import UserError
 from thirdvote.extras.ssh.files import HOME
 
@@ -156,9 +157,7 @@ def quote_for_message(text: str) -> str:
     """Quote untrusted text: cut it to 100 characters, and escape unprintable ones."""
     if len(text) > 100:
         text = f"{text[:97]}..."
-    # Slicing removes the quotes that `ascii` puts around the escape sequence.
-    escaped = "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
-    return f"'{escaped}'"
+    return quoted(text)
 
 
 # Blanks, line continuations, and comments. A `#` starts a comment only at the start of a word.
