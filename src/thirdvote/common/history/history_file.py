@@ -59,7 +59,7 @@ CREATE UNIQUE INDEX events_of_bucket ON events (bucket, number);
 """
 
 # The `application_id` of a file whose old events have got their details. A higher `user_version`
-# would make earlier releases refuse the file after a rollback.
+# would prevent a rollback, because a file with an unknown version is refused.
 MIGRATED_ID = 1
 
 _MIGRATE_SQL = "UPDATE events SET fact = recover_details(event, text) WHERE fact IS NULL"
