@@ -189,7 +189,7 @@ class Roster:
     def notifies(self, name: str) -> bool:
         """Return whether the arbitrator with this name sends notifications while it leads."""
         flags = [
-            arbitrator.entry.notifies is True
+            arbitrator.entry.notifies
             for arbitrator in self.arbitrators
             if arbitrator.entry.name == name
         ]

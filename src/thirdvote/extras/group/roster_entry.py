@@ -7,12 +7,14 @@ back as a `StoredEntry`, and `infer_state` turns that into an `ObservedArbitrato
 from __future__ import annotations
 
 import json
-from dataclasses import asdict, dataclass, fields, replace
+from dataclasses import asdict, dataclass, replace
 from datetime import datetime
 from typing import Any
 
+from thirdvote.api.codec import from_json
 from thirdvote.api.group import ArbitratorState
 from thirdvote.common.system.formatting import format_iso
+from thirdvote.errors import UserError
 from thirdvote.extras.group import etcd_operations
 from thirdvote.extras.group.election import Leader
 from thirdvote.extras.group.etcd_operations import (
@@ -195,20 +197,9 @@ def delete_entry(group: Group, arbitrator_id: str) -> RequestGenerator[None]:
 def parse_entry(key: KeyValue, signer: Signer | None) -> StoredEntry | None:
     """Parse an entry, or return None if the value is not a valid one."""
     try:
-        value = json.loads(key.value)
-        names = [field.name for field in fields(RosterEntry) if field.name in value]
-        entry = RosterEntry(**{name: value[name] for name in names})
-        texts = (
-            entry.name,
-            entry.version,
-            entry.address,
-            entry.page,
-            entry.started_at,
-            entry.authority,
-            entry.process,
-            entry.obstacle,
-        )
-        if not all(isinstance(text, str) and text.isprintable() for text in texts):
+        entry = from_json(RosterEntry, json.loads(key.value))
+        texts = [value for value in asdict(entry).values() if isinstance(value, str)]
+        if not all(text.isprintable() for text in texts):
             return None
         # These raise if a time is invalid.
         datetime.fromisoformat(entry.started_at)
@@ -225,7 +216,7 @@ def parse_entry(key: KeyValue, signer: Signer | None) -> StoredEntry | None:
         return StoredEntry(
             arbitrator_id, entry, key.mod_revision, key.create_revision, is_signed, claimed_address
         )
-    except (ValueError, KeyError, TypeError, OverflowError, OSError):
+    except (UserError, ValueError, KeyError, TypeError, OverflowError, OSError):
         return None
 
 
