@@ -19,7 +19,6 @@ run that obtained the certificate.
 
 from __future__ import annotations
 
-import binascii
 import hashlib
 import hmac
 import http
@@ -225,6 +224,6 @@ def _extract_certificates(text: str) -> list[str]:
         try:
             der = ssl.PEM_cert_to_DER_cert(pem)
             certificates.append(ssl.DER_cert_to_PEM_cert(der).strip())
-        except (ValueError, binascii.Error):
+        except ValueError:
             continue
     return certificates
