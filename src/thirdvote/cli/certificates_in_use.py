@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from thirdvote.cli.options import fetch_running_settings
 from thirdvote.cli.settings import control_path
+from thirdvote.control_client import CONTROL_TIMEOUT_S
 from thirdvote.core.settings.sources import ResolvedSettings
-from thirdvote.defaults import CONTROL_TIMEOUT_S
 from thirdvote.errors import UserError
 
 

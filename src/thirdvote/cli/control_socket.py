@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 
-from thirdvote.defaults import SERVICE_SOCKET_PATH
+from thirdvote.control_client import SERVICE_SOCKET_PATH
 
 
 def get_explicit_control_socket(
