@@ -78,7 +78,7 @@ _CAUSES_IF_UNREACHABLE: Mapping[DisconnectKind | None, OutageCause] = {
 
 def find_cause(node: KnownNode, *, is_reachable: bool) -> OutageCause:
     """Return the most likely reason why a node is not connected."""
-    # A newer arbitrator may report a kind of disconnect that this version does not know.
+    # `KnownNode.ending` can be any string, so treat an unknown kind of disconnect like none.
     ending = next((kind for kind in DisconnectKind if kind == node.ending), None)
     has_run_since_stop = ending is DisconnectKind.STOPPED and not node.stopped_cleanly
     if node.returned or has_run_since_stop:

@@ -25,7 +25,7 @@ TOO_LONG_TEXT = "see the dashboard"
 
 
 class StepAction(StrEnum):
-    """The values of `Step.action`. That field is a string, so that old clients accept new ones."""
+    """The values of `Step.action`. That field is a string, because the API may add values."""
 
     RELEASE = "release"
     TAKE_OVER = "take-over"

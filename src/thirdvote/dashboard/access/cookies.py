@@ -4,8 +4,7 @@ If the dashboard has a path prefix, the cookies are limited to that path, so tha
 send them to other applications on the same host.
 
 Each cookie has two names, because browsers do not let a response over HTTP replace a Secure cookie.
-With a single name, nobody could log in after TLS is turned off. Up to 0.7.0, the Secure name was
-also used over HTTP, so both names are read over both protocols.
+With a single name, nobody could log in after TLS is turned off. Both names are always read.
 """
 
 from __future__ import annotations

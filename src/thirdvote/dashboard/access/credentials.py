@@ -60,8 +60,7 @@ MAX_CLOCK_LAG_S = 86_400
 # because the clock may be wrong.
 MAX_LOGINS = 500
 
-# A hash and an optional Unix time. Releases up to 0.7.0 store no time. They take every word for a
-# hash, and write each back on its own line, so any white space may separate the two.
+# A hash and an optional Unix time. In stored files, the time can also be on the next line.
 _LOGIN_PATTERN = re.compile(r"([0-9a-f]{64})(?:\s+([0-9]{1,12})\b)?")
 
 # 192 bits cannot be guessed, and still make a link that is short enough to copy.
