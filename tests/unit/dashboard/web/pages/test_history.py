@@ -21,8 +21,9 @@ from tests.support.servers.dashboard import FakeHistoryStore, create_dashboard, 
 from thirdvote.api.shapes import Health, RoundTrip
 from thirdvote.arbitrator.history import History
 from thirdvote.common.history.history_file import HistoryFile, HistoryQuery, read_events
+from thirdvote.common.history.legacy_details import recover_details
 from thirdvote.common.system.formatting import format_iso
-from thirdvote.core.model.event_details import NO_DETAILS, OperatorAction
+from thirdvote.core.model.event_details import OperatorAction, deserialize
 from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.core.settings import Limits
 from thirdvote.dashboard.state.store import Store, parse_events
@@ -234,7 +235,8 @@ async def test_release_and_takeover_are_listed(load, is_from_0_5):
             (-3, "root has confirmed that pve1 is off. Last known state: silent"),
             (-1, "pve2 has marked its configuration as the newest one"),
         ):
-            events[index] = replace(events[index], text=text, details=NO_DETAILS)
+            details = deserialize(recover_details(events[index].event, text))
+            events[index] = replace(events[index], text=text, details=details)
 
     history = await load(events)
 
