@@ -6,7 +6,7 @@ ISO 8601 format.
 
 from __future__ import annotations
 
-from typing import NotRequired, TypedDict
+from typing import TypedDict
 
 
 class Window(TypedDict):
@@ -56,7 +56,7 @@ class OpenedWindow(TypedDict):
     # None if the password is the one in the settings, or if the SSH endpoint is unavailable.
     password: str | None
     # The port on which the arbitrator serves nodes.
-    vote_port: NotRequired[int]
+    vote_port: int
 
 
 class NewToken(TypedDict):

@@ -144,7 +144,7 @@ def release(cluster: str | None, node: str | None, is_sure: bool, **parameters: 
             error.hint = suggest_cluster(parameters, cluster) + (error.hint or "")
             raise
         holders = [from_json(_HolderDetails, entry) for entry in response["lost"]]
-        seen_at = response.get("seen_at")
+        seen_at = response["seen_at"]
 
         preview = _Preview(cluster, holders, _fetch_authoritative_names(client, cluster))
         _show_preview(preview)

@@ -108,10 +108,7 @@ def _no_cluster_finding(arbitrator: ArbitratorFacts) -> Finding:
         remedy = ["thirdvote doctor NODE   # looks at a node that should be connected"]
     else:
         remedy = ["corosync-qdevice-tool -s   # on a node that should be connected"]
-    # Only an explicit null means "disabled". A missing key does not.
-    status = arbitrator.status
-    is_enrolment_disabled = "enrolment" in status and status["enrolment"] is None
-    if not arbitrator.is_stock and not is_enrolment_disabled:
+    if not arbitrator.is_stock and arbitrator.status["enrolment"] is not None:
         remedy.append("thirdvote enroll open   # connects a new cluster")
     return Finding(
         FindingKind.NO_CLUSTER_CONNECTED,

@@ -107,7 +107,7 @@ def _check_active_arbitrator(status: StatusResponse) -> Iterator[ArbitratorProbl
     """Yield the problems of an arbitrator that leads its group, or has no group."""
     ledger = status["ledger"]
     history = status["history"]
-    certificates = status.get("certificates", {})
+    certificates = status["certificates"]
 
     if ledger["state"] != "ok":
         yield ArbitratorProblem(
@@ -146,7 +146,7 @@ def _check_active_arbitrator(status: StatusResponse) -> Iterator[ArbitratorProbl
         setting = find_limiting_setting(status)
         hint = f"raise `{setting}` in the settings" if setting else OPEN_FILES_HINT
         yield ArbitratorProblem(FindingKind.CONNECTIONS_NEARLY_USED, text, hint)
-    yield from parse_certificate_warnings(certificates.get("warnings", ()))
+    yield from parse_certificate_warnings(certificates["warnings"])
 
 
 def find_limiting_setting(status: StatusResponse) -> str | None:
@@ -226,17 +226,17 @@ def parse_certificate_warnings(
 ) -> Iterator[ArbitratorProblem]:
     """Convert the certificate warnings in the arbitrator's status to problems."""
     for warning in warnings:
-        expiry = warning.get("until")
+        expiry = warning["until"]
         kind = FindingKind.CERTIFICATE_ENDS if expiry else FindingKind.CERTIFICATES_DOUBTFUL
-        if warning.get("key") in EXPOSURE_KEYS:
+        if warning["key"] in EXPOSURE_KEYS:
             kind = FindingKind.FILES_EXPOSED
         yield ArbitratorProblem(
             kind=FindingKind.CERTIFICATE_ENDED if warning.get("critical") else kind,
-            text=warning.get("what") or warning["text"],
-            hint=warning.get("advice") or "",
+            text=warning["what"] or warning["text"],
+            hint=warning["advice"],
             about=warning["cluster"] or "",
             until=expiry,
-            key=warning.get("key", ""),
+            key=warning["key"],
         )
 
 

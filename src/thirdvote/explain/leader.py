@@ -30,9 +30,9 @@ def describe_leader(group: Mapping[str, Any], format_time: Callable[[str], str])
     if group["leader"] is not None:
         return f"{group['leader']} has led since {format_time(group['since'])}"
     can_use_etcd = group["problem"] is None
-    if group.get("elected") is not None and can_use_etcd:
+    if group["elected"] is not None and can_use_etcd:
         return f"{group['elected']} leads as soon as the last leader has certainly stopped"
-    members = group.get("etcd", ())
+    members = group["etcd"]
     if can_use_etcd and not members:
         return "the leader is not known yet"
 
@@ -44,6 +44,6 @@ def describe_leader(group: Mapping[str, Any], format_time: Callable[[str], str])
     )
     if can_use_etcd or etcd_is_leaderless:
         return "the arbitrators have no leader"
-    if previous := group.get("before"):
+    if previous := group["before"]:
         return f"the current leader is not known. The last known leader was {previous}"
     return "the current leader is not known"

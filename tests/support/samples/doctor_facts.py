@@ -103,6 +103,7 @@ STATUS: dict[str, Any] = {
         "path": "/var/lib/thirdvote/server/db",
     },
     "history": {"problem": None},
+    "certificates": {"warnings": []},
     "enrolment": {"pid": 1, "always": False},
 }
 

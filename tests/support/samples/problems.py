@@ -14,17 +14,14 @@ from tests.support.samples.groups import (
     with_unreachable_etcd,
 )
 from thirdvote.api.codec import to_json
+from thirdvote.certificates.expiry_warning import CertificateWarning
 from thirdvote.dashboard.notify.alerts import find_arbitrator_alerts
 from thirdvote.explain.arbitrator_health import find_problems
 from thirdvote.explain.findings import FindingKind
 
 HEALTHY_STATUS: dict[str, Any] = STATUS | {"connections": 4, "clusters": 1}
 
-EXPIRY_WARNING = {
-    "text": "ca.crt expires on 2026-12-24: renew it",
-    "what": "ca.crt expires on 2026-12-24",
-    "advice": "renew it",
-}
+EXPIRY_WARNING = CertificateWarning("ca.crt expires on 2026-12-24", "renew it").as_json()
 
 STATUS_BY_FINDING: dict[FindingKind, dict[str, Any]] = {
     kind: HEALTHY_STATUS | changes
@@ -60,13 +57,9 @@ STATUS_BY_FINDING: dict[FindingKind, dict[str, Any]] = {
         FindingKind.FILES_EXPOSED: {
             "certificates": {
                 "warnings": [
-                    {
-                        "text": "other users could read the keys: replace them",
-                        "what": "other users could read the keys",
-                        "advice": "replace them",
-                        "cluster": None,
-                        "key": "files-were-open",
-                    }
+                    CertificateWarning(
+                        "other users could read the keys", "replace them", key="files-were-open"
+                    ).as_json()
                 ]
             }
         },

@@ -36,6 +36,7 @@ OPENED_WINDOW = {
     "vote_port": 5403,
     "join_command": "curl https://127.0.0.1:5443/join",
     "join_command_without_curl": "python3 -c fetch",
+    "tune_command": None,
     "address_guessed": False,
 }
 
@@ -125,7 +126,7 @@ def test_close_lists_windows_and_tokens(enroll):
 def test_close_warns_about_a_permanent_window(enroll):
     status = {"ssh": SSH_STATUS | {"windows": [PERMANENT_WINDOW]}}
 
-    out, err = enroll("close", responses=[{"closed": []}, {"status": status}])
+    out, err = enroll("close", responses=[{"closed": [], "tokens": []}, {"status": status}])
 
     assert out == ""
     assert "every cluster that has the password can still connect (enroll-always)" in err

@@ -233,7 +233,9 @@ def test_command_waits_for_starting_arbitrator(tmp_path, monkeypatch, capsys, ar
     def fake_find_lock_owner(data):
         polls.append(data)
         if len(polls) == 3:
-            stack.enter_context(fake_control_socket(tmp_path / "control.sock"))
+            stack.enter_context(
+                fake_control_socket(tmp_path / "control.sock", status={"enrolment": None})
+            )
         return 1
 
     monkeypatch.setattr(data_lock, "find_lock_owner", fake_find_lock_owner)
@@ -323,7 +325,7 @@ def test_arbitrator_is_found_despite_invalid_line(tmp_path, capsys, invalid_line
     assert resolved.settings.data == str(tmp_path)
     assert resolved.settings.clusters[b"web"].timeout_ms == 1000
 
-    with fake_control_socket(tmp_path / "control.sock"):
+    with fake_control_socket(tmp_path / "control.sock", status={"enrolment": None}):
         run_command("doctor", "--here", "--as", "arbitrator", "--config", file)
         assert run_command("clusters", "--config", file) == 0
     assert capsys.readouterr().err.count("thirdvote.toml") == 1
