@@ -17,6 +17,7 @@ import os
 import re
 import secrets
 import threading
+from codecs import BOM_UTF8
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -196,7 +197,7 @@ class GroupKey:
             stat = os.stat(self._path)  # noqa: PTH116
             file_version = (stat.st_ino, stat.st_mtime_ns)
             if file_version != self._file_version:
-                keys = self._path.read_bytes().split()
+                keys = self._path.read_bytes().removeprefix(BOM_UTF8).split()
                 if keys and len(keys[0]) == KEY_LENGTH:
                     self._signer = Signer(keys[0])
                 self._file_version = file_version

@@ -251,8 +251,6 @@ class SharedFiles:
         return backup
 
     def _download(self, stored: StoredFiles) -> list[str]:
-        # A replayed manifest could delete the file which shows that the group signs.
-        unsigned.revoke_if_signed(self._data_dir)
         cipher = self._load_cipher(may_create_key=False)
         manifest = self._decrypt_manifest(stored, cipher)
         state = self._read_state()
@@ -268,6 +266,8 @@ class SharedFiles:
             # Any local changes are uploaded when this arbitrator leads.
             return []
 
+        # A replayed manifest could delete the file which shows that the group signs.
+        unsigned.revoke_if_signed(self._data_dir)
         pki_directory = paths.pki_layout(self._data_dir).path
         local = self._read_local_files() if pki_directory.is_dir() else {}
         unchanged = _unchanged_entries(manifest, local)

@@ -25,7 +25,8 @@ def test_signing_continues_after_key_is_lost_or_corrupt(tmp_path, damage):
         path.write_text(damage)
     assert key.get_signer() is signer
 
-    path.write_text(f"{encode_key(generate_key())}\n")
+    # The cipher accepts a byte order mark, so the group would otherwise run without signatures.
+    path.write_text(f"{encode_key(generate_key())}\r\n", encoding="utf-8-sig")
     assert key.get_signer() not in (None, signer)
 
 

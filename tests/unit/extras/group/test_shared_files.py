@@ -513,3 +513,16 @@ def test_download_revokes_the_permission_to_read_unsigned(group):
     group.fetch("b")
 
     assert not unsigned.use_permission(group.directory / "b")
+
+
+def test_fetch_without_news_writes_nothing(group):
+    """A member with a full disk must still be able to start."""
+    group.write("a", SHARED_SETTINGS_FILE, b"{}")
+    group.share("a")
+    group.fetch("b")
+    state = GroupMembership("etcd://a/b", may_read_unsigned=True)
+    membership.write(group.directory / "b", state)
+
+    group.fetch("b")
+
+    assert membership.read(group.directory / "b") == state
