@@ -62,7 +62,8 @@ CREATE UNIQUE INDEX events_of_bucket ON events (bucket, number);
 # would prevent a rollback, because a file with an unknown version is refused.
 MIGRATED_ID = 1
 
-_MIGRATE_SQL = "UPDATE events SET fact = recover_details(event, text) WHERE fact IS NULL"
+# The text is passed as bytes, or a single row that is not UTF-8 would fail the whole statement.
+_MIGRATE_SQL = "UPDATE events SET fact = recover(event, CAST(text AS BLOB)) WHERE fact IS NULL"
 
 # The fraction of the total limit that is freed at once. Counting the events is slow, so it happens
 # only once for that many new events.
@@ -229,7 +230,9 @@ class HistoryFile(DatabaseFile):
         """Store the details of old events, once. A file on a full disk is left as it is."""
         if self._is_migrated:
             return
-        self._database.create_function("recover_details", 2, recover_details)
+        self._database.create_function(
+            "recover", 2, lambda event, text: recover_details(event, text.decode(errors="replace"))
+        )
         with suppress(sqlite3.OperationalError):
             with self.transaction():
                 self._database.execute(_MIGRATE_SQL)

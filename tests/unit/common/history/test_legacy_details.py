@@ -102,6 +102,13 @@ def test_text_of_a_new_event_is_never_searched(path):
     assert read_details(path) == [{"ending": "killed"}, None]
 
 
+def test_damaged_text_does_not_stop_the_migration(path):
+    create_old_file(path, KILL, KILL)
+    execute(path, "UPDATE events SET text = CAST(x'ff' AS TEXT) WHERE number = 1")
+    StoreFile(path, MAX_EVENTS).close()
+    assert count_stored_details(path) == 1
+
+
 def test_interrupted_migration_is_repeated(path, monkeypatch):
     create_old_file(path, KILL, RING)
     with monkeypatch.context() as patch:
