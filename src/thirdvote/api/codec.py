@@ -28,13 +28,17 @@ def encode_model(instance: Any) -> dict[str, Any]:
     return {field.name: getattr(instance, field.name) for field, _ in get_typed_fields(model)}
 
 
-def from_json(annotation: type[T], value: Any) -> T:
+def from_json(annotation: type[T], value: Any, name: str = "") -> T:
     """Convert parsed JSON to the type `annotation`. Unknown keys are ignored.
+
+    Error messages call the value `name`, or else by its type.
 
     Raises:
         UserError: If a required key is missing, or a value has the wrong type.
     """
-    decoded: T = _decode(annotation, value, path=getattr(annotation, "__name__", "the value"))
+    decoded: T = _decode(
+        annotation, value, path=name or getattr(annotation, "__name__", "the value")
+    )
     return decoded
 
 
