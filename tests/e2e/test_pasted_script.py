@@ -108,16 +108,20 @@ def list_valid_certificates(lab):
 
 @pytest.mark.parametrize("remedy", ["revoke", "reconnect"])
 def test_unchecked_certificate_leaves_the_old_one_valid(lab, remedy):
-    def reconnect(**options):
-        return paste(lab, lab.token(CLUSTER_NAME, "--replace"), "--replace", "--yes", **options)
+    def reconnect(url=None, **options):
+        url = url or lab.token(CLUSTER_NAME, "--replace")
+        return paste(lab, url, "--replace", "--yes", **options)
 
     assert_succeeded(lab, reconnect(), device_votes=1)
     (old,) = list_valid_certificates(lab)
 
-    result = reconnect(fault=NODES_REQUEST_FAILS, python=next(iter(find_interpreters().values())))
+    url = lab.token(CLUSTER_NAME, "--replace")
+    oldest_python = next(iter(find_interpreters().values()))
+    result = reconnect(url, fault=NODES_REQUEST_FAILS, python=oldest_python)
 
     assert result.status == 1, result.output
     assert "the older ones are still valid" in " ".join(result.output.split())
+    assert "the token was used" in reconnect(url).output
     assert_votes(lab, 1)
     assert is_clean(lab)
     in_use = list_valid_certificates(lab)

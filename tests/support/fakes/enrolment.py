@@ -52,8 +52,9 @@ class FakeEnrolment:
             raise self.by_certificate
         return self.by_certificate
 
-    def confirm_certificate(self, cluster_name):
-        self.confirmed.append(cluster_name)
+    def confirm_certificate(self, cluster_name, may_revoke=True):
+        if may_revoke:
+            self.confirmed.append(cluster_name)
         return self.advice
 
     def revoke_certificate(self, cluster_name):

@@ -11,9 +11,10 @@ A join makes these requests:
     /nodes       Ask which nodes are connected with the new certificate.
     /refused     If the nodes get no vote, ask whether the arbitrator rejects them.
     /keep        After a success, confirm the certificate.
+    /keep-all    The same, but leave older certificates valid, because a node may need one.
     /give-back   After a failure, revoke the certificate, so that the token can be used again.
 
-The receipt is a random secret. The last four requests include it, to prove that they come from the
+The receipt is a random secret. The last five requests include it, to prove that they come from the
 run that obtained the certificate.
 """
 
@@ -146,14 +147,16 @@ class TokenEnrolment:
 
     def nodes_by_certificate(self, cluster_name: str) -> tuple[Collection[int], Collection[int]]:
         response = self._post_with_receipt("/nodes", cluster_name)
+        # A resumed run has not sent /check.
+        self.revokes_older &= response.get("replace") is not False
         with_new = response.get("new")
         with_old = response.get("earlier")
         if not isinstance(with_new, list) or not isinstance(with_old, list):
             raise self._malformed_response_error()
         return with_new, with_old
 
-    def confirm_certificate(self, cluster_name: str) -> str:
-        response = self._post_with_receipt("/keep", cluster_name)
+    def confirm_certificate(self, cluster_name: str, may_revoke: bool = True) -> str:
+        response = self._post_with_receipt("/keep" if may_revoke else "/keep-all", cluster_name)
         return _sanitize(response.get("advice"))
 
     def revoke_certificate(self, cluster_name: str) -> str:

@@ -2,7 +2,7 @@
 
 A new certificate is provisional. If the join succeeds, the run *confirms* it, and the arbitrator
 may revoke the cluster's older ones. If the join fails, the run revokes it. If the nodes have the
-vote, but the run cannot tell with which certificate, it does neither, and leaves that to the user.
+vote, but the run cannot tell with which certificate, it confirms it without any revocation.
 A *receipt* is a secret that proves that a request comes from the run that obtained the certificate.
 """
 
@@ -106,7 +106,7 @@ class CertificateSource(Protocol):
         Return None if the join need not check this.
         """
 
-    def confirm_certificate(self, cluster_name: str) -> str:
+    def confirm_certificate(self, cluster_name: str, may_revoke: bool = True) -> str:
         """Report that the device works. Return advice for the user, or ""."""
 
     def revoke_certificate(self, cluster_name: str) -> str:
@@ -218,9 +218,6 @@ class JoinContext:
         Raise `UserError` if a node is known to have failed. If that is unknown, set `_doubt`.
         """
         cluster = self.context.cluster
-        # A manual node may connect later, unless it would find its certificate revoked.
-        skipped = () if self.enrolment.revokes_older else cluster.manual_nodes
-        awaited = [node for node in cluster.config.nodes if node not in skipped]
         outdated: list[ConfiguredNode] = []
         missing: list[ConfiguredNode] = []
         failure: UserError | None = None
@@ -236,14 +233,22 @@ class JoinContext:
             failure = None
             if connected is not None:
                 with_new, with_old = connected
+                # A manual node may connect later, unless it would find its certificate revoked.
+                skipped = () if self.enrolment.revokes_older else cluster.manual_nodes
+                awaited = [node for node in cluster.config.nodes if node not in skipped]
                 outdated[:] = [node for node in cluster.config.nodes if node.node_id in with_old]
                 missing[:] = [node for node in awaited if node.node_id not in with_new]
             return not outdated and not missing
 
         self.context.interruption.wait(is_settled, timeout_s)
-        if failure is not None:
-            # A killed run may have confirmed its certificate, which voids the receipt.
-            self._is_pending = not (is_resumed and _is_receipt_refused(failure))
+        if failure is not None and is_resumed and _is_receipt_refused(failure):
+            # The killed run has confirmed its certificate, or it had another token.
+            self._is_pending = False
+            self.context.print_line(
+                "note: this run revokes no certificate. "
+                "`thirdvote ca list` on the arbitrator shows whether older ones are still valid"
+            )
+        elif failure is not None:
             self._doubt = str(failure)
         elif outdated:
             raise self._old_certificate_error(outdated[0])
@@ -289,6 +294,9 @@ class JoinContext:
         if self._doubt:
             problem = f"it is not known whether all nodes use the new certificate ({self._doubt})"
             if revokes_older:
+                # Spend the token. Another run with it would revoke the certificate that is in use.
+                with suppress(UserError):
+                    self.enrolment.confirm_certificate(self._cluster_name, may_revoke=False)
                 raise self._revocation_error(f"{problem}, so the older ones are still valid")
             self.context.print_line(
                 f"warning: {problem}. Check `thirdvote status` on the arbitrator"

@@ -127,7 +127,10 @@ def test_nodes_are_listed_by_new_and_old_certificate(enrolment_server):
         {"ok": True, "snapshot": snapshot},
         {"ok": True, "certificates": certificates},
     ):
-        with_new, with_old = client.nodes_by_certificate("office")
+        resumed = TokenEnrolment(client._url)
+        resumed.resume(client.receipt)
+        with_new, with_old = resumed.nodes_by_certificate("office")
+    assert not resumed.revokes_older
     assert with_new == [1]
     assert with_old == [2]
 
