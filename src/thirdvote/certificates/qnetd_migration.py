@@ -7,7 +7,6 @@ and its tools. Failures are raised as `UserError`.
 from __future__ import annotations
 
 import os
-from contextlib import suppress
 from dataclasses import astuple, dataclass
 from datetime import UTC, datetime
 from pathlib import Path
@@ -135,10 +134,7 @@ def _find_stranded(
     """Return the clusters with a usable certificate that is not among the imported ones."""
     # Names prove nothing: corosync-qnetd still has a certificate for a cluster that has left it.
     kept = {entry.fingerprint_sha256 for entry in imported}
-    usable = []
-    # A damaged directory may be the reason for the import.
-    with suppress(UserError):
-        usable = inventory.filter_usable(inventory.load(pki.path), now)
+    usable = inventory.filter_usable(inventory.load_or_empty(pki.path), now)
     return tuple(sorted({old.cluster for old in usable if old.fingerprint_sha256 not in kept}))
 
 

@@ -43,7 +43,7 @@ def prepare_data(data_dir: Path) -> ServerCredentials:
         previous_cas=rollover.load_previous_cas(pki, now),
         stranded_clusters=frozenset(rollover.find_stranded_clusters(pki, now)),
         was_replaced=rollover.was_replaced(pki),
-        last_use_by_cluster=_read_last_uses(pki.path, now),
+        last_use_by_cluster=inventory.find_last_uses(inventory.load_or_empty(pki.path), now),
         is_ca_unused=_is_ca_unused(pki),
     )
 
@@ -77,11 +77,3 @@ def _is_ca_unused(pki: paths.PkiLayout) -> bool:
         return inventory.is_complete(pki.path, rollover.read_ca_fingerprint(pki))
     except UserError:
         return False
-
-
-def _read_last_uses(pki_dir: Path, now: datetime) -> dict[str, float]:
-    try:
-        return inventory.find_last_uses(inventory.load(pki_dir), now)
-    except UserError:
-        # One of the warnings reports an unreadable inventory.
-        return {}
