@@ -291,10 +291,7 @@ def _count_rejection(
     if previous is None or _has_expired(previous, now):
         peers[key] = RejectedPeer(event, channel, first_at=now, last_at=now, count=1)
     else:
-        count = previous.count + 1
-        peers[key] = RejectedPeer(
-            event, channel, first_at=previous.first_at, last_at=now, count=count
-        )
+        peers[key] = replace(previous, event=event, last_at=now, count=previous.count + 1)
 
 
 def _drop_expired(peers: OrderedDict[KeyT, RejectedPeer], now: float) -> None:
