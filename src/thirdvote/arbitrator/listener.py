@@ -74,12 +74,6 @@ class Listener:
         host, port = self._socket.getsockname()[:2]
         return format_listen_address(host, port)
 
-    @property
-    def port(self) -> int:
-        """The actual port, which the kernel chooses if the setting is 0."""
-        port: int = self._socket.getsockname()[1]
-        return port
-
     def start(self) -> None:
         self._acceptor = Acceptor(
             self._loop,

@@ -269,14 +269,15 @@ def test_max_connections_reserves_descriptors(fd_limit, local_clients, expected)
 
 async def test_accepted_socket_has_nodelay():
     accepted_sockets = asyncio.Queue()
+    listening_socket = listen(ip_version=4)
     listener = Listener(
         asyncio.get_running_loop(),
-        listen(ip_version=4),
+        listening_socket,
         on_accept=lambda *args: accepted_sockets.put_nowait(args),
         on_exhausted=str,
     )
     listener.start()
-    with socket.create_connection(("127.0.0.1", listener.port)) as peer:
+    with socket.create_connection(("127.0.0.1", listening_socket.getsockname()[1])) as peer:
         accepted, host, port = await asyncio.wait_for(accepted_sockets.get(), TIMEOUT_S)
         with accepted:
             assert (host, port) == peer.getsockname()
