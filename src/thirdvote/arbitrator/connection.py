@@ -47,6 +47,7 @@ from thirdvote.core.voting.interface import (
     Input,
     Received,
 )
+from thirdvote.errors import describe_error
 
 # The shortest messages have 12 bytes and cost about 10 us, so this takes a few ms at most.
 READ_BUDGET_BYTES = 4_096
@@ -538,10 +539,8 @@ class Connection(asyncio.BufferedProtocol):
 
 
 def _classify_socket_error(error: Exception | None) -> _CloseCause:
-    detail = "connection lost"
-    if isinstance(error, OSError):
-        detail = error.strerror or str(error)
-    reason = Reason(ReasonCode.CONNECTION_ERROR, detail=detail.lower())
+    detail = describe_error(error) if isinstance(error, OSError) else "connection lost"
+    reason = Reason(ReasonCode.CONNECTION_ERROR, detail=detail)
     if isinstance(error, ConnectionResetError | BrokenPipeError):
         return _CloseCause(reason, ConnectionEnd.CLOSED)
     return _CloseCause(reason, ConnectionEnd.LOST)

@@ -29,6 +29,7 @@ from thirdvote.common.system.log import LEVELS
 from thirdvote.common.system.tasks import wait_with_timeout
 from thirdvote.core.model.events import LogEvent
 from thirdvote.core.portable.quoting import escape_unprintable
+from thirdvote.errors import describe_error
 from thirdvote.types import ClusterName, LogLevel, format_cluster_name
 
 if TYPE_CHECKING:
@@ -204,7 +205,8 @@ class ChildSupervisor:
             # The host may be out of memory or threads, so a later attempt can succeed.
             if not isinstance(error, OSError):
                 tracebacks.report_exception(error)
-            return _describe_spawn_failure(error)
+            reason = describe_error(error) or type(error).__name__.lower()
+            return f"cannot be started ({reason})"
         finally:
             self._is_idle = False
         return await self._monitor(process, options.settings)
@@ -309,12 +311,6 @@ class ChildSupervisor:
                 }
                 if key := fields.get("key"):
                     self._invalid_settings[effect]["key"] = escape_unprintable(str(key))
-
-
-def _describe_spawn_failure(error: Exception) -> str:
-    strerror = error.strerror if isinstance(error, OSError) else None
-    reason = strerror or str(error) or type(error).__name__
-    return f"cannot be started ({reason.lower()})"
 
 
 async def _terminate(process: asyncio.subprocess.Process, force: bool = False) -> None:
