@@ -24,7 +24,6 @@ from thirdvote.doctor import check_device, check_node
 from thirdvote.doctor.check_device import DeviceState, parse_flags
 from thirdvote.doctor.observations import NodeFacts
 from thirdvote.explain.findings import FindingKind, Severity
-from thirdvote.node_setup.conf.cluster import parse_nodes
 from thirdvote.node_setup.nodes.running_cluster import QuorumStatus, count_current_votes
 
 UNREACHABLE_TEXT = "is down, or cannot be reached from here"
@@ -118,10 +117,7 @@ def _unknown_status(node: NodeFacts) -> NodeStatus:
 
 
 def _build_rows(node: NodeFacts, quorum: QuorumStatus) -> tuple[NodeRow, ...]:
-    document = node.document
-    entries = parse_nodes(document) if document is not None else ()
-    names = {entry.node_id: entry.label for entry in entries}
-
+    names = {entry.node_id: entry.label for entry in node.configured_nodes}
     rows = []
     for node_id in sorted({*names, *quorum.members}):
         member = quorum.members.get(node_id)

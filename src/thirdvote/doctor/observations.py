@@ -17,7 +17,7 @@ from thirdvote.api.shapes import Absent, Cluster, Group
 from thirdvote.core.model.node_names import NodeNames
 from thirdvote.core.settings import Settings
 from thirdvote.explain.status_response import StatusResponse
-from thirdvote.node_setup.conf.cluster import parse_nodes
+from thirdvote.node_setup.conf.cluster import ConfiguredNode, parse_nodes
 from thirdvote.node_setup.conf.corosync_conf import ConfError, ConfigDocument
 from thirdvote.node_setup.failover.sbd import SbdConfig
 from thirdvote.node_setup.nodes.running_cluster import QuorumStatus
@@ -198,12 +198,15 @@ class NodeFacts:
             return None
 
     @property
+    def configured_nodes(self) -> tuple[ConfiguredNode, ...]:
+        """The nodes in corosync.conf. Empty if the file is missing or invalid."""
+        document = self.document
+        return () if document is None else parse_nodes(document)
+
+    @property
     def configured_names(self) -> NodeNames:
         """The name of each node in corosync.conf, by ID. A name may be empty."""
-        document = self.document
-        if document is None:
-            return {}
-        return {entry.node_id: entry.name or "" for entry in parse_nodes(document)}
+        return {entry.node_id: entry.name or "" for entry in self.configured_nodes}
 
 
 @dataclass(frozen=True, slots=True)

@@ -33,7 +33,7 @@ from thirdvote.doctor.remote import RemoteHost
 from thirdvote.errors import UserError
 from thirdvote.explain.findings import Finding
 from thirdvote.node_setup.conf import cluster as conf_cluster
-from thirdvote.node_setup.conf.cluster import ConfiguredNode, parse_nodes
+from thirdvote.node_setup.conf.cluster import ConfiguredNode
 from thirdvote.node_setup.conf.corosync_conf import ConfError
 from thirdvote.node_setup.execution.host import (
     Host,
@@ -206,10 +206,7 @@ def _nothing_to_examine_error(options: DoctorOptions) -> UserError:
 
 def _find_nodelist_entry(node: NodeFacts) -> ConfiguredNode | None:
     """Find the node in its own corosync.conf: by ID if Corosync is running, else by address."""
-    document = node.document
-    if document is None:
-        return None
-    for entry in parse_nodes(document):
+    for entry in node.configured_nodes:
         if node.quorum is not None:
             is_match = entry.node_id == node.quorum.node
         else:
@@ -222,16 +219,13 @@ def _find_nodelist_entry(node: NodeFacts) -> ConfiguredNode | None:
 def _list_peers(
     node: NodeFacts, options: DoctorOptions, connections: SshMultiplexer
 ) -> list[_RemoteNode]:
-    document = node.document
-    if document is None:
-        return []
     local_entry = _find_nodelist_entry(node)
     is_proxmox = node.conf_path == running_cluster.PROXMOX_CONF_PATH
     return [
         _RemoteNode(
             entry.label, partial(connect_to_node, entry, options.ssh, is_proxmox, connections)
         )
-        for entry in parse_nodes(document)
+        for entry in node.configured_nodes
         if entry != local_entry
     ]
 
