@@ -166,31 +166,22 @@ def _check_cluster_certificate(
 def _check_validity_period(
     where: str, certificate: CertificateSummary, now: datetime
 ) -> Iterator[Finding]:
+    kind = FindingKind.NODE_CERTIFICATE_ENDED
+    remedy: tuple[str, ...] = REENROLL_STEPS
     if now >= certificate.valid_until:
-        yield Finding(
-            FindingKind.NODE_CERTIFICATE_ENDED,
-            where,
-            "the cluster's certificate has expired, so the arbitrator refuses this node",
-            evidence=_format_validity(certificate),
-            remedy=REENROLL_STEPS,
-        )
+        message = "the cluster's certificate has expired, so the arbitrator refuses this node"
     elif now < certificate.valid_from:
-        yield Finding(
-            FindingKind.NODE_CERTIFICATE_ENDED,
-            where,
+        message = (
             "the cluster's certificate is not valid yet. "
-            "Either this host's clock is wrong, or the arbitrator's was when it signed",
-            evidence=_format_validity(certificate),
-            remedy=("timedatectl", *REENROLL_STEPS),
+            "Either this host's clock is wrong, or the arbitrator's was when it signed"
         )
+        remedy = ("timedatectl", *REENROLL_STEPS)
     elif certificate.valid_until - now < timedelta(days=EXPIRY_WARNING_DAYS):
-        yield Finding(
-            FindingKind.NODE_CERTIFICATE_ENDS,
-            where,
-            f"the cluster's certificate expires on {certificate.valid_until:%Y-%m-%d}",
-            evidence=_format_validity(certificate),
-            remedy=REENROLL_STEPS,
-        )
+        kind = FindingKind.NODE_CERTIFICATE_ENDS
+        message = f"the cluster's certificate expires on {certificate.valid_until:%Y-%m-%d}"
+    else:
+        return
+    yield Finding(kind, where, message, evidence=_format_validity(certificate), remedy=remedy)
 
 
 def _format_validity(certificate: CertificateSummary) -> str:

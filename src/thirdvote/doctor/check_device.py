@@ -136,19 +136,22 @@ def _diagnose_without_daemon(node: NodeFacts, flags: str | None) -> Iterator[Fin
     """Diagnose a device whose daemon returned no status."""
     is_daemon_missing = device_unit(node) == QDEVICE_UNIT and QDEVICE_UNIT in node.missing_programs
     if node.daemon_hangs:
-        yield Finding(
-            FindingKind.DEVICE_HANGS,
-            node.where,
+        message = (
             f"{device_unit(node)} does not answer, "
-            "so corosync ignores its vote after quorum.device.timeout",
-            evidence=_format_evidence(flags, "corosync-qdevice-tool -s does not finish"),
-            remedy=(_restart_command(node), _log_command(node)),
+            "so corosync ignores its vote after quorum.device.timeout"
         )
+        evidence = _format_evidence(flags, "corosync-qdevice-tool -s does not finish")
+        yield _device_hangs_finding(node, message, evidence)
     elif node.is_daemon_tool_missing and _is_registered(flags):
         yield _diagnose_from_flags(node, flags)
     # A daemon that is not installed is reported by `check_node`.
     elif not is_daemon_missing:
         yield _daemon_stopped_finding(node, flags)
+
+
+def _device_hangs_finding(node: NodeFacts, message: str, evidence: str) -> Finding:
+    remedy = (_restart_command(node), _log_command(node))
+    return Finding(FindingKind.DEVICE_HANGS, node.where, message, evidence=evidence, remedy=remedy)
 
 
 def _format_evidence(flags: str | None, details: str) -> str:
@@ -193,13 +196,8 @@ def _diagnose_from_daemon(node: NodeFacts, daemon: DaemonFacts, flags: str | Non
             remedy=(f"thirdvote clusters{ON_ARBITRATOR_COMMENT}: shows why",),
         )
     if device_state is DeviceState.UNRESPONSIVE:
-        return Finding(
-            FindingKind.DEVICE_HANGS,
-            node.where,
-            DEVICE_SILENT_TEXT,
-            evidence=_format_evidence(flags, f"Last poll call: {daemon.last_poll}"),
-            remedy=(_restart_command(node), _log_command(node)),
-        )
+        evidence = _format_evidence(flags, f"Last poll call: {daemon.last_poll}")
+        return _device_hangs_finding(node, DEVICE_SILENT_TEXT, evidence)
     evidence = _format_evidence(flags, state_line)
     return Finding(FindingKind.DEVICE_VOTES, node.where, HAS_VOTE_TEXT, evidence=evidence)
 
@@ -232,13 +230,7 @@ def _diagnose_from_flags(node: NodeFacts, flags: str | None) -> Finding:
     evidence = _format_evidence(flags, "corosync-qdevice-tool is not installed")
     device_state = parse_flags(flags)
     if device_state is DeviceState.UNRESPONSIVE:
-        return Finding(
-            FindingKind.DEVICE_HANGS,
-            node.where,
-            DEVICE_SILENT_TEXT,
-            evidence=evidence,
-            remedy=(_restart_command(node), _log_command(node)),
-        )
+        return _device_hangs_finding(node, DEVICE_SILENT_TEXT, evidence)
     if device_state is DeviceState.NOT_VOTING:
         return Finding(
             FindingKind.VOTE_REFUSED,
@@ -300,30 +292,23 @@ def check_other_members(node: NodeFacts, examined_ids: Collection[int]) -> Itera
         if node_id in examined_ids or flags is None:
             continue
         where = f"{format_node(node_id, node.configured_names)}, as {node.where} sees it"
+        match parse_flags(flags):
+            case DeviceState.NOT_REGISTERED:
+                kind = FindingKind.DEVICE_NOT_RUNNING
+                message = (
+                    f"{unit_name} is not running there, "
+                    "so that node does not have the arbitrator's vote"
+                )
+                command = f"systemctl enable --now {unit_name}"
+            case DeviceState.UNRESPONSIVE:
+                kind = FindingKind.DEVICE_HANGS
+                message = DEVICE_SILENT_TEXT.replace("this node", "that node")
+                command = f"systemctl restart {unit_name}"
+            case DeviceState.NOT_VOTING:
+                kind = FindingKind.VOTE_REFUSED
+                message = NO_VOTE_TEXT
+                command = "corosync-qdevice-tool -sv"
+            case _:
+                continue
         evidence = f"corosync-quorumtool -s: {flags}"
-        device_state = parse_flags(flags)
-        if device_state is DeviceState.NOT_REGISTERED:
-            yield Finding(
-                FindingKind.DEVICE_NOT_RUNNING,
-                where,
-                f"{unit_name} is not running there, "
-                "so that node does not have the arbitrator's vote",
-                evidence=evidence,
-                remedy=(f"systemctl enable --now {unit_name}   # there",),
-            )
-        elif device_state is DeviceState.UNRESPONSIVE:
-            yield Finding(
-                FindingKind.DEVICE_HANGS,
-                where,
-                DEVICE_SILENT_TEXT.replace("this node", "that node"),
-                evidence=evidence,
-                remedy=(f"systemctl restart {unit_name}   # there",),
-            )
-        elif device_state is DeviceState.NOT_VOTING:
-            yield Finding(
-                FindingKind.VOTE_REFUSED,
-                where,
-                NO_VOTE_TEXT,
-                evidence=evidence,
-                remedy=("corosync-qdevice-tool -sv   # there",),
-            )
+        yield Finding(kind, where, message, evidence=evidence, remedy=(f"{command}   # there",))
