@@ -14,6 +14,7 @@ import stat
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 
+from thirdvote.common.net.tls import SERVER_CERTIFICATE_NAME
 from thirdvote.common.qdevice.settings import parse_tls_setting
 from thirdvote.core.portable.parsing import join_host_port
 from thirdvote.core.portable.quorum_device import VOTE_PORT
@@ -44,9 +45,6 @@ REENROLL_STEPS = (
     RECONNECT_STEP,
     f"# or by hand: rm -rf {DATABASE_PATH} on all nodes, then connect them again",
 )
-
-# The common name that corosync-qdevice expects in the arbitrator's certificate.
-SERVER_NAME = "Qnetd Server"
 
 
 def check(node: NodeFacts, now: datetime) -> Iterator[Finding]:
@@ -305,12 +303,12 @@ def _check_server_certificate(
             f"with a key that is none of {trusted_names}",
             remedy=REENROLL_STEPS,
         )
-    if certificate.subject.lower() != SERVER_NAME.lower():
+    if certificate.subject.lower() != SERVER_CERTIFICATE_NAME.lower():
         yield Finding(
             FindingKind.SERVER_CERTIFICATE_WRONG,
             node.where,
             f"the certificate at {address} is for {certificate.subject!r}, "
-            f"not for {SERVER_NAME!r}: is this an arbitrator?",
+            f"not for {SERVER_CERTIFICATE_NAME!r}: is this an arbitrator?",
             evidence=address,
             remedy=(f"thirdvote ca show{ON_ARBITRATOR_COMMENT}",),
         )
