@@ -20,7 +20,7 @@ import re
 import ssl
 import time
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import closing
+from contextlib import closing, contextmanager
 from datetime import datetime
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
 from typing import Any, TypeVar
@@ -29,7 +29,7 @@ from urllib.parse import quote, urlencode, urlsplit
 from thirdvote.api import operations, shapes
 from thirdvote.api.codec import from_json, to_json
 from thirdvote.api.operations import PREFIX, AnyOperation, Operation
-from thirdvote.errors import NotFound, UserError, convert_os_error
+from thirdvote.errors import NotFound, UserError, convert_os_error, describe_error
 
 T = TypeVar("T")
 
@@ -266,13 +266,10 @@ class Client:
     ) -> T:
         """Perform an operation. `path_argument` replaces the placeholder in its path."""
         encoded_body = None if body is None else json.dumps(to_json(body))
-        with closing(self._create_connection()) as connection:
-            try:
-                target = self._build_target(operation, path_argument, query)
-                connection.request(operation.method, target, encoded_body, self._headers)
-                payload: Any = json.loads(self._get_response(connection).read())
-            except (OSError, HTTPException, ValueError) as error:
-                raise self._convert_connection_error(error) from None
+        with closing(self._create_connection()) as connection, self._convert_errors():
+            target = self._build_target(operation, path_argument, query)
+            connection.request(operation.method, target, encoded_body, self._headers)
+            payload: Any = json.loads(self._get_response(connection).read())
         return payload if operation.response is None else from_json(operation.response, payload)
 
     def _read_stream(self, last_event_id: str) -> Iterator[tuple[str, Change]]:
@@ -281,16 +278,13 @@ class Client:
         headers = dict(self._headers)
         if last_event_id:
             headers["Last-Event-ID"] = last_event_id
-        with closing(self._create_connection()) as connection:
-            try:
-                connection.request(operation.method, self._build_target(operation), None, headers)
-                for fields in _parse_server_sent_events(self._get_response(connection)):
-                    last_event_id = fields.get("id", last_event_id)
-                    if fields.get("event") in operation.events:
-                        model = operation.events[fields["event"]]
-                        yield last_event_id, from_json(model, json.loads(fields["data"]))
-            except (OSError, HTTPException, ValueError) as error:
-                raise self._convert_connection_error(error) from None
+        with closing(self._create_connection()) as connection, self._convert_errors():
+            connection.request(operation.method, self._build_target(operation), None, headers)
+            for fields in _parse_server_sent_events(self._get_response(connection)):
+                last_event_id = fields.get("id", last_event_id)
+                if fields.get("event") in operation.events:
+                    model = operation.events[fields["event"]]
+                    yield last_event_id, from_json(model, json.loads(fields["data"]))
 
     def _build_target(
         self,
@@ -338,23 +332,27 @@ class Client:
         error_class = _ERRORS_BY_STATUS.get(problem.status, UserError)
         return error_class(problem.detail, problem.hint)
 
-    def _convert_connection_error(self, error: Exception) -> UserError:
-        if isinstance(error, ssl.SSLCertVerificationError):
-            return UserError(
+    @contextmanager
+    def _convert_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except ssl.SSLCertVerificationError as error:
+            raise UserError(
                 f"the certificate of {self._host} is not trusted ({error.verify_message})",
                 "set ca to the file pki/ca.crt from the arbitrator's data directory",
-            )
-        if isinstance(error, ssl.SSLError):
+            ) from None
+        except ssl.SSLError as error:
             reason = (error.reason or str(error)).lower().replace("_", " ")
-            return UserError(
+            raise UserError(
                 f"no TLS connection to the dashboard at {self._host} is possible ({reason})",
                 "where only its own host can open the dashboard, the address begins with http://",
-            )
-        reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
-        return UserError(
-            f"the dashboard at {self._host} does not answer ({reason.lower()})",
-            "check that the dashboard is enabled, and that the port is correct",
-        )
+            ) from None
+        except (OSError, HTTPException, ValueError) as error:
+            reason = describe_error(error) or type(error).__name__.lower()
+            raise UserError(
+                f"the dashboard at {self._host} does not answer ({reason})",
+                "check that the dashboard is enabled, and that the port is correct",
+            ) from None
 
 
 class _PinnedNameConnection(HTTPSConnection):
