@@ -26,7 +26,7 @@ from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
 
 from thirdvote.api import operations, shapes
-from thirdvote.api.codec import from_json, get_typed_fields
+from thirdvote.api.codec import from_json, get_typed_fields, to_json
 from thirdvote.api.operations import AnyOperation
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.core.model.node_names import (
@@ -67,13 +67,7 @@ class ActionHandlers:
     ) -> shapes.OpenedWindow:
         target = "the first cluster that connects" if body.cluster is None else "the cluster"
         async with self._audit(principal, f"open enrolment for {target}", body.cluster):
-            request = {
-                "command": "open",
-                "for_s": body.for_s,
-                "cluster": body.cluster,
-                "replace": body.replace,
-                "force": body.force,
-            }
+            request = {"command": "open", **to_json(body)}
             response = await self._context.enrolment.request(request)
         keys = [{"kind": kind, "fingerprint": text} for kind, text in response["host_keys"].items()]
         return from_json(shapes.OpenedWindow, response | {"host_keys": keys})
@@ -87,13 +81,7 @@ class ActionHandlers:
 
     async def make_token(self, principal: Principal, body: shapes.MakeToken) -> shapes.JoinToken:
         async with self._audit(principal, "create a token for the cluster", body.cluster):
-            request = {
-                "command": "token",
-                "cluster": body.cluster,
-                "for_s": body.for_s,
-                "replace": body.replace,
-                "force": body.force,
-            }
+            request = {"command": "token", **to_json(body)}
             return from_json(shapes.JoinToken, await self._context.enrolment.request(request))
 
     async def release(
@@ -124,14 +112,8 @@ class ActionHandlers:
             hint = ""
             if view_before is not None and view_before.cluster is not None:
                 hint = advise_after_release(view_before.cluster, response["released"])
-            return from_json(
-                shapes.Released,
-                {
-                    "nodes": response["released"],
-                    "waiting_s": response.get("waiting_s"),
-                    "to_do": hint,
-                },
-            )
+            result = response | {"nodes": response["released"], "to_do": hint}
+            return from_json(shapes.Released, result)
 
     async def name_node(
         self, principal: Principal, cluster: str, body: shapes.NameNode
@@ -181,12 +163,7 @@ class ActionHandlers:
 
     async def revoke(self, principal: Principal, body: shapes.Revoke) -> shapes.Revoked:
         async with self._audit(principal, f"revoke the certificate {body.certificate!a:.100}"):
-            request = {
-                "command": "revoke",
-                "certificate": body.certificate,
-                "because": body.because,
-                "force": body.force,
-            }
+            request = {"command": "revoke", **to_json(body)}
             return from_json(shapes.Revoked, await self._context.enrolment.request(request))
 
     async def forget(self, principal: Principal, cluster: str) -> dict[str, Any]:
