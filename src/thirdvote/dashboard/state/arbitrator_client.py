@@ -71,7 +71,7 @@ class AsyncControlClient:
                 await self._exchange(reader, writer, {**request, "command": "subscribe"})
             on_subscribed()
             while True:
-                event: dict[str, Any] = _check_response(await self._read_message(reader))["event"]
+                event: dict[str, Any] = (await self._read_message(reader))["event"]
                 yield event
 
     @asynccontextmanager
@@ -94,7 +94,7 @@ class AsyncControlClient:
     ) -> dict[str, Any]:
         writer.write(json.dumps(request).encode() + b"\n")
         await writer.drain()
-        return _check_response(await self._read_message(reader))
+        return await self._read_message(reader)
 
     async def _read_message(self, reader: asyncio.StreamReader) -> dict[str, Any]:
         line = await reader.readline()
@@ -107,13 +107,9 @@ class AsyncControlClient:
         message: dict[str, Any] = (
             await asyncio.to_thread(json.loads, line) if is_large else json.loads(line)
         )
+        if not message.get("ok", True):
+            raise ControlRequestError(message["error"], message.get("hint"))
         return message
-
-
-def _check_response(response: dict[str, Any]) -> dict[str, Any]:
-    if not response.get("ok", True):
-        raise ControlRequestError(response["error"], response.get("hint"))
-    return response
 
 
 class ArbitratorClient(AsyncControlClient):
@@ -145,10 +141,6 @@ class ArbitratorClient(AsyncControlClient):
             if index % DECODE_BATCH_SIZE == 0:
                 await asyncio.sleep(0)
         return clusters, [from_json(Absent, offline) for offline in snapshot["absent"]]
-
-    async def forget(self, cluster: str) -> None:
-        """Stop expecting a cluster until one of its nodes connects. This emits an event."""
-        await self.request({"command": "forget-names", "cluster": cluster})
 
     async def certificates(self) -> tuple[Certificate, ...]:
         """Return the certificates of the arbitrator and its connected nodes, by expiry date."""

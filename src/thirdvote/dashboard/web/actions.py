@@ -15,8 +15,9 @@ Permissions are not checked here. `AuthMiddleware` has already rejected unauthor
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextlib import asynccontextmanager, suppress
 from dataclasses import MISSING, dataclass, field, replace
+from functools import partial
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import parse_qs
@@ -61,6 +62,7 @@ class ActionHandlers:
 
     def __init__(self, context: DashboardContext) -> None:
         self._context = context
+        self._audit = partial(audit, context.report)
 
     async def open_window(
         self, principal: Principal, body: shapes.OpenWindow
@@ -175,7 +177,7 @@ class ActionHandlers:
                     "disconnect it first: on one of its nodes, paste the command from "
                     "`thirdvote enroll open`, with ` remove` at its end",
                 )
-            await self._context.arbitrator.forget(cluster)
+            await self._context.arbitrator.request({"command": "forget-names", "cluster": cluster})
             self._context.live_state.forget(cluster)
         return {}
 
@@ -205,11 +207,6 @@ class ActionHandlers:
         if view is None:
             raise NotFound("there is no such cluster", "the dashboard lists all clusters")
         return view
-
-    def _audit(
-        self, principal: Principal, description: str, cluster: str | None = None
-    ) -> AbstractAsyncContextManager[None]:
-        return audit(self._context.report, principal, description, cluster)
 
 
 @asynccontextmanager
