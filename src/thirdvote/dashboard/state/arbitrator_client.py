@@ -11,7 +11,7 @@ import math
 import re
 import time
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any
 
@@ -79,10 +79,8 @@ class AsyncControlClient:
         """Connect, and convert any `OSError` or timeout in the block to a `UserError`."""
         try:
             reader, writer = await asyncio.open_unix_connection(self._path, limit=MAX_LINE_BYTES)
-            try:
+            with closing(writer):
                 yield reader, writer
-            finally:
-                writer.close()
         except OSError as error:
             reason = "timeout" if isinstance(error, TimeoutError) else describe_error(error)
             raise TransientError(
