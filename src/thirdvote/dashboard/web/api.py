@@ -242,14 +242,6 @@ def _compute_plan(view: ClusterView) -> dict[str, Any]:
     return plan_to_json(setup, state, names_by_id(view.names))
 
 
-# The first match applies.
-STATUS_BY_ERROR: tuple[tuple[type[UserError], HTTPStatus], ...] = (
-    (UsageError, HTTPStatus.BAD_REQUEST),
-    (NotFound, HTTPStatus.NOT_FOUND),
-    (UserError, HTTPStatus.SERVICE_UNAVAILABLE),
-)
-
-
 class RawPathRoute(Route):
     """A route that matches the undecoded path, so that %2F in a cluster name is no separator."""
 
@@ -307,12 +299,13 @@ class Endpoint:
 
 
 def _error_status(operation: AnyOperation, error: UserError) -> HTTPStatus:
-    status = next(status for kind, status in STATUS_BY_ERROR if isinstance(error, kind))
+    if isinstance(error, UsageError):
+        return HTTPStatus.BAD_REQUEST
+    if isinstance(error, NotFound):
+        return HTTPStatus.NOT_FOUND
     # A 503 invites a retry, which is pointless for a write that was rejected.
     is_rejected_write = operation.method != "GET" and not isinstance(error, TransientError)
-    if status is HTTPStatus.SERVICE_UNAVAILABLE and is_rejected_write:
-        return HTTPStatus.CONFLICT
-    return status
+    return HTTPStatus.CONFLICT if is_rejected_write else HTTPStatus.SERVICE_UNAVAILABLE
 
 
 def problem_response(
