@@ -27,7 +27,7 @@ from http import HTTPStatus
 from urllib.parse import parse_qsl, quote, urlencode
 
 from starlette.datastructures import Headers, MutableHeaders
-from starlette.responses import RedirectResponse, Response
+from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from thirdvote.common.http.http_connection import HttpError
@@ -36,12 +36,7 @@ from thirdvote.dashboard.access.credentials import SET_PASSWORD_HINT, secrets_ma
 from thirdvote.dashboard.context import Principal, safe_redirect_path
 from thirdvote.dashboard.web.api import problem_response
 from thirdvote.dashboard.web.auth import Authenticator, ClientInfo, get_bearer_token, host_name
-from thirdvote.dashboard.web.login import (
-    LOGIN_PATH,
-    LOGOUT_PATH,
-    PUBLIC_PATHS,
-    redirect_via_cookie_check,
-)
+from thirdvote.dashboard.web.login import LOGIN_PATH, LOGOUT_PATH, PUBLIC_PATHS, redirect_to_login
 from thirdvote.dashboard.web.pages.manual import is_manual_path
 from thirdvote.dashboard.web.pages.rendering import render_public
 from thirdvote.errors import UserError
@@ -186,10 +181,10 @@ class AuthMiddleware:
         path = "/" + quote(scope["path"].lstrip("/\\"))
         secret = old_cookie if url_token is None else url_token
         if url_token is not None and not self._auth.is_read_token(url_token):
-            return _redirect(f"{LOGIN_PATH}?{urlencode({'next': path, 'old': '1'})}")
+            return redirect_to_login(path, old="1")
 
         query = urlencode([(name, value) for name, value in fields if name != "token"])
-        response = redirect_via_cookie_check(READ_COOKIE, f"{path}?{query}" if query else path)
+        response = redirect_to_login(f"{path}?{query}" if query else path, cookie=READ_COOKIE)
         cookies.set(response, READ_COOKIE, client.host, secret, secure=client.secure)
         if url_token is not None:
             # The link's cookie replaces that of a login, which a logout could then not revoke.
@@ -310,7 +305,7 @@ def _reject_read(scope: Scope) -> Response:
         raise HttpError("the dashboard's token is needed", hint, HTTPStatus.UNAUTHORIZED)
     query = scope["query_string"].decode("latin-1")
     path = "/" + quote(scope["path"].lstrip("/\\")) + (f"?{query}" if query else "")
-    return _redirect(f"{LOGIN_PATH}?{urlencode({'next': path})}")
+    return redirect_to_login(path)
 
 
 def _reject_write(scope: Scope, principal: Principal, client: ClientInfo) -> Response:
@@ -335,11 +330,7 @@ def _reject_write(scope: Scope, principal: Principal, client: ClientInfo) -> Res
     if not _wants_html(scope):
         raise HttpError("this needs a login", f"log in first: {LOGIN_PATH}", HTTPStatus.FORBIDDEN)
     path = Headers(scope=scope).get("referer", "").partition(f"://{client.host}")[2]
-    return _redirect(f"{LOGIN_PATH}?{urlencode({'next': safe_redirect_path(path), 'ended': '1'})}")
-
-
-def _redirect(path: str) -> Response:
-    return RedirectResponse(path, HTTPStatus.SEE_OTHER)
+    return redirect_to_login(safe_redirect_path(path), ended="1")
 
 
 def _wants_html(scope: Scope) -> bool:

@@ -302,7 +302,7 @@ class LoginViews:
         record_login_zone(self._data, (await read_form(request)).get("zone", ""))
 
         self._auth.end_sessions(request.headers, client)
-        response = redirect_via_cookie_check(SESSION_COOKIE, next_path)
+        response = redirect_to_login(next_path, cookie=SESSION_COOKIE)
         secret = self._auth.sessions.start(name, password_id, self._auth.now(), *notices)
         cookies.set(response, SESSION_COOKIE, client.host, secret, secure=client.secure)
         # Let the user keep reading after the session expires, until they log out.
@@ -375,19 +375,19 @@ class LoginViews:
     ) -> Response:
         """Render the first-password form, or redirect to the login if the link is not valid."""
         if not self._auth.is_valid_setup_link(secret):
-            query = urlencode({"next": ENROLL_PATH, "used": "1"})
-            return RedirectResponse(f"{LOGIN_PATH}?{query}", HTTPStatus.SEE_OTHER)
+            return redirect_to_login(ENROLL_PATH, used="1")
         return render_public(
             "password.html", status, key=secret, message=message, min_length=MIN_SECRET_LENGTH
         )
 
 
-def redirect_via_cookie_check(kind: str, next_path: str) -> Response:
-    """Return the redirect for a response that sets a cookie of this kind.
+def redirect_to_login(next_path: str, **reason: str) -> Response:
+    """Return a redirect to the login page. The keyword, if any, is a key of `LOGIN_REASONS`.
 
-    It leads to the login page, which continues to `next_path`, or says that the cookie is missing.
+    A response that sets a cookie passes its kind as `cookie`. The login page then continues to
+    `next_path`, or says that the cookie is missing.
     """
-    query = urlencode({"next": next_path, "cookie": kind})
+    query = urlencode({"next": next_path, **reason})
     return RedirectResponse(f"{LOGIN_PATH}?{query}", HTTPStatus.SEE_OTHER)
 
 
