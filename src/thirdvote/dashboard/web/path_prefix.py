@@ -8,11 +8,10 @@ already did, and adds it to links and redirects.
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING
 from urllib.parse import unquote, urlsplit
 
-if TYPE_CHECKING:
-    from starlette.types import ASGIApp, Message, Receive, Scope, Send
+from starlette.datastructures import MutableHeaders
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 
 def mount_at_prefix(url: str, app: ASGIApp) -> ASGIApp:
@@ -54,15 +53,11 @@ class _PathPrefixMiddleware:
         async def send_with_prefix(message: Message) -> None:
             nonlocal pending_start
             if message["type"] == "http.response.start":
-                message["headers"] = [
-                    (
-                        name,
-                        self._location_re.sub(self._prefix, value)
-                        if name == b"location"
-                        else value,
-                    )
-                    for name, value in message["headers"]
-                ]
+                headers = MutableHeaders(scope=message)
+                if "location" in headers:
+                    location = headers["location"].encode("latin-1")
+                    prefixed = self._location_re.sub(self._prefix, location)
+                    headers["location"] = prefixed.decode("latin-1")
                 if any(value.startswith(b"text/html") for _, value in message["headers"]):
                     pending_start = message
                     return
@@ -71,11 +66,7 @@ class _PathPrefixMiddleware:
                 pending_start = None
                 # HTML pages are not streamed, so this message contains the whole body.
                 message["body"] = self._link_re.sub(rb"\1" + self._prefix, message["body"])
-                length = b"%d" % len(message["body"])
-                start["headers"] = [
-                    (name, length if name.lower() == b"content-length" else value)
-                    for name, value in start["headers"]
-                ]
+                MutableHeaders(scope=start)["content-length"] = str(len(message["body"]))
                 await send(start)
             await send(message)
 
