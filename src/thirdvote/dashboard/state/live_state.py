@@ -18,6 +18,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from typing import Any
 
 from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Absent, Cluster, ClusterView, Event, Group, NodeName, Status
@@ -175,26 +176,20 @@ class LiveState:
     def set_node_names(self, name: str, names: tuple[NodeName, ...]) -> None:
         """Apply new node names at once. Texts from the arbitrator follow with the next snapshot."""
         previous = self.clusters.get(name)
-        if previous is None or previous.names == names:
-            return
-        if previous.cluster is None:
-            self.clusters[name] = replace(previous, names=names)
-        else:
-            self.clusters[name] = build_view(
-                replace(previous.cluster, names=names), previous.seen_at
-            )
-        self._publish(Change((name,)))
+        if previous is not None and previous.names != names:
+            self._amend_view(name, names=names)
 
     def set_may_be_off(self, name: str, node_ids: tuple[int, ...]) -> None:
         """Apply the switches at once. An offline cluster is assessed with the next snapshot."""
-        previous = self.clusters.get(name)
-        if previous is None:
-            return
+        if name in self.clusters:
+            self._amend_view(name, may_be_off=node_ids)
+
+    def _amend_view(self, name: str, **fields: Any) -> None:
+        previous = self.clusters[name]
         if previous.cluster is None:
-            self.clusters[name] = replace(previous, may_be_off=node_ids)
+            self.clusters[name] = replace(previous, **fields)
         else:
-            cluster = replace(previous.cluster, may_be_off=node_ids)
-            self.clusters[name] = build_view(cluster, previous.seen_at)
+            self.clusters[name] = build_view(replace(previous.cluster, **fields), previous.seen_at)
         self._publish(Change((name,)))
 
     def publish_event(self, event: Event) -> None:
