@@ -6,11 +6,10 @@ import csv
 import io
 from collections.abc import Iterable, Mapping
 from dataclasses import fields
-from urllib.parse import urlencode
 
 from thirdvote.api.shapes import Event, Level
 from thirdvote.dashboard.state.store_file import DEFAULT_PAGE_SIZE, EventQuery
-from thirdvote.dashboard.web.pages.lists import MAX_QUERY_LENGTH, parse_int
+from thirdvote.dashboard.web.pages.lists import MAX_QUERY_LENGTH, build_url, parse_int
 
 LEVELS = (Level.INFO, Level.WARNING, Level.ERROR)
 
@@ -32,17 +31,12 @@ def parse_event_query(query: Mapping[str, str], limit: int = DEFAULT_PAGE_SIZE) 
     )
 
 
-def events_url(path: str, event_query: EventQuery, before: int | None = None) -> str:
+def events_url(path: str, query: EventQuery, before: int | None = None) -> str:
     """Return the URL that lists the same events, starting below the event ID `before`."""
-    values = {
-        "q": event_query.text,
-        "cluster": event_query.cluster,
-        "node": event_query.node,
-        "level": None if event_query.level is Level.INFO else event_query.level,
-        "before": before,
-    }
-    query = urlencode({name: value for name, value in values.items() if value not in (None, "")})
-    return f"{path}?{query}" if query else path
+    level = None if query.level is Level.INFO else query.level
+    return build_url(
+        path, q=query.text, cluster=query.cluster, node=query.node, level=level, before=before
+    )
 
 
 def as_csv(events: Iterable[Event]) -> str:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from datetime import timedelta
 from functools import lru_cache, partial
 from typing import Any
-from urllib.parse import unquote, urlencode
+from urllib.parse import unquote
 
 from markupsafe import Markup
 from starlette.requests import Request
@@ -26,6 +26,7 @@ from thirdvote.dashboard.names import (
 from thirdvote.dashboard.state.store_file import MAX_PAGE_SIZE, EventQuery
 from thirdvote.dashboard.web.pages import event_list, rendering
 from thirdvote.dashboard.web.pages.history import HistoryLoader
+from thirdvote.dashboard.web.pages.lists import build_url
 from thirdvote.dashboard.web.pages.window import WINDOW_LABELS
 from thirdvote.errors import UserError
 
@@ -71,7 +72,8 @@ class HistoryPages:
         window = history.window
         until = None if window.is_now else window.until.isoformat()
         later = window.until + timedelta(hours=window.hours)
-        url = partial(_history_url, name, hours=window.hours, until=until)
+        cluster = unquote(cluster_key(name))
+        url = partial(build_url, "/history", cluster=cluster, hours=window.hours, until=until)
         more_url = None
         if len(history.incidents) > MAX_LISTED_INCIDENTS:
             more_url = url(until=format_iso_ms(history.incidents[MAX_LISTED_INCIDENTS].began + 1))
@@ -125,11 +127,6 @@ class HistoryPages:
         if request.url.path.endswith(".csv"):
             return Response(event_list.as_csv(page.events), media_type="text/csv")
         return Response(json.dumps(to_json(page.events), indent=1), media_type="application/json")
-
-
-def _history_url(cluster: str, hours: int, until: str | None) -> str:
-    values = {"cluster": unquote(cluster_key(cluster)), "hours": hours, "until": until}
-    return "/history?" + urlencode({name: value for name, value in values.items() if value})
 
 
 @lru_cache(maxsize=1)

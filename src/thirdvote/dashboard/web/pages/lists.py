@@ -52,13 +52,8 @@ class ClusterFilter:
     def address(self, **changes: object) -> str:
         """Return the URL of the cluster list, with `changes` applied to this filter."""
         changed = replace(self, **changes)  # type: ignore[arg-type]
-        values = {
-            "q": changed.text,
-            "health": changed.health or "",
-            "page": changed.page if changed.page > 1 else "",
-        }
-        query = urlencode({name: value for name, value in values.items() if value})
-        return f"/?{query}" if query else "/"
+        page = changed.page if changed.page > 1 else None
+        return build_url("/", q=changed.text, health=changed.health, page=page)
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,6 +238,12 @@ def _health_headline(views: Collection[ClusterView]) -> str | None:
                 predicate = "has no quorum"
             return f"{truncate(view.name, MAX_HEADLINE_NAME_LENGTH)} {predicate}"
     return None
+
+
+def build_url(path: str, **parameters: str | int | None) -> str:
+    """Return `path` with a query of the parameters that are neither None nor empty."""
+    values = {name: value for name, value in parameters.items() if value not in (None, "")}
+    return f"{path}?{urlencode(values)}" if values else path
 
 
 def parse_int(text: str) -> int | None:
