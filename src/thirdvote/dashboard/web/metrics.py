@@ -360,14 +360,11 @@ def _node_names(views: Sequence[ClusterView]) -> Metric:
 def certificate_metric(certificates: Sequence[Certificate], clusters: frozenset[str]) -> Metric:
     """Return the certificate expiry times of the nodes in `clusters`."""
     family = GaugeMetricFamily(*CERTIFICATE_EXPIRY_METRIC, labels=["cluster", "node"])
-    expiry_times = {}
-    for certificate in certificates:
-        if certificate.cluster is None or certificate.node is None:
-            continue
-        if certificate.cluster in clusters:
-            expiry_times[certificate.cluster, str(certificate.node)] = _parse_timestamp(
-                certificate.valid_until
-            )
+    expiry_times = {
+        (certificate.cluster, str(certificate.node)): _parse_timestamp(certificate.valid_until)
+        for certificate in certificates
+        if certificate.cluster in clusters and certificate.node is not None
+    }
     for labels, expires_at in expiry_times.items():
         family.add_metric(labels, expires_at)
     return family
