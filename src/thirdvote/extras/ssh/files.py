@@ -70,7 +70,6 @@ class Entry:
     is_directory: bool
     size: int
     modified: int
-    is_read_only: bool
 
 
 @dataclass(slots=True)
@@ -101,17 +100,11 @@ class VirtualFileSystem:
         name = path.rpartition("/")[2] or "/"
         if path in self._files:
             file = self._files[path]
-            return Entry(
-                name,
-                is_directory=False,
-                size=len(file.data),
-                modified=file.modified,
-                is_read_only=file.is_read_only,
-            )
+            return Entry(name, is_directory=False, size=len(file.data), modified=file.modified)
         self.check_exists(path)
         is_fixed = path in FIXED_DIRECTORIES
         modified = self._created_at if is_fixed else self._directories[path]
-        return Entry(name, is_directory=True, size=0, modified=modified, is_read_only=is_fixed)
+        return Entry(name, is_directory=True, size=0, modified=modified)
 
     def is_file(self, path: str) -> bool:
         return path in self._files

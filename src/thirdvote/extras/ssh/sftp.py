@@ -48,7 +48,6 @@ class _Handle:
     is_appending: bool
     # The total size of the writes that have failed.
     rejected_bytes: int = 0
-    is_modified: bool = False
 
 
 def _unsupported(feature: str) -> Any:
@@ -150,7 +149,6 @@ class VirtualSftpServer(asyncssh.SFTPServer):
             truncate=bool(pflags & asyncssh.FXF_TRUNC),
             exclusive=bool(pflags & asyncssh.FXF_EXCL),
         )
-        handle.is_modified = True
 
     def read(self, file_obj: object, offset: int, size: int) -> bytes:
         handle = _as_handle(file_obj)
@@ -176,7 +174,6 @@ class VirtualSftpServer(asyncssh.SFTPServer):
                 self._login.log_rejection(reason)
                 self._login.disconnect(reason)
             self._reject(error, report=is_first_failure)
-        handle.is_modified = True
         return len(data)
 
     def close(self, file_obj: object) -> None:
@@ -186,8 +183,7 @@ class VirtualSftpServer(asyncssh.SFTPServer):
         # The file may have been removed while it was open.
         if not self._files.is_file(handle.path):
             return
-        was_written = handle.is_writable and handle.is_modified
-        if was_written and handle.path == AUTHORIZED_KEYS:
+        if handle.is_writable and handle.path == AUTHORIZED_KEYS:
             self._authorize_keys(self._files.read(handle.path))
 
     def _authorize_keys(self, data: bytes) -> None:
