@@ -16,6 +16,7 @@ After `pvecm qdevice setup` for the cluster "web", it has these files:
 from __future__ import annotations
 
 import errno
+import posixpath
 from dataclasses import dataclass
 
 from thirdvote.certificates.paths import STOCK_DIRECTORY
@@ -125,7 +126,7 @@ class VirtualFileSystem:
             error_number = errno.ENOTDIR if path in self._files else errno.ENOENT
             raise VirtualFileError(error_number, f"{path} is not a folder here")
         all_paths = {*self._files, *self._directories, *FIXED_DIRECTORIES} - {"/"}
-        return [self.stat(child) for child in sorted(all_paths) if _parent(child) == path]
+        return [self.stat(child) for child in sorted(all_paths) if posixpath.dirname(child) == path]
 
     def read(self, path: str) -> bytes:
         if self.is_directory(path):
@@ -246,7 +247,7 @@ class VirtualFileSystem:
         del self._directories[path]
 
     def _check_parent_writable(self, path: str) -> None:
-        parent = _parent(path)
+        parent = posixpath.dirname(path)
         if parent in WRITABLE_DIRECTORIES or parent in self._directories:
             return
         raise VirtualFileError(
@@ -255,7 +256,7 @@ class VirtualFileSystem:
         )
 
 
-def resolve_path(path: str, cwd: str = HOME) -> str:
+def resolve_path(path: str) -> str:
     """Return an absolute path without `.`, `..`, `~` or repeated slashes.
 
     Raises:
@@ -270,25 +271,20 @@ def resolve_path(path: str, cwd: str = HOME) -> str:
     if first_name in ("~", "~root"):
         path = HOME + slash + rest
     if not path.startswith("/"):
-        path = f"{cwd}/{path}"
+        path = f"{HOME}/{path}"
 
-    names: list[str] = []
     for name in path.split("/"):
         if len(name.encode("utf-8", "surrogateescape")) > MAX_NAME_BYTES:
             raise VirtualFileError(
                 errno.ENAMETOOLONG, f"a name in a path has more than {MAX_NAME_BYTES} bytes"
             )
-        if name == "..":
-            if names:
-                names.pop()
-        elif name not in ("", "."):
-            names.append(name)
-    return "/" + "/".join(names)
+    # `normpath` keeps two leading slashes, as POSIX allows.
+    return "/" + posixpath.normpath(path).lstrip("/")
 
 
-def resolve_file_path(path: str, cwd: str = HOME) -> str:
+def resolve_file_path(path: str) -> str:
     """Like `resolve_path`, but also reject an ending that only a directory can have."""
-    resolved = resolve_path(path, cwd)
+    resolved = resolve_path(path)
     if path.endswith(("/", "/.")):
         raise VirtualFileError(errno.EISDIR, f"{path} can only be a folder, and is not one here")
     return resolved
@@ -306,10 +302,6 @@ def parse_certificate_path(path: str) -> str | None:
     if path.startswith(prefix) and path.endswith(suffix):
         return path[len(prefix) : -len(suffix)]
     return None
-
-
-def _parent(path: str) -> str:
-    return path.rpartition("/")[0] or "/"
 
 
 def _signing_hint(path: str) -> str:
