@@ -199,7 +199,7 @@ class SshWindows:
     def add_keys(self, window_ids: WindowIds, fingerprints: Iterable[str]) -> None:
         """Authorise keys for these windows. Raise `UserError` if one would have too many."""
         now = self._now()
-        for window, _ in self._select_open(window_ids):
+        for window, _ in self.select_open(window_ids):
             keys = {key: until for key, until in window.keys.items() if until > now}
             expires_at = now + KEY_TTL_S if window.is_permanent else math.inf
             keys |= dict.fromkeys(fingerprints, expires_at)
@@ -212,12 +212,8 @@ class SshWindows:
 
     def forget_key(self, window_ids: WindowIds, fingerprint: str) -> None:
         """Remove a key. Its next login then needs a password, which can open the right window."""
-        for window, _ in self._select_open(window_ids):
+        for window, _ in self.select_open(window_ids):
             window.keys.pop(fingerprint, None)
-
-    def is_any_open(self, window_ids: WindowIds) -> bool:
-        """Return whether any of these windows is still open."""
-        return bool(self._select_open(window_ids))
 
     def acquire_window(self, window_ids: WindowIds, cluster: str) -> IssuedToken:
         """Choose the window through which to sign a certificate for `cluster`.
@@ -227,7 +223,7 @@ class SshWindows:
         Raises:
             UserError: If no window admits the cluster, or a limit has been reached.
         """
-        tokens = [issued for _, issued in self._select_open(window_ids)]
+        tokens = [issued for _, issued in self.select_open(window_ids)]
         if not tokens:
             raise UserError(
                 "the enrolment window has ended",
@@ -264,7 +260,8 @@ class SshWindows:
             return set()
         return {serial for serial, login_key in window.certificates.items() if login_key == key}
 
-    def _select_open(self, window_ids: WindowIds) -> list[OpenWindow]:
+    def select_open(self, window_ids: WindowIds) -> list[OpenWindow]:
+        """Return those of these windows that are still open."""
         return [entry for entry in self.list_open() if entry.window.number in window_ids]
 
 
