@@ -19,7 +19,6 @@ from thirdvote.common.system.formatting import format_datetime, format_iso
 from thirdvote.core.portable.join_url import JoinUrl, Token, format_url_host
 from thirdvote.core.portable.quoting import quoted
 from thirdvote.core.settings.etcd_url import loopback_hosts
-from thirdvote.enrolment import name_conflicts
 from thirdvote.enrolment.context import CommandHandler, EnrolmentContext
 from thirdvote.enrolment.tokens import (
     DEFAULT_TTL_S,
@@ -104,21 +103,14 @@ class TokenCommands:
             f"a token lets the cluster {quoted(cluster)} connect until {format_datetime(until)}",
             cluster,
         )
-        warning = ""
-        if not issued.replace:
-            warning = await asyncio.to_thread(
-                name_conflicts.describe_name_conflict,
-                self._context.data,
-                self._context.control,
-                cluster,
-            )
+        warnings = await self._windows.find_name_warnings(issued)
         return {
             "url": JoinUrl(*self.get_public_address(), token).text,
             "cluster": cluster,
             "from": format_iso(issued.made),
             "until": until,
             "replace": issued.replace,
-            "warnings": [warning] if warning else [],
+            "warnings": warnings,
             **self._build_join_commands(token, issued.replace),
         }
 
