@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import TypeVar, assert_never
 
 from thirdvote.common.net import resolver
+from thirdvote.core.portable.parsing import join_host_port
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings.etcd_url import HEALTH_HINT, EtcdUrl, format_etcdctl_command
 from thirdvote.core.settings.text import (
@@ -367,10 +368,7 @@ class EtcdClient:
 
     @property
     def _member_label(self) -> str:
-        host, port = self._url.endpoints[self._endpoint_index]
-        if ":" in host:
-            host = f"[{host}]"
-        return f"etcd at {host}:{port}"
+        return f"etcd at {join_host_port(*self._url.endpoints[self._endpoint_index])}"
 
     def _explain_error(self, error: Exception) -> EtcdError:
         match error:

@@ -31,6 +31,7 @@ from h2.exceptions import ProtocolError, StreamClosedError
 from h2.settings import SettingCodes
 
 from thirdvote.common.net import resolver
+from thirdvote.core.portable.parsing import join_host_port
 
 # How much etcd may send before it has to wait for our acknowledgement.
 WINDOW_BYTES = 8 << 20
@@ -73,11 +74,10 @@ class GrpcConnection:
         except BaseException:
             self._socket.close()
             raise
-        url_host = f"[{host}]" if ":" in host else host
         self._headers = [
             (":method", "POST"),
             (":scheme", "http" if context is None else "https"),
-            (":authority", f"{url_host}:{port}"),
+            (":authority", join_host_port(host, port)),
             ("te", "trailers"),
             ("content-type", "application/grpc"),
             ("user-agent", "thirdvote"),
