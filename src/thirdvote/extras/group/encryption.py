@@ -16,7 +16,6 @@ The arbitrator's main process never imports this module, because `cryptography` 
 
 from __future__ import annotations
 
-import binascii
 import secrets
 from base64 import b64decode, b64encode
 from pathlib import Path
@@ -100,10 +99,7 @@ def encode_key(key: bytes) -> str:
 
 def decode_key(text: str) -> bytes:
     """Decode the first key in the text of a key file, or raise `ValueError`."""
-    try:
-        key = b64decode((text.split() or [""])[0], validate=True)
-    except binascii.Error as error:
-        raise ValueError(str(error)) from None
+    key = b64decode((text.split() or [""])[0], validate=True)
     if len(key) != KEY_BYTES:
         raise ValueError(f"it has {len(key)} bytes, not {KEY_BYTES}")
     return key

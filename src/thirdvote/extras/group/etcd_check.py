@@ -71,11 +71,10 @@ def run(url: EtcdUrl, data: Path) -> EtcdCheckResult:
         with closing(EtcdClient(replace(url, endpoints=(endpoint,)))) as client:
             try:
                 members.append(client.read_member_state(REQUEST_TIMEOUT_S))
+            except UnansweredError as error:
+                unreachable.append(str(error))
             except EtcdError as error:
-                if isinstance(error, UnansweredError):
-                    unreachable.append(str(error))
-                else:
-                    errors.append(error)
+                errors.append(error)
 
     # etcd has a leader of its own only while a majority of its members can reach each other.
     has_majority = any(member.has_leader for member in members)

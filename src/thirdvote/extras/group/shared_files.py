@@ -313,15 +313,12 @@ class SharedFiles:
         self, stored: StoredFiles, name: str, entry: ManifestEntry, cipher: GroupCipher
     ) -> bytes:
         compressed = b""
-        for index in range(entry.pieces):
-            key = file_operations.chunk_key(self._group, name, entry.version, index)
-            try:
-                compressed += cipher.decrypt(key, stored.chunks[key])
-            except (KeyError, DecryptionError):
-                raise self._corrupt_file_error(name) from None
         try:
+            for index in range(entry.pieces):
+                key = file_operations.chunk_key(self._group, name, entry.version, index)
+                compressed += cipher.decrypt(key, stored.chunks[key])
             content = zlib.decompress(compressed)
-        except zlib.error:
+        except (KeyError, DecryptionError, zlib.error):
             raise self._corrupt_file_error(name) from None
         is_intact = hashlib.sha256(content).hexdigest() == entry.sha256
         # The name becomes a local path, so it must be one that a backup could contain.
