@@ -226,9 +226,8 @@ def median_offset_s(samples: Sequence[float]) -> float | None:
     return round(sorted(samples)[len(samples) // 2], 1)
 
 
-def without_replaced(observed: Iterable[ObservedArbitrator]) -> list[ObservedArbitrator]:
+def without_replaced(arbitrators: Sequence[ObservedArbitrator]) -> list[ObservedArbitrator]:
     """Drop the entries that arbitrators left behind when they were reinstalled."""
-    arbitrators = list(observed)
     return [
         arbitrator
         for arbitrator in arbitrators

@@ -87,20 +87,16 @@ class GroupSettings:
     # The last change of each setting, including settings that were removed.
     changed: Mapping[str, ChangeRecord] = field(default_factory=dict)
 
-    def last_report(self, arbitrator_id: str) -> Values | None:
-        """Return the values that an arbitrator last reported, or None if there is no record."""
-        return self.said.get(arbitrator_id)
-
     def is_up_to_date(self, local: LocalSettings) -> bool:
         """Return whether `local` has the values that its arbitrator last reported."""
-        return self.last_report(local.arbitrator_id) == local.values
+        return self.said.get(local.arbitrator_id) == local.values
 
     def with_report(self, local: LocalSettings, now: str) -> GroupSettings:
         """Return the group's settings after an arbitrator has reported `local`."""
         # The first arbitrator's settings become the group's.
         values = local.values
         if self.said:
-            values = merge_values(self.values, self.last_report(local.arbitrator_id), local.values)
+            values = merge_values(self.values, self.said.get(local.arbitrator_id), local.values)
         changes = {
             name: ChangeRecord(local.name, now)
             for name in values.keys() | self.values.keys()
@@ -185,7 +181,7 @@ def store_initial(settings: Settings) -> None:
 
 
 def _has_ever_reported(local: LocalSettings, shared: GroupSettings | None) -> bool:
-    return shared is not None and shared.last_report(local.arbitrator_id) is not None
+    return shared is not None and local.arbitrator_id in shared.said
 
 
 def _read_initial_settings(local: LocalSettings, data_dir: str) -> LocalSettings | None:
