@@ -36,7 +36,7 @@ class EtcdGroup(GroupBackend):
     def join(self, resolved: ResolvedSettings, url: str) -> bool:
         from thirdvote.extras.group import join_command
 
-        return join_command.join(resolved, url) is join_command.NextStep.SERVE
+        return join_command.join(resolved, url)
 
     def resolve_ledger(self, resolved: ResolvedSettings) -> ResolvedSettings:
         from thirdvote.extras.group import membership

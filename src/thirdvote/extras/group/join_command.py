@@ -13,7 +13,6 @@ credentials and the group key (see `group_join.py`). There are three cases:
 from __future__ import annotations
 
 import os
-from enum import Enum, auto
 from pathlib import Path
 
 from thirdvote.cli import output, secret_url
@@ -30,16 +29,11 @@ from thirdvote.extras.group import group_join, membership
 from thirdvote.node_setup.enrol.token_enrolment import TokenEnrolment
 
 
-class NextStep(Enum):
-    """What this process does after a successful `--join`."""
+def join(resolved: ResolvedSettings, argument: str) -> bool:
+    """Join the group, and return whether this process should go on to serve.
 
-    SERVE = auto()
-    # An arbitrator is already running here, or the service must be started as another user.
-    EXIT = auto()
-
-
-def join(resolved: ResolvedSettings, argument: str) -> NextStep:
-    """Join the group. `argument` is the URL, a file that contains it, or `-` for standard input.
+    It should not if an arbitrator is already running here, or if the service must be started as
+    another user. `argument` is the URL, a file that contains it, or `-` for standard input.
 
     Raises:
         UserError: If joining fails.
@@ -72,7 +66,7 @@ def join(resolved: ResolvedSettings, argument: str) -> NextStep:
             output.line(
                 "this arbitrator has the keys of the group again, and can take over within a minute"
             )
-            return NextStep.EXIT
+            return False
     else:
         if local_ledger and not is_etcd(local_ledger):
             raise UserError(
@@ -86,22 +80,22 @@ def join(resolved: ResolvedSettings, argument: str) -> NextStep:
     if _belongs_to_service_user(data):
         output.line(f"joined the arbitrators of {url.host}")
         _print_start_hint(data)
-        return NextStep.EXIT
+        return False
     output.line(
         f"joined the arbitrators of {url.host}. From now on, "
         "`thirdvote serve` joins them without --join"
     )
-    return NextStep.SERVE
+    return True
 
 
-def _handle_already_joined(data: Path) -> NextStep:
+def _handle_already_joined(data: Path) -> bool:
     """Serve as if `--join` was not given, unless the service must be started as another user."""
     if not _belongs_to_service_user(data):
-        return NextStep.SERVE
+        return True
     output.line("this arbitrator has joined already")
     if find_lock_owner(data) is None:
         _print_start_hint(data)
-    return NextStep.EXIT
+    return False
 
 
 def _belongs_to_service_user(data: Path) -> bool:
