@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import closing
 from copy import deepcopy
 from dataclasses import dataclass, replace
 from typing import Protocol
@@ -141,12 +142,10 @@ def check_cluster_name(cluster_name: str) -> None:
 async def _send_request(socket_path: str, request: bytes) -> bytes:
     """Send a request, and read the reply until the end of the stream or the size limit."""
     reader, writer = await asyncio.open_unix_connection(socket_path)
-    try:
+    with closing(writer):
         writer.write(request)
         await writer.drain()
         reply = b""
         while len(reply) < MAX_QNETD_REPLY_BYTES and (chunk := await reader.read(65_536)):
             reply += chunk
         return reply
-    finally:
-        writer.close()
