@@ -111,7 +111,6 @@ def decode_message(data: bytes) -> DecodedMessage:
     try:
         while offset < len(data):
             key, offset = _read_varint(data, offset)
-            length = 0
             match key & 7:
                 case 0:
                     number, offset = _read_varint(data, offset)
