@@ -245,8 +245,8 @@ class JoinContext:
             # The killed run has confirmed its certificate, or it had another token.
             self._is_pending = False
             self.context.print_line(
-                "note: this run revokes no certificate. "
-                "`thirdvote ca list` on the arbitrator shows whether older ones are still valid"
+                "note: this run revokes no certificate. If `thirdvote ca list` on the arbitrator "
+                "shows an older one, revoke it there with `thirdvote ca revoke SERIAL`"
             )
         elif failure is not None:
             self._doubt = str(failure)
@@ -294,10 +294,7 @@ class JoinContext:
         if self._doubt:
             problem = f"it is not known whether all nodes use the new certificate ({self._doubt})"
             if revokes_older:
-                # Spend the token. Another run with it would revoke the certificate that is in use.
-                with suppress(UserError):
-                    self.enrolment.confirm_certificate(self._cluster_name, may_revoke=False)
-                raise self._revocation_error(f"{problem}, so the older ones are still valid")
+                raise self._give_up_revocation(f"{problem}, so the older ones are still valid")
             self.context.print_line(
                 f"warning: {problem}. Check `thirdvote status` on the arbitrator"
             )
@@ -307,7 +304,7 @@ class JoinContext:
             problem = f"the arbitrator has not confirmed the new certificate ({error})"
             if revokes_older:
                 # Only the response may have been lost.
-                raise self._revocation_error(
+                raise self._give_up_revocation(
                     f"{problem}, so the older ones may still be valid"
                 ) from None
             self.context.print_line(f"warning: {problem}")
@@ -315,13 +312,18 @@ class JoinContext:
         if advice:
             self.context.print_line(f"note: {advice}")
 
-    def _revocation_error(self, problem: str) -> FollowUpError:
-        return FollowUpError(
-            f"the nodes keep the new setup, but {problem}",
+    def _give_up_revocation(self, problem: str) -> FollowUpError:
+        """Spend the token without a revocation, and return the error for the user."""
+        hint = (
             "on the arbitrator, check with `thirdvote ca list` that all nodes use the new "
             "certificate. Then revoke each older one with `thirdvote ca revoke SERIAL`. "
-            f"Or {format_reconnect_hint(self.context.cluster.config)}",
+            f"Or {format_reconnect_hint(self.context.cluster.config)}"
         )
+        try:
+            self.enrolment.confirm_certificate(self._cluster_name, may_revoke=False)
+        except UserError:
+            hint += ". Do not repeat this command, whose token could revoke the new certificate"
+        return FollowUpError(f"the nodes keep the new setup, but {problem}", hint)
 
 
 def _is_receipt_refused(error: UserError) -> bool:

@@ -407,13 +407,17 @@ def test_check_of_the_certificates_is_retried(fake_cluster):
     assert enrolment.confirmed == ["office"]
 
 
-def test_failed_revocation_fails_the_join(fake_cluster):
+@pytest.mark.parametrize("spends_token", [True, False])
+def test_failed_revocation_fails_the_join(fake_cluster, spends_token):
     enrolment = FakeEnrolment(revokes_older=True)
-    enrolment.confirm_certificate = Mock(side_effect=UserError("no answer"))
+    error = UserError("no answer")
+    enrolment.confirm_certificate = Mock(side_effect=[error, "" if spends_token else error])
 
-    with pytest.raises(UserError, match=r"\(no answer\), so the older ones may still be valid"):
+    with pytest.raises(UserError, match=r"no answer.*the older ones may still be valid") as raised:
         run_join(fake_cluster, enrolment=enrolment)
 
+    enrolment.confirm_certificate.assert_called_with("office", may_revoke=False)
+    assert ("Do not repeat" in raised.value.hint) is not spends_token
     assert_join_is_kept(fake_cluster, enrolment)
 
 
