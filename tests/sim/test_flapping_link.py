@@ -77,7 +77,7 @@ def test_healthy_nodes_go_on(host, is_repaired):
 
 
 def test_node_that_stays_stale_is_noticed(monkeypatch):
-    monkeypatch.setattr(HolderRegistry, "on_synced", lambda _: None)
+    monkeypatch.setattr(HolderRegistry, "on_synced", lambda *_: None)
 
     outcome = run_with_guest(build_schedule(seed=0, host=1, is_repaired=True))
 

@@ -11,13 +11,16 @@ their ring only some seconds after they have lost contact. With a token timeout 
     7        Both nodes have the newer copy, if they are still in contact.
     16.75    If they were not, they have reported that by now. A node that answers a probe in the
              same ring therefore proves that the copy has arrived.
+    51.75    The copy has reached the disk, so it survives a power cut.
 
-Until then, the node is in `HolderRegistry.unsynced`, and `ha_guests` treats it as stale. No vote
-waits for the proof, unless the nodes that do have the copy are lost.
+Until the proof, the node is in `HolderRegistry.unsynced`, and `ha_guests` treats it as stale. No
+vote waits for the proof, unless the nodes that do have the copy are lost. The node is then
+*unflushed* until the last step: it is up to date only while it stays connected.
 
-If those nodes shut down before that, we do without the proof (`HolderRegistry.up_to_date`). That is
-a rolling reboot, which must not end with a node that waits for a person. A broken link, followed
-within seconds by a stopped daemon, looks the same: docs/recovery.md lists that limit.
+If the nodes that have the copy shut down first, we do without the proof
+(`HolderRegistry.up_to_date`). That is a rolling reboot, which must not end with a node that waits
+for a person. A broken link, followed within seconds by a stopped daemon, looks the same:
+docs/recovery.md lists that limit.
 """
 
 from __future__ import annotations
@@ -25,19 +28,18 @@ from __future__ import annotations
 from math import inf
 
 from thirdvote.core.voting.handover import ClusterContext
-from thirdvote.core.voting.holder_registry import HolderRegistry
+from thirdvote.core.voting.holder_registry import WRITEBACK_S, HolderRegistry
 from thirdvote.core.voting.liveness import LivenessProber
 from thirdvote.core.voting.release_rules import ReleaseRules
 from thirdvote.core.voting.timing import MAX_DETECTION_TOKENS
 
 # How long pmxcfs needs in a finished ring: up to 6 s until its next attempt, and the copy.
-# Measured with pve-cluster 9.1.6 after a boot: under 3 s, or 5 s with 8 MB of changes. The copy can
-# take another 35 s to reach the disk, which we do not wait for: docs/recovery.md lists that limit.
+# Measured with pve-cluster 9.1.6 after a boot: under 3 s, or 5 s with 8 MB of changes.
 PMXCFS_SYNC_S = 7.0
 
 
 class ReunionWatch:
-    """Watches the ring that has the vote, for as long as it has unsynced members."""
+    """Watches the ring that has the vote, for as long as it has unsynced or unflushed members."""
 
     def __init__(
         self, context: ClusterContext, holders: HolderRegistry, rules: ReleaseRules
@@ -52,6 +54,9 @@ class ReunionWatch:
 
     def update(self) -> float:
         """Record a proof or ask for one. Return when to call again without a message, or inf."""
+        return min(self._watch_ring(), self._watch_writeback())
+
+    def _watch_ring(self) -> float:
         holders = self._holders
         if not holders.rejoining:
             return inf
@@ -82,10 +87,34 @@ class ReunionWatch:
             (MAX_DETECTION_TOKENS + 1) * timing.token + timing.heuristics for timing in timings
         )
         proof_at = self._finished_at + PMXCFS_SYNC_S + report_delay
-        if now < proof_at:
-            return proof_at
-        if any(node.answered_vote_info_sent_at >= proof_at for node in witnesses):
-            holders.on_synced()
-        else:
-            self._prober.probe_partition(holders.partition)
-        return inf
+        flushed_at = proof_at + WRITEBACK_S
+        connected = {node.node_id for node in witnesses}
+        last_answered_at = max(node.answered_vote_info_sent_at for node in witnesses)
+        wake_at = inf
+        for node_id in sorted(holders.rejoining):
+            # We would not notice the power cut of a node that is not connected.
+            due_at = proof_at if node_id in connected else flushed_at
+            if now < due_at:
+                wake_at = min(wake_at, due_at)
+            elif last_answered_at < due_at:
+                self._prober.probe_partition(holders.partition)
+            else:
+                holders.on_synced(node_id, flushed_at)
+                if node_id not in connected:
+                    holders.on_flushed(node_id)
+        return wake_at
+
+    def _watch_writeback(self) -> float:
+        wake_at = inf
+        for node_id, flushed_at in sorted(self._holders.unflushed.items()):
+            node = self._context.nodes.get(node_id)
+            if node is None or node.membership_list is None:
+                continue
+            if self._context.now < flushed_at:
+                wake_at = min(wake_at, flushed_at)
+            elif node.session.last_message_at < flushed_at:
+                # A connection outlasts a power cut, so the node has to answer.
+                self._prober.probe(node)
+            else:
+                self._holders.on_flushed(node_id)
+        return wake_at

@@ -1,0 +1,60 @@
+"""Check the record of who had the vote against the ring number of a node that returns.
+
+Corosync raises the number with each new ring, and keeps it across a boot. It therefore reveals two
+things that the arbitrator has not seen:
+
+* **The ledger may be old.** A snapshot, a disk image or a read-only disk leaves no sign in its
+  files, but the nodes have gone on counting. A long outage of the arbitrator looks the same. A
+  recent snapshot looks like a blackout, which must need no person, and so goes unnoticed.
+* **The last up-to-date node may have lost its copy of /etc/pve**, which had not reached its disk
+  (see `reunion`). Only an unchanged ring proves that the node has kept running.
+
+In both cases, any node may have the newest copy, as after a lost ledger (see `ha_guests`).
+"""
+
+from __future__ import annotations
+
+from thirdvote.core.model.events import EventKind
+from thirdvote.core.model.reasons import ReasonCode, make_reason
+from thirdvote.core.voting.handover import ClusterContext
+from thirdvote.core.voting.holder_registry import HolderRegistry
+from thirdvote.core.voting.node import Node
+from thirdvote.core.voting.view import RING_SEQUENCE_STEP
+from thirdvote.types import LogLevel
+
+# How many rings two nodes may have formed while the arbitrator was down. A boot adds 5 to the
+# number, and meeting or losing a node adds 4, so this allows for three power cuts in a row.
+MAX_UNRECORDED_RINGS = 6
+
+# Each further node may also have left and rejoined once.
+UNRECORDED_RINGS_PER_NODE = 2
+
+
+def check_record(context: ClusterContext, holders: HolderRegistry, node: Node) -> None:
+    """Stop trusting the recorded partition if the ring that the node has reported casts doubt."""
+    is_first_since_restart = holders.take_unreported(node.node_id)
+    members = node.view.membership_list or frozenset()
+    configured = node.view.config_list
+    # A complete cluster gets the vote whatever the record says.
+    if node.had_previous_membership or configured is None or configured <= members:
+        return
+
+    ring = node.ring_id.sequence
+    recorded_ring = holders.ring_sequence
+    if is_first_since_restart and _is_far_ahead(ring, recorded_ring, len(configured)):
+        reason = make_reason(ReasonCode.RECORD_OUTDATED, figures=(ring, recorded_ring))
+        holders.on_record_outdated()
+    elif node.node_id in holders.unflushed and ring != recorded_ring:
+        reason = make_reason(ReasonCode.COPY_NOT_FLUSHED)
+        holders.forget_partition()
+    else:
+        return
+    holders.presume_all(node.session.heartbeat_ms)
+    context.emit(LogLevel.WARNING, EventKind.LEDGER, reason, node.node_id)
+
+
+def _is_far_ahead(ring: int, recorded_ring: int, node_count: int) -> bool:
+    if not recorded_ring:
+        return False  # Early versions did not record the number.
+    max_rings = MAX_UNRECORDED_RINGS + UNRECORDED_RINGS_PER_NODE * max(0, node_count - 2)
+    return ring > recorded_ring + max_rings * RING_SEQUENCE_STEP
