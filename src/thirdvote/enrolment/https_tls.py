@@ -4,11 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Iterable
+import time
+from collections.abc import Sequence
 from pathlib import Path
 
-from thirdvote.certificates import paths, revocation_list, rollover
-from thirdvote.common.net.tls import PeerCertificate, get_peer_certificate
+from thirdvote.certificates import paths, revocation_list, rollover, x509_utils
+from thirdvote.common.net.tls import (
+    X509_V_FLAG_NO_CHECK_TIME,
+    PeerCertificate,
+    get_peer_certificate,
+)
+from thirdvote.core.portable.bootstrap_command import derive_server_name
 from thirdvote.errors import UserError, describe_error
 
 
@@ -37,7 +43,7 @@ class TlsContextLoader:
             if self._context is None or mtimes != self._mtimes:
                 self._context = _create_context(layout, ca_paths)
                 self._mtimes = mtimes
-        except (OSError, ssl.SSLError) as error:
+        except (OSError, UserError) as error:
             if self._context is None:
                 raise UserError(
                     f"the server certificate cannot be used: {describe_error(error)}",
@@ -46,21 +52,46 @@ class TlsContextLoader:
         return self._context
 
 
-def _create_context(layout: paths.PkiLayout, ca_paths: Iterable[Path]) -> ssl.SSLContext:
+def _create_context(layout: paths.PkiLayout, ca_paths: Sequence[Path]) -> ssl.SSLContext:
+    """Return a context that presents a previous CA's certificate to the nodes that ask for it."""
+    previous_contexts: dict[str | None, ssl.SSLContext] = {}
+    for number in rollover.list_previous_ca_numbers(layout):
+        ca = x509_utils.read_certificate(layout.previous_ca(number), rollover.CA_CERTIFICATE_LABEL)
+        name = derive_server_name(x509_utils.public_key_der(ca))
+        previous_contexts[name] = _load_context(ca_paths, layout.previous_server(number))
+
+    def select_certificate(
+        connection: ssl.SSLSocket | ssl.SSLObject, name: str | None, _: object
+    ) -> None:
+        if name in previous_contexts:
+            connection.context = previous_contexts[name]
+
+    context = _load_context(ca_paths, layout.server_certificate, layout.server_key)
+    if previous_contexts:
+        context.sni_callback = select_certificate
+    return context
+
+
+def _load_context(
+    ca_paths: Sequence[Path], certificate: Path, key: Path | None = None
+) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
-    context.load_cert_chain(layout.server_certificate, layout.server_key)
+    context.load_cert_chain(certificate, key)
     for path in ca_paths:
         context.load_verify_locations(path)
     # Joining nodes have no certificate yet, but some routes need one.
     context.verify_mode = ssl.CERT_OPTIONAL
+    # As on the voting port, a clock in the past must not lock out the nodes: that would block a
+    # takeover after a power cut. `authenticate_cluster` checks the expiry.
+    context.verify_flags |= X509_V_FLAG_NO_CHECK_TIME
     return context
 
 
 async def authenticate_cluster(data: Path, connection: ssl.SSLObject) -> str | None:
     """Return the cluster named in the client's certificate, or None if that is not valid."""
     certificate = get_peer_certificate(connection)
-    if certificate is None:
+    if certificate is None or certificate.valid_until < time.time():
         return None
     der = connection.getpeercert(binary_form=True) or b""
     if not await asyncio.to_thread(_is_trusted, data, certificate, der):

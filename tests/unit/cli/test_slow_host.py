@@ -80,7 +80,7 @@ def test_command_gives_up_soon_if_the_process_is_hidden(tmp_path, clock, monkeyp
 
 def test_nodes_wait_for_a_slow_enrolment_process():
     script = (ROOT / "src/thirdvote/node_setup/proxmox_files/thirdvote-take-over").read_text()
-    (take_over_timeout,) = re.findall(r"--max-time (\d+)", script)
+    (take_over_timeout,) = re.findall(r"deadline=\$\(\(\$\(uptime_s\) \+ (\d+)", script)
     assert int(take_over_timeout) > SLOW_START_S
     assert node_commands.DOWNLOAD_TIMEOUT_S > node_commands.CONNECT_TIMEOUT_S > UNHINDERED_START_S
     assert https_request.TIMEOUT_S > UNHINDERED_START_S

@@ -20,15 +20,16 @@ START = "systemctl start pve-cluster"
 NOW = 1_800_000_000
 
 REAL_PROGRAMS = (
-    "awk", "cat", "cut", "find", "grep", "mkdir", "mktemp", "realpath", "rm", "sed", "sort", "stat",
-    "touch", "tr",
+    "awk", "cat", "cut", "find", "grep", "mkdir", "mktemp", "od", "realpath", "rm", "sed", "sort",
+    "stat", "touch", "tr",
 )  # fmt: skip
 
 FAKE_PROGRAMS_SCRIPT = r"""
 date() { if [[ $1 == --date=* ]]; then echo "${1#*@}"; else get now; fi; }
 timeout() { "${@:2}"; }
 pk12util() { :; }
-openssl() { echo key; }
+certutil() { :; }
+openssl() { echo key; [[ $1 != s_client ]] || is server verified; }
 pgrep() { is boot waits-for-quorum; }
 zfs() { cat "$ROOT/state/snapshots"; }
 ha-manager() { cat "$ROOT/state/ha_config"; }
@@ -52,9 +53,14 @@ corosync-cmapctl() {
 }
 
 curl() {
-    [[ $* =~ (\{\"step\":\ \"([a-z]+)[^}]*\}) ]]
-    local step=${BASH_REMATCH[2]}
-    record post "$step" "${!#}" "${BASH_REMATCH[1]}"
+    if [[ $* == *sha256//none* ]]; then
+        is server off && return 7
+        echo "address=$(get answering_address)"
+        return 90
+    fi
+    [[ $* =~ --connect-to\ ::([^ ]+).*(\{\"step\":\ \"([a-z]+)[^}]*\}) ]]
+    local step=${BASH_REMATCH[3]} url=${!#}
+    record post "$step" "https://${BASH_REMATCH[1]}/${url##*/}" "${BASH_REMATCH[2]}"
     is "$step" silent && return 7
     if [[ $step == confirm ]] && is vote moves; then put quorate Yes; fi
     printf 'answer\033 to %s\n%s' "$step" "$(get "$step")"
@@ -108,6 +114,7 @@ def host(tmp_path):
     host.write("etc/pve/.members", '"quorate": 1')
     host.set(nodes=1, quorate="No", nodelist=format_nodelist(2), now=NOW)
     host.set(device="Connected", address="192.0.2.9", vote="moves")
+    host.set(server="verified", answering_address="")
     host.set(check=200, confirm=200, done=200)
     host.set(pve_cluster="active", takeover="inactive", boot="over", boot_jobs="")
     host.set(during_question="", during_backup="")
@@ -172,6 +179,24 @@ class TestTakeover:
         assert url == "https://[2001:db8::9]:5443/take-over"
         assert body == {"step": "confirm", "node": 2, "began_s": 30, "has_replication": None}
         assert get_request(host, "done")[1]["has_replication"] is False
+
+    @pytest.mark.parametrize(
+        ("address", "host_in_url"),
+        [("192.0.2.7", "192.0.2.7"), ("2001:db8::7", "[2001:db8::7]"), ("fe80::7", "group.lan")],
+    )
+    def test_request_goes_to_the_address_that_answers(self, host, address, host_in_url):
+        host.set(address="group.lan", answering_address=address)
+
+        take_over(host)
+
+        assert get_request(host, "confirm")[0] == f"https://{host_in_url}:5443/take-over"
+
+    def test_node_with_quorum_sends_a_stranger_nothing(self, host):
+        host.set(quorate="Yes", server="stranger")
+
+        take_over(host)
+
+        assert list_steps(host) == [STOP, "backup", "mark", START]
 
     @pytest.mark.parametrize("answer", [200, "silent", 503])
     def test_node_with_quorum_only_marks_its_copy(self, host, answer):
@@ -258,6 +283,25 @@ class TestRefusals:
         assert message in take_over(host, *arguments, status=1)
         assert list_changes(host) == []
         assert host.get_calls("systemd-run") == []
+
+    @pytest.mark.parametrize(
+        ("state", "points_to_help"),
+        [
+            ({"server": "off", "device": "Connect failed"}, True),
+            ({"server": "off"}, False),
+            ({"server": "stranger", "device": "Connect failed"}, False),
+            ({"check": 503, "device": "Connect failed"}, False),
+        ],
+        ids=str,
+    )
+    def test_help_is_offered_only_if_nothing_answers(self, host, state, points_to_help):
+        host.set(**state)
+
+        output = take_over(host, status=1)
+
+        assert "thirdvote release lab" in output
+        assert ("--help" in output) == points_to_help
+        assert list_changes(host) == []
 
     @pytest.mark.parametrize("answer", ["", "\n", "y\n", "no\n", "yes?\n"])
     def test_only_yes_is_a_confirmation(self, host, answer):
