@@ -27,8 +27,12 @@ INSTALL_COMMAND = (
     "apt-get install corosync-qdevice   # dnf or zypper install corosync-qdevice on others"
 )
 
-STANDALONE_TEXT = "this node runs alone on purpose: corosync expects only its own vote"
+STANDALONE_TEXT = "this node runs alone on purpose: it has quorum with its own vote"
 STANDALONE_HINT = "# to end this, follow 'Return to two nodes' in the manual"
+EXTRA_VOTE_HINT = (
+    "# if the arbitrator is off, start it while the other node is off. "
+    "See 'One node alone' in the manual"
+)
 WAIT_FOR_ALL_TEXT = (
     "this node has no quorum, because it waits until it has seen all nodes (wait_for_all)"
 )
@@ -94,18 +98,31 @@ def runs_alone(node: NodeFacts) -> bool:
         return False
     is_only_member = set(quorum.members) == {quorum.node}
     expects_only_itself = quorum.expected_votes == quorum.node_votes
-    return has_device(node) and is_only_member and expects_only_itself
+    return has_device(node) and is_only_member and (expects_only_itself or _has_extra_vote(node))
+
+
+def _has_extra_vote(node: NodeFacts) -> bool:
+    """Return whether a lone node has more votes than corosync.conf gives it."""
+    quorum = node.quorum
+    return quorum is not None and any(
+        configured.node_id == quorum.node and configured.votes < quorum.node_votes
+        for configured in node.configured_nodes
+    )
 
 
 def standalone_finding(node: NodeFacts) -> Finding:
     """Return the finding for a node for which `runs_alone` is true."""
-    assert node.quorum is not None
+    quorum = node.quorum
+    assert quorum is not None
+    # Without a daemon, a returning arbitrator would take this node for dead.
+    has_kept_daemon = _has_extra_vote(node) and node.daemon is not None
+    votes = f"Expected votes: {quorum.expected_votes}, and this node has {quorum.node_votes}"
     return Finding(
         FindingKind.RUNS_ALONE,
         node.where,
         STANDALONE_TEXT,
-        evidence=f"corosync-quorumtool -s: Expected votes: {node.quorum.expected_votes}",
-        remedy=(STANDALONE_HINT,),
+        evidence=f"corosync-quorumtool -s: {votes}",
+        remedy=(EXTRA_VOTE_HINT if has_kept_daemon else STANDALONE_HINT,),
     )
 
 

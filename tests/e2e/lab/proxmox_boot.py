@@ -198,7 +198,10 @@ class BootLab:
         if self.arbitrator.server is None:
             self.arbitrator.start_server()
         # What a test has changed on a lone pve1, such as its votes, lasts until the next boot.
-        if self.pve1.is_on and self.pve1.quorum.total_votes != 3:
+        if self.pve1.is_on and (self.pve1.quorum.total_votes, len(self.pve1.quorum.members)) != (
+            3,
+            2,
+        ):
             self._switch_off_pve1(has_guard=True, has_ha=True)
         for node in (self.pve1, self.pve2):
             if not node.is_on:

@@ -1037,6 +1037,19 @@ def test_deliberately_lone_node_gets_only_the_way_back():
 
 
 @pytest.mark.parametrize(
+    ("daemon", "remedy"), [(DEVICE, "start it while"), (None, "Return to two nodes")]
+)
+def test_forced_node_invites_arbitrator_only_with_a_daemon(daemon, remedy):
+    members = {1: replace(LONE_NODE_QUORUM.members[1], votes=2)}
+    quorum = replace(LONE_NODE_QUORUM, expected_votes=3, total_votes=2, quorum=2, members=members)
+
+    (finding,) = diagnose(make_node_facts(quorum=quorum, daemon=daemon))
+
+    assert "runs alone on purpose" in finding.what
+    assert remedy in finding.remedy[0]
+
+
+@pytest.mark.parametrize(
     ("flags", "expected_ids"),
     [
         ("A,V,NMW", ""),

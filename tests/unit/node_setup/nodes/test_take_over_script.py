@@ -6,6 +6,7 @@ tests/e2e/test_take_over.py uses the real programs.
 
 import json
 import os
+import re
 import sqlite3
 import time
 from contextlib import closing
@@ -33,15 +34,23 @@ openssl() { echo key; [[ $1 != s_client ]] || is server verified; }
 pgrep() { is boot waits-for-quorum; }
 zfs() { cat "$ROOT/state/snapshots"; }
 ha-manager() { cat "$ROOT/state/ha_config"; }
-corosync-qdevice-tool() { echo "State: $(get device)"; }
+corosync-qdevice-tool() { ! is device none && ! is device stopped && echo "State: $(get device)"; }
+corosync-cfgtool() { record reload; put votes 1; }
 
 corosync-quorumtool() {
-    is quorate unknown || printf 'Nodes: %s\nQuorate: %s\n' "$(get nodes)" "$(get quorate)"
+    case $1 in
+        -s) is quorate unknown && return 1
+            printf 'Nodes: %s\nQuorate: %s\n' "$(get nodes)" "$(get quorate)"
+            printf 'Flags: %s\n2 %s %s a (local)\n' "$(get flags)" "$(get votes)" "$(get cast)" ;;
+        -v) record corosync-quorumtool "$@"; put votes "$2"; put quorate Yes ;;
+        *) record corosync-quorumtool "$@" ;;
+    esac
 }
 
 corosync-cmapctl() {
     case $* in
         "-g quorum.device.model") ! is device none ;;
+        "-g quorum.device.net.algorithm") echo "$2 (str) = $(get algorithm)" ;;
         "-g quorum.device.net.host") echo "$2 (str) = $(get address)" ;;
         "-g runtime.votequorum.this_node_id") echo "$2 (u32) = 2" ;;
         "-g totem.cluster_name") echo "$2 (str) = lab" ;;
@@ -85,7 +94,8 @@ systemctl() {
         list-jobs) cat "$ROOT/state/boot_jobs" ;;
         "show "*) get takeover ;;
         "is-active --quiet pve-cluster") is pve_cluster active ;;
-        "start "* | "stop "*) record systemctl "$@" ;;
+        "is-enabled "*) false ;;
+        "start "* | "stop "* | "reset-failed "*) record systemctl "$@" ;;
         *) unexpected systemctl "$@" ;;
     esac
 }
@@ -93,6 +103,7 @@ systemctl() {
 # The person takes 30 s to answer, so the service begins that much later.
 systemd-run() {
     record systemd-run "$@"
+    [[ $* != *THIRDVOTE_FOLLOW_UP* ]] || return 0
     echo "1030.00 0.00" > "$ROOT/proc/uptime"
     eval "$(get during_question)"
     while [[ $1 == --* ]]; do
@@ -115,6 +126,7 @@ def host(tmp_path):
     host.set(nodes=1, quorate="No", nodelist=format_nodelist(2), now=NOW)
     host.set(device="Connected", address="192.0.2.9", vote="moves")
     host.set(server="verified", answering_address="")
+    host.set(algorithm="ffsplit", flags="Qdevice", votes=1, cast="A,NV,NMW")
     host.set(check=200, confirm=200, done=200)
     host.set(pve_cluster="active", takeover="inactive", boot="over", boot_jobs="")
     host.set(during_question="", during_backup="")
@@ -154,7 +166,7 @@ class TestTakeover:
     def test_rule_for_the_return_precedes_the_start(self, host):
         before_start, _ = " ".join(take_over(host).split()).split("You can now start")
 
-        assert "failback is off" in before_start
+        assert "migrate or fail back" in before_start
         assert "connected, with HA running, for five minutes" in before_start
 
     def test_copy_is_marked_while_pve_cluster_is_stopped(self, host):
@@ -242,15 +254,72 @@ class TestTakeover:
 
         assert (host.root / "var/lib/pve-cluster/backup").stat().st_mode & 0o077 == 0
 
-    def test_lone_node_lowers_quorum_without_arbitrator(self, host):
+
+class TestWithoutArbitrator:
+    @pytest.fixture(autouse=True)
+    def disconnect(self, host):
         host.set(device="Connect failed")
+
+    def list_follow_ups(self, host):
+        """Return what each follow-up is told about replication jobs."""
+        return re.findall(r"THIRDVOTE_FOLLOW_UP=(\w+)", "\n".join(host.get_calls("systemd-run")))
+
+    def test_node_keeps_its_daemon(self, host):
+        output = take_over(host, ALONE)
+
+        assert host.get_timed_calls("corosync-") == [
+            (0, "corosync-quorumtool -e 3"),
+            (3, "corosync-quorumtool -v 2"),
+        ]
+        assert not [call for call in host.get_calls("systemctl") if "qdevice" in call]
+        assert self.list_follow_ups(host) == ["null", "false"]
+        assert "Start the arbitrator as soon as you can" in output
+        assert "Leave the arbitrator off" not in output
+
+    def test_failed_takeover_is_followed_up_as_incomplete(self, host):
+        host.set(changed_rows=0)
+
+        take_over(host, ALONE, status=1)
+
+        assert self.list_follow_ups(host) == ["null"]
+
+    def test_node_that_joins_in_the_pause_prevents_the_vote(self, host):
+        host.schedule(1, "put nodes 2")
+
+        assert "A node has joined or left" in take_over(host, ALONE, status=1)
+        assert host.get_calls("corosync-") == ["corosync-quorumtool -e 3"]
+
+    @pytest.mark.parametrize("arguments", [[], [ALONE]], ids=str)
+    def test_second_takeover_only_renews_the_follow_up(self, host, arguments):
+        """Setting the expected votes again would make corosync-qdevice exit."""
+        host.set(votes=2, quorate="Yes")
+
+        take_over(host, *arguments)
+
+        assert host.get_calls("corosync-") == []
+        assert self.list_follow_ups(host) == ["false"]
+
+    @pytest.mark.parametrize(
+        "state",
+        [
+            {"device": "stopped"},
+            {"device": "stopped", "votes": 2},
+            {"algorithm": "lms"},
+            {"flags": "WaitForAll Qdevice"},
+            {"nodelist": format_nodelist(4)},
+        ],
+        ids=str,
+    )
+    def test_other_nodes_stop_their_daemon(self, host, state):
+        host.set(**state)
 
         output = take_over(host, ALONE)
 
+        assert self.list_follow_ups(host) == []
         assert list_steps(host) == [
             STOP,
             "backup",
-            "systemctl stop corosync-qdevice thirdvote-node",
+            "systemctl stop thirdvote-follow-up.service corosync-qdevice thirdvote-node",
             "corosync-cmapctl -s quorum.device.votes u32 0",
             "corosync-cmapctl -s quorum.expected_votes u32 1",
             "mark",
@@ -258,6 +327,82 @@ class TestTakeover:
         ]
         assert "Leave the arbitrator off" in output
         assert "You can now start the other node." not in output
+
+
+class TestFollowUp:
+    """Its two parts run side by side, so each is called alone here, on the fake clock."""
+
+    VOTE = "put cast A,V,NMW"
+
+    @pytest.fixture(autouse=True)
+    def force(self, host):
+        host.set(device="Connect failed", votes=2, quorate="Yes", vote="waits")
+        host.clock_speed = 20
+
+    def call(self, host, code, has_replication="true"):
+        variables = f"started_at=900 has_replication={has_replication}"
+        script = host.script.read_text().replace('\nmain "$@"', f"\n{variables}\n{code}")
+        host.script.write_text(script)
+        host.run()
+        return [(second, call.split(" https:")[0]) for second, call in host.get_timed_calls()]
+
+    def call_without_requests(self, host):
+        return self.call(host, "inform_arbitrator() { :; }; follow_up")
+
+    def test_returning_arbitrator_learns_of_the_takeover(self, host):
+        host.schedule(100, "put device Connected")
+        host.schedule(200, self.VOTE)
+
+        calls = self.call(host, "inform_arbitrator")
+
+        assert calls == [(100, "post confirm"), (200, "post done")]
+        assert get_request(host, "confirm")[1]["began_s"] == 200
+        assert get_request(host, "done")[1]["has_replication"] is True
+
+    def test_incomplete_takeover_reports_no_mark(self, host):
+        host.schedule(100, self.VOTE)
+        assert self.call(host, "inform_arbitrator", has_replication="null") == []
+
+    def test_refused_confirmation_is_repeated_ever_later(self, host):
+        host.set(device="Connected", confirm=409)
+        host.schedule(500, self.VOTE)
+
+        calls = self.call(host, "inform_arbitrator")
+
+        assert [second for second, _ in calls] == [0, 20, 60, 120, 240, 480, 500]
+
+    def test_restarted_arbitrator_gets_a_new_confirmation(self, host):
+        host.set(device="Connected")
+        host.schedule(20, "put device Failed")
+        host.schedule(40, "put device Connected")
+        host.schedule(140, self.VOTE)
+
+        assert self.call(host, "inform_arbitrator")[:2] == [
+            (0, "post confirm"),
+            (40, "post confirm"),
+        ]
+
+    def test_extra_vote_goes_when_the_other_node_joins(self, host):
+        host.schedule(2_000, "put nodes 2")
+
+        first, *_, last = self.call_without_requests(host)
+
+        assert first == (2_000, "reload")
+        assert last == (2_000, "systemctl start corosync-qdevice")
+
+    def test_extra_vote_goes_after_ten_steady_minutes(self, host):
+        host.schedule(100, self.VOTE)
+        host.schedule(500, "put cast A,NV,NMW")
+        host.schedule(520, self.VOTE)
+
+        assert self.call_without_requests(host)[0] == (1_120, "reload")
+
+    def test_reload_by_somebody_else_ends_it(self, host):
+        host.schedule(100, "put quorate unknown")
+        host.schedule(1_000, "put quorate No; put votes 1")
+
+        assert self.call_without_requests(host) == []
+        assert (host.root / "proc/uptime").read_text().startswith("2000.")
 
 
 class TestRefusals:
