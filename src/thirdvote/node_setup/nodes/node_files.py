@@ -173,11 +173,19 @@ def find_outdated(host: Host, files: Sequence[NodeFile] = ALL_FILES) -> list[Fil
 
 
 def has_guard_files(cluster: RunningCluster) -> bool:
-    """Return whether every configured node is known to have the current `GUARD_FILES`."""
+    """Return whether every node is known to have the current boot guard, and a takeover command.
+
+    The command of another version also works, so only the report's checksum depends on its content.
+    """
+
+    def is_guarded(host: Host) -> bool:
+        can_take_over = host.run("test", "-x", TAKE_OVER.path).status == 0
+        return can_take_over and not find_outdated(host, BOOT_GUARDS)
+
     if len(cluster.hosts) < len(cluster.config.nodes):
         # A node that SSH does not reach cannot be checked.
         return False
-    return not any(map_hosts(cluster.hosts, partial(find_outdated, files=GUARD_FILES)))
+    return all(map_hosts(cluster.hosts, is_guarded))
 
 
 def build_steps(changes: Sequence[FileChange]) -> list[SetupStep]:

@@ -16,7 +16,12 @@ from tests.support.fakes.node_hosts import (
 )
 from tests.support.samples.corosync_confs import PROXMOX
 from tests.support.setup_jobs import ARBITRATOR_HOST
-from thirdvote.arbitrator.reported_timeouts import FILES_CHECKSUM
+from thirdvote.arbitrator.reported_timeouts import (
+    FILES_CHECKSUM,
+    has_outdated_files,
+    parse_timeouts,
+)
+from thirdvote.core.portable.quorum_device import BOOT_GUARD_VERSION
 from thirdvote.errors import UserError
 from thirdvote.node_setup.enrol import authenticated_requests
 from thirdvote.node_setup.failover import timeout_report
@@ -225,11 +230,26 @@ def test_guard_is_reported_only_if_all_nodes_have_it(cluster):
     for file in node_files.GUARD_FILES:
         path = cluster.hosts[1].path(file.path)
         path.write_text("old")
+        path.chmod(0o644)
         assert "boot_guard" not in timeout_report.collect_report(cluster.running_cluster)
         path.unlink()
         assert "boot_guard" not in timeout_report.collect_report(cluster.running_cluster)
         path.write_bytes(file.content)
         path.chmod(file.mode)
+
+
+@pytest.mark.slow
+def test_older_takeover_and_hook_still_count_as_guarded(cluster, reports):
+    run_join(cluster)
+    for file in (TAKE_OVER, *UPGRADE_HOOK):
+        cluster.hosts[1].path(file.path).write_text("old")
+
+    timeouts = parse_timeouts(timeout_report.collect_report(cluster.running_cluster))
+    assert timeouts.boot_guard_version == BOOT_GUARD_VERSION
+    assert has_outdated_files(timeouts)
+
+    run_tune(cluster)
+    assert not has_outdated_files(parse_timeouts(reports[-1]))
 
 
 @pytest.mark.slow
