@@ -67,19 +67,25 @@ done
 """
 
 VPN_SCRIPT = """\
-#!/bin/sh
-# Adds the node's address for the VPN, or deletes it.
-ip address "$1" "$(hostname | sed s/pve/10.92.0./)/24" dev lan
+#!/bin/sh -e
+# Adds the VPN's interface $1. The lab connects the network only after the boot has begun.
+until ip link add "$1" link lan up type macvlan; do sleep 0.1; done
+ip address add "$(hostname | sed s/pve/10.92.0./)/24" dev "$1"
 """
 
+# The dependencies are those of the real unit.
 VPN_UNIT = """\
 [Unit]
-After=network-online.target
+After=network-online.target nss-lookup.target
+Wants=network-online.target nss-lookup.target
+PartOf=wg-quick.target
 [Service]
 Type=oneshot
 RemainAfterExit=yes
-ExecStart={vpn} add
-ExecStop={vpn} delete
+ExecStart={vpn} %i
+ExecStop=ip link delete %i
+[Install]
+WantedBy=multi-user.target
 """
 
 COPY_CONF_SCRIPT = """\
@@ -95,6 +101,7 @@ done
 SET_UP_SCRIPT = """
 hostname "$2"
 ln -s "$1/pve" /etc/pve
+mkdir -p /var/lib/pve-cluster
 cp "$1/units/"* /etc/systemd/system
 install "$1/thirdvote" /usr/bin
 install -m 400 "$1/authkey" /etc/corosync/authkey
@@ -198,11 +205,10 @@ class ProxmoxNode(DebianHost):
             "systemctl disable --now corosync-qdevice; systemctl enable --now thirdvote-node"
         )
 
-    def start_vpn(self, drop_in):
-        """Add a drop-in to the VPN's unit, as `systemctl edit` does, and start the unit."""
-        directory = "/etc/systemd/system/wg-quick@wg0.service.d"
-        self.run("sh", "-c", f"mkdir {directory}; cat > {directory}/override.conf", text=drop_in)
-        self.shell("systemctl daemon-reload; systemctl start wg-quick@wg0")
+    def start_vpn(self, interface):
+        """Start a fake WireGuard interface, now and at each boot."""
+        self.shell("hostname > /etc/hostname; systemctl start wg-quick.target")
+        self.run("systemctl", "enable", "--now", f"wg-quick@{interface}")
 
     @property
     def quorum(self):
@@ -296,6 +302,7 @@ def _write_units(shared):
         (units / f"{name}.service").write_text(text)
     (units / "pve-storage.target").write_text("[Unit]\nAfter=remote-fs.target\n")
     (units / "copy-conf.service").write_text(f"[Service]\nExecStart={shared}/copy-conf\n")
+    (units / "wg-quick.target").write_text("[Unit]\n")
     (units / "wg-quick@.service").write_text(VPN_UNIT.format(vpn=shared / "vpn"))
 
 

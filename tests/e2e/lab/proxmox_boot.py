@@ -116,7 +116,6 @@ hostname > /etc/hostname
 ln -sfn /run/pve /etc/pve
 cp "$1"/units/* /etc/systemd/system
 cp "$1"/corosync-quorumtool /usr/local/sbin
-mkdir -p /var/lib/pve-cluster
 "$1"/sqlite3 /var/lib/pve-cluster/config.db "
     CREATE TABLE tree (inode INTEGER PRIMARY KEY, version INTEGER, data TEXT);
     INSERT INTO tree VALUES (0, 1, 'pve1');"

@@ -177,7 +177,7 @@ class FakeHost:
             if " ".join(command).startswith(prefix):
                 return CommandResult(1, b"", f"{prefix} has failed")
         mapped_command = [
-            re.sub(r"(^| )(/(?:etc|run|sys|usr/local)/)", rf"\1{self.root}\2", word)
+            re.sub(r"(^| '?)(/(?:etc|run|sys|usr/local)/)", rf"\1{self.root}\2", word)
             for word in command
         ]
         result = subprocess.run(

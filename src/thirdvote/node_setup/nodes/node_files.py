@@ -31,6 +31,7 @@ SOURCE_DIRECTORY = "proxmox_files"
 DAEMON_RELOAD = "systemctl daemon-reload"
 # Ubuntu and other derivatives of Debian also have this file.
 DEBIAN_VERSION_PATH = "/etc/debian_version"
+UNIT_DIRECTORY = "/etc/systemd/system"
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,14 +52,11 @@ class NodeFile:
 
     @property
     def is_drop_in(self) -> bool:
-        return self.directory.endswith(".service.d")
+        return self.directory.endswith((".service.d", ".target.d"))
 
     @property
     def content(self) -> bytes:
-        # Unlike open(), this also works in the program that `bundler.py` assembles.
-        content = pkgutil.get_data("thirdvote.node_setup", f"{SOURCE_DIRECTORY}/{self.name}")
-        assert content is not None
-        return content
+        return _read_source(self.name)
 
 
 # At shutdown, systemd stops corosync-qdevice at once. If the other node is off, this node loses
@@ -99,6 +97,18 @@ UPGRADE_HOOK = (
 GUARD_FILES = (*BOOT_GUARDS, TAKE_OVER)
 ALL_FILES = (SHUTDOWN_ORDER, *GUARD_FILES, *UPGRADE_HOOK)
 
+# `SHUTDOWN_ORDER` is useless if systemd stops the VPN to the arbitrator. The units that need a
+# drop-in differ between nodes. A script finds them, so that it also works on nodes without SSH.
+VPN_SCRIPT_NAME = "list-vpn-drop-ins"
+_VPN_DROP_IN_NAMES = ("keep-vpn-for-vote.conf", "keep-vpn-group-for-vote.conf")
+VPN_SOURCE_NAMES = (VPN_SCRIPT_NAME, *_VPN_DROP_IN_NAMES)
+# The start of a shell loop over these drop-ins, whichever units have them.
+_FOR_VPN_FILES_SCRIPT = (
+    f"cd {UNIT_DIRECTORY} || exit 0; "
+    f"for file in *.d/{' *.d/'.join(_VPN_DROP_IN_NAMES)}; "
+    'do [ -e "$file" ] || continue'
+)
+
 
 @dataclass(frozen=True, slots=True)
 class FileState:
@@ -129,8 +139,11 @@ class FileChange:
 
 
 def read_sources(files: Sequence[NodeFile] = ALL_FILES) -> dict[str, bytes]:
-    """Return the content of `files` by name. Files with the same name have the same source."""
-    return {file.name: file.content for file in files}
+    """Return the sources for `files` by name. The shutdown order includes those for a VPN."""
+    names = [file.name for file in files]
+    if SHUTDOWN_ORDER in files:
+        names += VPN_SOURCE_NAMES
+    return {name: _read_source(name) for name in names}
 
 
 def select_files(host: Host, *, is_proxmox: bool) -> tuple[NodeFile, ...]:
@@ -142,11 +155,17 @@ def select_files(host: Host, *, is_proxmox: bool) -> tuple[NodeFile, ...]:
     return ()
 
 
-def plan_installation(cluster: RunningCluster) -> list[FileChange]:
-    """Return a change for each file that is missing or outdated on a node that SSH reaches."""
+def plan_installation(cluster: RunningCluster, arbitrator: str = "") -> list[FileChange]:
+    """Return a change for each file that is missing or outdated on a node that SSH reaches.
+
+    `arbitrator` is a name or an address. The default is the one that Corosync uses now.
+    """
 
     def plan(host: Host) -> list[FileChange]:
-        return find_outdated(host, select_files(host, is_proxmox=cluster.is_proxmox))
+        files = select_files(host, is_proxmox=cluster.is_proxmox)
+        if SHUTDOWN_ORDER in files:
+            files += _list_vpn_files(host, _read_source(VPN_SCRIPT_NAME).decode(), arbitrator)
+        return find_outdated(host, files)
 
     return [change for changes in map_hosts(cluster.hosts, plan) for change in changes]
 
@@ -155,7 +174,10 @@ def plan_removal(hosts: Sequence[Host]) -> list[FileChange]:
     """Return a change for each file that exists on one of the nodes."""
 
     def plan(host: Host) -> list[FileChange]:
-        return [FileChange(host, file, _read_state(host, file), None) for file in ALL_FILES]
+        # The route may have changed, or the VPN may be down, so search by name.
+        script = _FOR_VPN_FILES_SCRIPT + r'; printf "%s\n" "$file"; done'
+        files = ALL_FILES + _list_vpn_files(host, script)
+        return [FileChange(host, file, _read_state(host, file), None) for file in files]
 
     changes = [change for changes in map_hosts(hosts, plan) for change in changes]
     return [change for change in changes if change.before is not None]
@@ -218,21 +240,36 @@ def describe_changes(changes: Sequence[FileChange], *, in_detail: bool) -> list[
     if not in_detail:
         return [f"{sentence}; --dry-run lists them"]
     lines = [f"{sentence}:"]
-    for file in ALL_FILES:
+    for file in dict.fromkeys(change.file for change in changes):
         names = [change.host.name for change in changes if change.file == file]
-        if names:
-            lines += [f"  {file.path} on {', '.join(names)}", f"    {file.purpose}"]
+        lines += [f"  {file.path} on {', '.join(names)}", f"    {file.purpose}"]
     return lines
 
 
-def install_commands(source_directory: str, files: Sequence[NodeFile]) -> list[str]:
-    """Return shell commands that install `files` from copies in `source_directory`."""
+def install_commands(
+    source_directory: str, files: Sequence[NodeFile], arbitrator: str = ""
+) -> list[str]:
+    """Return shell commands that install `files` from copies in `source_directory`.
+
+    `arbitrator` is the same as for `plan_installation`.
+    """
     commands = []
     for file in files:
         source = posixpath.join(source_directory, file.name)
         # Unlike cp, install creates a new file, so a script that is running is not disturbed.
         commands.append(format_command("install", "-D", "-m", f"{file.mode:o}", source, file.path))
+    if SHUTDOWN_ORDER in files:
+        commands.append(vpn_install_command(source_directory, arbitrator))
     return [*commands, DAEMON_RELOAD] if files else []
+
+
+def vpn_install_command(source_directory: str, arbitrator: str = "") -> str:
+    """Return a shell command that installs the drop-ins for the node's VPN, if it needs any."""
+    script = posixpath.join(source_directory, VPN_SCRIPT_NAME)
+    list_paths = format_command("sh", script, *filter(None, [arbitrator]))
+    install = format_command("install", "-D", "-m", "644", source_directory)
+    install += f'/"${{file##*/}}" {UNIT_DIRECTORY}/"$file"'
+    return f"{list_paths} | while read -r file; do {install}; done"
 
 
 def shutdown_order_command() -> str:
@@ -244,7 +281,12 @@ def shutdown_order_command() -> str:
 
 def delete_commands(files: Sequence[NodeFile]) -> list[str]:
     """Return shell commands that delete `files`."""
-    return [*map(_delete_command, files), DAEMON_RELOAD] if files else []
+    commands = [_delete_command(file) for file in files]
+    if SHUTDOWN_ORDER in files:
+        # The directory stays if it contains somebody else's drop-ins.
+        delete = 'rm -f "$file"; rmdir "${file%/*}" 2> /dev/null || true'
+        commands.append(format_command("sh", "-c", f"{_FOR_VPN_FILES_SCRIPT}; {delete}; done"))
+    return [*commands, DAEMON_RELOAD] if files else []
 
 
 def _delete_command(file: NodeFile) -> str:
@@ -254,6 +296,20 @@ def _delete_command(file: NodeFile) -> str:
     # rmdir fails if the directory is missing, or contains somebody else's drop-ins.
     rmdir = format_command("rmdir", file.directory)
     return f"{delete} && {{ {rmdir} 2> /dev/null || true; }}"
+
+
+def _read_source(name: str) -> bytes:
+    # Unlike open(), this also works in the program that `bundler.py` assembles.
+    content = pkgutil.get_data("thirdvote.node_setup", f"{SOURCE_DIRECTORY}/{name}")
+    assert content is not None
+    return content
+
+
+def _list_vpn_files(host: Host, script: str, *arguments: str) -> tuple[NodeFile, ...]:
+    """Run a script that prints paths in `UNIT_DIRECTORY`, and return them as a VPN's drop-ins."""
+    lines = run_script(host, script, *arguments, action="looking for a VPN").text.splitlines()
+    purpose = "keeps the VPN to the arbitrator up during a shutdown"
+    return tuple(NodeFile(f"{UNIT_DIRECTORY}/{line}", 0o644, purpose) for line in lines)
 
 
 def _read_state(host: Host, file: NodeFile) -> FileState | None:

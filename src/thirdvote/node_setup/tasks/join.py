@@ -86,7 +86,7 @@ def plan(context: SetupContext, enrolment: CertificateSource, options: JoinOptio
     device = _select_device(join)
     packages = PackageInstaller(cluster.hosts)
     packages.check(options.install_packages)
-    file_changes = node_files.plan_installation(cluster)
+    file_changes = node_files.plan_installation(cluster, options.host)
     diff = device.prepare()
 
     known_dependencies = dependencies.find_dependencies(cluster, options.host, device.port)

@@ -207,10 +207,10 @@ def start_step(context: SetupContext) -> SetupStep:
     return SetupStep("", print_instructions)
 
 
-def for_join(cluster: RunningCluster, files: FileSource) -> ManualSteps:
+def for_join(cluster: RunningCluster, arbitrator: str, files: FileSource) -> ManualSteps:
     """Return the commands for a new device. `files` provides ca.crt and qdevice-net-node.p12."""
     commands = [
-        *_install_commands(cluster),
+        *_install_commands(cluster, arbitrator),
         f"{CERTUTIL} -i -c {IMPORT_DIRECTORY}/ca.crt",
         f"{CERTUTIL} -m -c {IMPORT_DIRECTORY}/qdevice-net-node.p12",
     ]
@@ -275,8 +275,8 @@ def _with_node_files(cluster: RunningCluster, files: FileSource) -> FileSource:
     return lambda: {**files(), **node_files.read_sources(_select_files(cluster))}
 
 
-def _install_commands(cluster: RunningCluster) -> list[str]:
-    return node_files.install_commands(IMPORT_DIRECTORY, _select_files(cluster))
+def _install_commands(cluster: RunningCluster, arbitrator: str = "") -> list[str]:
+    return node_files.install_commands(IMPORT_DIRECTORY, _select_files(cluster), arbitrator)
 
 
 def _delete_commands(cluster: RunningCluster) -> list[str]:

@@ -103,7 +103,9 @@ class NewDevice:
 
     def steps(self) -> list[SetupStep]:
         join = self._join
-        manual = manual_steps.for_join(self._cluster, self._get_files_for_manual_nodes)
+        manual = manual_steps.for_join(
+            self._cluster, join.options.host, self._get_files_for_manual_nodes
+        )
         change = ConfChange(self._context, self._edit_conf, join.is_applied, manual)
         return [
             join.restart_on_undo_step(),
