@@ -15,6 +15,7 @@ import pytest
 from tests.support.command_line import run_thirdvote
 from tests.support.fakes.control_socket import fake_control_socket
 from tests.support.fakes.node_hosts import create_fake_cluster
+from tests.support.fakes.node_scripts import NODE_FILES
 from tests.support.fakes.survivor import fake_survivor
 from tests.support.samples.certificate_requests import make_csr
 from tests.support.samples.corosync_confs import PROXMOX, with_nodes
@@ -282,6 +283,8 @@ def test_tune_by_hand_prints_commands(capsys):
     assert "ms=2000;" in out
     assert node_files.shutdown_order_command() in out
     assert "install -D -m 755 ./thirdvote-take-over /usr/local/sbin/thirdvote-take-over" in out
+    assert node_files.vpn_install_command(".") in out
+    assert f"are also in {NODE_FILES}." in out
     assert "reports the cluster's token timeout to the arbitrator" in out
     assert "thirdvote tune --by-hand --timeout 5000" in out
     assert out.index("with Pacemaker's SBD, use only that command") < out.index("ms=2000")
