@@ -32,8 +32,7 @@ from thirdvote.node_setup.execution.host import (
     check_is_root,
     path_exists,
 )
-from thirdvote.node_setup.failover import sbd
-from thirdvote.node_setup.nodes import running_cluster
+from thirdvote.node_setup.nodes import running_cluster, sbd
 from thirdvote.node_setup.nodes.network_path import find_fixed_first_address, find_reachable_address
 from thirdvote.node_setup.nodes.running_cluster import (
     CONF_PATH,

@@ -19,8 +19,8 @@ from thirdvote.core.settings import Settings
 from thirdvote.explain.status_response import StatusResponse
 from thirdvote.node_setup.conf.cluster import ConfiguredNode, parse_nodes
 from thirdvote.node_setup.conf.corosync_conf import ConfError, ConfigDocument
-from thirdvote.node_setup.failover.sbd import SbdConfig
 from thirdvote.node_setup.nodes.running_cluster import QuorumStatus
+from thirdvote.node_setup.nodes.sbd import SbdConfig
 
 # `thirdvote status` imports this module on nodes, where it has no use for this import.
 if TYPE_CHECKING:

@@ -74,7 +74,7 @@ _COMPUTE_TIMEOUT_SCRIPT = (
 )
 
 # Sets `sbd` to the number of seconds that Corosync may wait for the device. With Pacemaker's SBD,
-# that is the watchdog timeout, 5 s by default (`node_setup/failover/sbd.py` has the reason).
+# that is the watchdog timeout, 5 s by default (`node_setup/nodes/sbd.py` has the reason).
 # Without SBD, 9999 stands for no limit.
 _SBD_LIMIT_SCRIPT = (
     "sbd=9999; if systemctl is-enabled -q sbd 2> /dev/null; then "

@@ -70,8 +70,8 @@ from thirdvote.doctor.observations import (
 from thirdvote.errors import UserError
 from thirdvote.explain.arbitrator_health import ArbitratorProblem, parse_certificate_warnings
 from thirdvote.explain.findings import FindingKind, Severity, worst_severity
-from thirdvote.node_setup.failover.sbd import SbdConfig
 from thirdvote.node_setup.nodes.node_files import GUARD_FILES, UPGRADE_HOOK
+from thirdvote.node_setup.nodes.sbd import SbdConfig
 from thirdvote.types import ClusterName
 
 MIB = 1 << 20

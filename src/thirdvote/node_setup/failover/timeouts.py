@@ -44,8 +44,7 @@ from thirdvote.node_setup.execution.host import (
     Systemd,
     map_hosts,
 )
-from thirdvote.node_setup.failover import sbd
-from thirdvote.node_setup.failover.sbd import SbdConfig
+from thirdvote.node_setup.nodes import sbd
 from thirdvote.node_setup.nodes.network_path import (
     DNS_ORDER_HINT,
     FIND_REACHABLE_ADDRESS_SCRIPT,
@@ -54,6 +53,7 @@ from thirdvote.node_setup.nodes.network_path import (
     resolve,
 )
 from thirdvote.node_setup.nodes.running_cluster import RunningCluster, read_cmap_value
+from thirdvote.node_setup.nodes.sbd import SbdConfig
 
 # The number of connections that measure the round trip time. They take about a second in all.
 ROUND_TRIP_SAMPLES = 20

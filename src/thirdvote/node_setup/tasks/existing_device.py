@@ -15,8 +15,7 @@ from thirdvote.node_setup.conf import conf_edit
 from thirdvote.node_setup.conf.cluster import ConfiguredDevice
 from thirdvote.node_setup.execution.host import Host, filter_hosts, map_hosts
 from thirdvote.node_setup.execution.steps import SetupStep
-from thirdvote.node_setup.failover import sbd
-from thirdvote.node_setup.nodes import certificates, journal
+from thirdvote.node_setup.nodes import certificates, journal, sbd
 from thirdvote.node_setup.nodes.device_status import is_connected
 from thirdvote.node_setup.nodes.journal import JournalEntry
 from thirdvote.node_setup.nodes.network_path import check_vote_port

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from thirdvote.node_setup.failover.sbd import INSPECT_SCRIPT, parse_sbd_config
+from thirdvote.node_setup.nodes.sbd import INSPECT_SCRIPT, parse_sbd_config
 
 DEFAULT_WATCHDOG_S = 5
 
