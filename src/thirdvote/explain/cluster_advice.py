@@ -20,7 +20,6 @@ from thirdvote.explain.cluster_state import (
     JOIN_GRACE_S,
     OutageCause,
     find_cause_in_cluster,
-    find_exited_daemons,
     find_shut_down_nodes,
     find_stopping_nodes,
 )
@@ -242,34 +241,36 @@ def _advise_on_problem(problem: ClusterProblem, cluster: Cluster) -> Steps:
         return node_advice.advise_on_missing_vote(cluster.name)
 
     node_name = format_node(node_id, names_by_id(cluster.names))
-    is_reachable = problem.kind is ProblemKind.DEVICE
-    if is_reachable:
-        about_to_connect = {
-            node.node
-            for node in cluster.unconnected
-            if node.reached and node.reached_s < JOIN_GRACE_S
-        }
-        if node_id in about_to_connect:
-            return (RETRY_STEP,)
-        if node_id in find_stopping_nodes(cluster):
-            start_daemon = Step(
-                title=f"unless {node_name} is shutting down, start its daemon",
-                host=node_name,
-                command="systemctl start corosync-qdevice",
-            )
-            return (start_daemon,)
+    if problem.kind is ProblemKind.DEVICE:
+        return _advise_on_unconnected_node(cluster, node_id, node_name)
 
-    cause = find_cause_in_cluster(cluster, node_id, is_reachable=is_reachable)
-    if is_reachable:
-        steps = node_advice.advise_on_running_node(cause, node_name)
-        if node_id in find_exited_daemons(cluster):
-            # The LAN worked when the daemon exited. If it has died since, the manual leads on.
-            return steps
-        return steps if cluster.ha_guests == "none" else node_advice.with_dead_lan_caution(steps)
+    cause = find_cause_in_cluster(cluster, node_id, is_reachable=False)
     if cause is OutageCause.SHUT_DOWN and cluster.ha_guests != "none":
         survivor = pmxcfs_divergence.format_surviving_node(cluster, [node_id])
         return node_advice.advise_on_stopped_proxmox_node(node_name, survivor)
     return node_advice.advise_on_unreachable_node(cause, node_name)
+
+
+def _advise_on_unconnected_node(cluster: Cluster, node_id: int, node_name: str) -> Steps:
+    """Return the steps for a node that other nodes reach, but that is not connected."""
+    about_to_connect = {
+        node.node for node in cluster.unconnected if node.reached and node.reached_s < JOIN_GRACE_S
+    }
+    if node_id in about_to_connect:
+        return (RETRY_STEP,)
+
+    if node_id in find_stopping_nodes(cluster):
+        start_daemon = Step(
+            title=f"unless {node_name} is shutting down, start its daemon",
+            host=node_name,
+            command="systemctl start corosync-qdevice",
+        )
+        steps: Steps = (start_daemon,)
+    else:
+        cause = find_cause_in_cluster(cluster, node_id, is_reachable=True)
+        steps = node_advice.advise_on_running_node(cause, node_name)
+    # A daemon's exit does not rule out a dead LAN, because the node may have rebooted unseen.
+    return steps if cluster.ha_guests == "none" else node_advice.with_dead_lan_caution(steps)
 
 
 def _find_lost_nodes(problems: Sequence[ClusterProblem]) -> list[NodeId]:

@@ -125,13 +125,6 @@ def find_stopping_nodes(cluster: Cluster) -> set[int]:
     }
 
 
-def find_exited_daemons(cluster: Cluster) -> set[int]:
-    """Return the nodes whose daemon was seen to exit, unless they were seen to rejoin since."""
-    # Without TLS, a stopped daemon looks like a killed one.
-    exits = (DisconnectKind.STOPPED, DisconnectKind.KILLED)
-    return {node.node for node in cluster.unconnected if node.ending in exits and not node.returned}
-
-
 def find_shut_down_nodes(cluster: Cluster) -> set[int]:
     """Return the nodes that are shutting down, were shut down, or are starting after that.
 

@@ -163,11 +163,13 @@ def advise_on_running_node(cause: OutageCause, node: str) -> Steps:
 
 def with_dead_lan_caution(steps: Steps) -> Steps:
     """Adapt the steps for a running node, which only a second link may keep in the cluster."""
-    first, second, *others = steps
+    first, *others = steps
     # In a notification, a longer text would displace the warning about a second arbitrator.
     caution = "a dead LAN leaves a node's guests unreachable"
     first = replace(first, caution=caution, manual=manual.DEAD_LAN)
-    return first, replace(second, manual=manual.MISSING_VOTE), *others
+    if others:
+        others[0] = replace(others[0], manual=manual.MISSING_VOTE)
+    return first, *others
 
 
 def network_step(nodes: str) -> Step:

@@ -464,8 +464,8 @@ def test_split_is_not_said_to_recover_by_itself():
         ("gave-up", False, "possible", True),
         ("stopped", True, "possible", True),
         ("killed", True, "possible", True),
-        ("stopped", False, "possible", False),
-        ("killed", False, "possible", False),
+        ("stopped", False, "possible", True),
+        ("killed", False, "possible", True),
         ("silent", False, "none", False),
     ],
 )
@@ -477,6 +477,15 @@ def test_unconnected_node_may_have_a_dead_lan(ending, returned, ha_guests, is_wa
     headings = [step.manual.heading for step in steps if step.manual]
     assert ("A node has no LAN" in headings) is is_warned
     assert "The vote is missing" in headings
+
+
+@pytest.mark.parametrize(("ha_guests", "is_warned"), [("possible", True), ("none", False)])
+def test_lan_may_be_dead_soon_after_a_shutdown(ha_guests, is_warned):
+    """Both nodes have rebooted, so nobody saw node 2 leave."""
+    node_2 = KnownNode(node=2, ending="stopped", stopped_cleanly=True, reached=True, reached_s=200)
+    cluster = build_cluster(build_node(1), unconnected=(node_2,), ha_guests=ha_guests)
+    (step,) = assess_cluster(cluster).steps
+    assert ("dead LAN" in step.caution) is is_warned
 
 
 def test_node_shutting_down_is_recognized():
