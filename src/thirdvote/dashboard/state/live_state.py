@@ -222,6 +222,7 @@ class LiveState:
                 nodes=tuple(list_nodes_by_id(previous)),
                 names=previous.names,
                 may_be_off=previous.may_be_off,
+                ha_guests=previous.cluster.ha_guests,
             )
             view = build_view(offline, taken_at)
         self.clusters[name] = view
