@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from thirdvote.common.qdevice.settings import STATE_KEY_PREFIX, find_invalid_keys, parse_tls_setting
+from thirdvote.core.model.node_names import join_words
 from thirdvote.core.portable.bootstrap_command import REMOVE_HINT
 from thirdvote.core.portable.fault_tolerance import (
     LMS,
@@ -58,6 +59,7 @@ from thirdvote.node_setup.nodes.running_cluster import (
     FIX_CONF_HINT,
     PROXMOX_CONF_PATH,
     UPGRADE_HINT,
+    QuorumStatus,
 )
 from thirdvote.types import TlsSupport
 
@@ -277,7 +279,8 @@ def _check_applied(
     running_version = node.runtime_conf.get("totem.config_version")
     file_host = document.value("quorum.device.net.host")
     running_host = node.runtime_conf.get("quorum.device.net.host")
-    if file_version != running_version or file_host != running_host:
+    is_changed = file_version != running_version or file_host != running_host
+    if is_changed or _has_unloaded_nodelist(node, cluster):
         remedy = _reload_steps(node, cluster, cluster.votes)
         if _may_refuse_reload(node, document):
             undo = _edit_step(node, "if it refuses anything else, do not restart. Undo the change")
@@ -290,6 +293,16 @@ def _check_applied(
             f"corosync uses {running_version or 'none'}",
             remedy=remedy,
         )
+
+
+def _has_unloaded_nodelist(node: NodeFacts, cluster: ConfiguredCluster) -> bool:
+    """Return whether the file lists other nodes than the running Corosync does."""
+    running_ids = {
+        value
+        for key, value in node.runtime_conf.items()
+        if key.startswith("nodelist.node.") and key.endswith(".nodeid")
+    }
+    return bool(running_ids) and running_ids != {str(entry.node_id) for entry in cluster.nodes}
 
 
 def _may_refuse_reload(node: NodeFacts, document: ConfigDocument) -> bool:
@@ -535,13 +548,16 @@ def _check_expected_votes(node: NodeFacts, cluster: ConfiguredCluster) -> Iterat
         has_same_quorum = cluster.node_votes // 2 == total_votes // 2
         minimum_votes = cluster.node_votes if has_same_quorum else total_votes
         if node.quorum is not None and node.quorum.expected_votes < minimum_votes:
+            can_reload_help = (
+                _expected_after_reload(cluster, node.quorum) > node.quorum.expected_votes
+            )
             yield Finding(
                 FindingKind.EXPECTED_VOTES_WRONG,
                 node.where,
                 f"corosync expects {node.quorum.expected_votes} votes, "
                 f"but by its file there are {total_votes}",
                 evidence="corosync-quorumtool -s",
-                remedy=reload_steps,
+                remedy=reload_steps if can_reload_help else (_rejoin_step(cluster, node.quorum),),
             )
     elif cluster.expected_votes != total_votes:
         message = f"expected_votes must be {total_votes}: {cluster.node_votes} of the nodes"
@@ -556,6 +572,23 @@ def _check_expected_votes(node: NodeFacts, cluster: ConfiguredCluster) -> Iterat
             evidence=f"quorum.expected_votes: {cluster.expected_votes}",
             remedy=(_edit_step(node, f"set expected_votes: {total_votes}"), *reload_steps),
         )
+
+
+def _expected_after_reload(cluster: ConfiguredCluster, quorum: QuorumStatus) -> int:
+    """Return the votes that Corosync expects after it has loaded a file without expected_votes."""
+    if cluster.device is not None and cluster.device.votes is None:
+        # Corosync adds the device's votes to those of the node list only if it derives them itself.
+        return cluster.node_votes + cluster.device_votes
+    member_votes = sum(entry.votes for entry in cluster.nodes if entry.node_id in quorum.members)
+    return max(cluster.node_votes, member_votes + cluster.device_votes)
+
+
+def _rejoin_step(cluster: ConfiguredCluster, quorum: QuorumStatus) -> str:
+    missing = [entry.label for entry in cluster.nodes if entry.node_id not in quorum.members]
+    return (
+        f"# start {join_words(missing)}, or repair the network. "
+        "Corosync raises the number as nodes join"
+    )
 
 
 def _check_device_timeout(

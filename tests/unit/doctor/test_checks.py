@@ -1625,3 +1625,34 @@ def test_expected_votes_of_a_lone_boot_are_accepted(expected_votes, warns):
     findings = run_checks(make_observations(make_node_facts(quorum=quorum)))
 
     assert ("expected-votes-wrong" in get_problem_ids(findings)) is warns
+
+
+@pytest.mark.parametrize(
+    ("conf", "member_count", "expected_votes", "does_reload_help"),
+    [
+        pytest.param(THREE_NODE_CONF, 2, 3, False, id="new node has not joined"),
+        pytest.param(THREE_NODE_CONF, 1, 3, False, id="lone boot"),
+        pytest.param(THREE_NODE_CONF, 1, 2, True, id="lowered by hand"),
+        pytest.param(THREE_NODE_CONF, 3, 3, True, id="all nodes are members"),
+        pytest.param(THREE_NODE_CONF.replace("    votes: 1\n", ""), 2, 3, True, id="derived votes"),
+    ],
+)
+def test_reload_is_advised_only_if_it_adds_votes(
+    conf, member_count, expected_votes, does_reload_help
+):
+    quorum = replace(make_quorum_status(*["A,V,NMW"] * member_count), expected_votes=expected_votes)
+    finding = get_only_finding(diagnose_node(conf_text=conf, quorum=quorum), "expected-votes-wrong")
+
+    assert ("corosync-cfgtool -R" in finding.remedy) is does_reload_help
+    assert finding.remedy[0].startswith("# start n3") is not does_reload_help
+
+
+def test_new_node_needs_a_reload_without_a_new_version():
+    running = make_node_facts().runtime_conf | {
+        "nodelist.node.0.nodeid": "1",
+        "nodelist.node.1.nodeid": "2",
+    }
+    assert node_problem_ids(runtime_conf=running) == []
+
+    findings = diagnose_node(conf_text=THREE_NODE_CONF, runtime_conf=running)
+    assert get_only_finding(findings, "conf-not-in-force").remedy == ("corosync-cfgtool -R",)
