@@ -55,6 +55,7 @@ from thirdvote.node_setup.conf.cluster import (
 from thirdvote.node_setup.conf.corosync_conf import ConfigDocument
 from thirdvote.node_setup.execution.host import NODE_DAEMON_UNIT, QDEVICE_UNIT
 from thirdvote.node_setup.failover.timeouts import longest_wait_ms
+from thirdvote.node_setup.nodes import sbd
 from thirdvote.node_setup.nodes.running_cluster import (
     FIX_CONF_HINT,
     PROXMOX_CONF_PATH,
@@ -653,9 +654,13 @@ def _check_device_timeout(
 def _check_sbd(node: NodeFacts, document: ConfigDocument) -> Iterator[Finding]:
     """Report a diskless SBD whose watchdog would fire while Corosync waits for the arbitrator."""
     sync_timeout_ms = _sync_timeout_ms(document)
-    if node.sbd is None or node.sbd.has_disk:
+    if node.sbd is None:
         return
-    if node.sbd.conflicts_with(sync_timeout_ms):
+    if conflict := sbd.describe_conflict([node.sbd], sync_timeout_ms):
+        _, edit = conflict
+        tune = f"{node.tune_command}   # sets timeouts that SBD accepts"
+        # `tune` refuses to run while a node lacks the vote.
+        can_tune = node.quorum is not None and node.quorum.has_device_vote
         yield Finding(
             FindingKind.SBD_RESETS,
             node.where,
@@ -663,5 +668,5 @@ def _check_sbd(node: NodeFacts, document: ConfigDocument) -> Iterator[Finding]:
             "but corosync waits longer for the arbitrator",
             evidence=f"SBD_WATCHDOG_TIMEOUT in {node.sbd.conf_path}, "
             f"and quorum.device.sync_timeout: {sync_timeout_ms}",
-            remedy=(f"{node.tune_command}   # sets timeouts that SBD accepts",),
+            remedy=(tune if can_tune else f"# {edit}",),
         )

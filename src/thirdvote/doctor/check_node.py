@@ -16,7 +16,7 @@ from thirdvote.doctor.check_device import (
     has_device,
 )
 from thirdvote.doctor.observations import NodeFacts
-from thirdvote.doctor.remedies import RECONNECT_STEP
+from thirdvote.doctor.remedies import RECONNECT_STEP, START_COROSYNC_STEP
 from thirdvote.explain.findings import Finding, FindingKind
 from thirdvote.node_setup.execution.host import NODE_DAEMON_UNIT, QDEVICE_UNIT
 
@@ -189,7 +189,7 @@ def _check_corosync_down(node: NodeFacts) -> Iterator[Finding]:
             node.where,
             message,
             evidence=node.quorum_problem,
-            remedy=("systemctl start corosync", show_log),
+            remedy=(START_COROSYNC_STEP, show_log),
         )
 
 

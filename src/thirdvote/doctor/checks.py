@@ -29,11 +29,12 @@ from thirdvote.doctor import (
 )
 from thirdvote.doctor.check_connection import REENROLL_STEPS
 from thirdvote.doctor.observations import ArbitratorFacts, NodeFacts
-from thirdvote.doctor.remedies import RELOAD_STEP
+from thirdvote.doctor.remedies import RELOAD_STEP, RESTART_COROSYNC_STEP, START_COROSYNC_STEP
 from thirdvote.errors import UserError
 from thirdvote.explain.findings import Finding, FindingKind, sort_findings
 from thirdvote.node_setup.conf.cluster import find_differing_keys, parse_nodes
 from thirdvote.node_setup.conf.corosync_conf import ConfError
+from thirdvote.node_setup.nodes import sbd
 from thirdvote.node_setup.nodes.running_cluster import RELOAD_COMMAND
 from thirdvote.types import ClusterName
 
@@ -56,6 +57,11 @@ IMPLIED_FINDINGS: Mapping[FindingKind, frozenset[FindingKind]] = {
     FindingKind.NODE_CERTIFICATE_MISSING: frozenset({FindingKind.CERTIFICATE_REFUSED}),
     FindingKind.NODE_KEY_MISSING: frozenset({FindingKind.CERTIFICATE_REFUSED}),
 }
+
+# The steps that make Corosync load its file.
+LOADING_STEPS = frozenset(
+    {RELOAD_STEP, START_COROSYNC_STEP, RESTART_COROSYNC_STEP, *check_conf.SPLITTING_RESTART_STEPS}
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +87,8 @@ def run_checks(observations: Observations) -> list[Finding]:
     unique: dict[tuple[FindingKind, str, str], Finding] = {}
     for finding in _check_all(observations):
         key = (finding.kind, finding.where, finding.what)
-        unique.setdefault(key, _with_reload_fix(finding, observations))
+        guarded = _with_sbd_steps(finding, observations.nodes)
+        unique.setdefault(key, _with_reload_fix(guarded, observations))
 
     implied = {
         (finding.where, kind)
@@ -129,6 +136,21 @@ def _check_all(observations: Observations) -> Iterator[Finding]:
         yield from _compare_conf(nodes[0], node)
         yield from _compare_arbitrator_addresses(nodes[0], node)
         yield from _compare_certificates(nodes[0], node)
+
+
+def _with_sbd_steps(finding: Finding, nodes: Sequence[NodeFacts]) -> Finding:
+    """Precede a remedy that copies or loads corosync.conf by what keeps SBD from fencing a node."""
+    is_copy = finding.kind in (FindingKind.CONF_DIFFERS, FindingKind.CONF_UNREADABLE)
+    if not is_copy and LOADING_STEPS.isdisjoint(finding.remedy):
+        return finding
+    # A reload on one node makes every node load its own file.
+    for group in [nodes] if is_copy else [[node] for node in nodes]:
+        documents = [document for node in group if (document := node.document)]
+        configs = [node.sbd for node in group if node.sbd]
+        if conflict := sbd.describe_conflict(configs, sbd.read_sync_timeout_ms(*documents)):
+            danger, edit = conflict
+            return replace(finding, remedy=(f"# {danger}", f"# first {edit}", *finding.remedy))
+    return finding
 
 
 def _with_reload_fix(finding: Finding, observations: Observations) -> Finding:

@@ -16,6 +16,7 @@ CONNECT_STEP = f"thirdvote enroll open{PASTE_COMMENT}"
 RECONNECT_STEP = f"thirdvote enroll open --replace{PASTE_COMMENT}"
 
 RELOAD_STEP = "corosync-cfgtool -R"
+START_COROSYNC_STEP = "systemctl start corosync"
 RESTART_COROSYNC_STEP = (
     "systemctl restart corosync   "
     "# one node at a time. With Pacemaker, stop the whole cluster first, and start it afterwards"

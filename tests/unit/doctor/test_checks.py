@@ -1656,3 +1656,49 @@ def test_new_node_needs_a_reload_without_a_new_version():
 
     findings = diagnose_node(conf_text=THREE_NODE_CONF, runtime_conf=running)
     assert get_only_finding(findings, "conf-not-in-force").remedy == ("corosync-cfgtool -R",)
+
+
+def with_sync_timeout(conf, sync_timeout_ms):
+    return conf.replace("timeout: 2500", f"timeout: 2500\n    sync_timeout: {sync_timeout_ms}")
+
+
+@pytest.mark.parametrize(
+    ("first_conf", "second_conf", "has_disk", "would_fence"),
+    [
+        (with_sync_timeout(CONF, 20_000), with_sync_timeout(CONF, 5_000), False, True),
+        (with_sync_timeout(CONF, 20_000), with_sync_timeout(CONF, 5_000), True, False),
+        (with_sync_timeout(CONF, 20_000), with_sync_timeout(NEWER_CONF, 5_000), False, False),
+        (NEWER_CONF, NO_DEVICE_CONF, False, True),
+        (CONF, None, False, True),
+    ],
+    ids=["missed change", "shared disk", "newer file is safe", "new device", "missing file"],
+)
+def test_copy_waits_for_timeouts_that_sbd_accepts(first_conf, second_conf, has_disk, would_fence):
+    findings = diagnose(
+        make_node_facts(conf_text=first_conf, sbd=replace(SBD, watchdog_s=30)),
+        second_node(conf_text=second_conf, sbd=replace(SBD, node="n2", has_disk=has_disk)),
+    )
+
+    remedy = get_only_finding(findings, "conf-differs" if second_conf else "conf-unreadable").remedy
+    assert remedy[0].startswith("# SBD would fence n2") is would_fence
+
+
+@pytest.mark.parametrize(("watchdog_s", "would_fence"), [(5, True), (30, False)])
+def test_reload_waits_for_timeouts_that_sbd_accepts(watchdog_s, would_fence):
+    loaded = make_node_facts().runtime_conf | {"totem.config_version": "6"}
+    other_sbd = replace(SBD, node="n2", watchdog_s=watchdog_s)
+    findings = diagnose(
+        make_node_facts(conf_text=NEWER_CONF),
+        second_node(conf_text=NEWER_CONF, runtime_conf=loaded, sbd=other_sbd),
+    )
+
+    finding = get_only_finding(findings, "conf-not-in-force")
+    assert finding.remedy[0].startswith("# SBD would fence n2") is would_fence
+    assert (finding.fix == NO_FIX) is would_fence
+
+
+def test_sbd_remedy_without_the_vote_needs_no_tune():
+    findings = diagnose_node(sbd=SBD, quorum=None)
+
+    assert "sync_timeout: 5000" in get_only_finding(findings, "sbd-resets").remedy[0]
+    assert get_only_finding(findings, "corosync-not-running").remedy[0].startswith("# SBD would")

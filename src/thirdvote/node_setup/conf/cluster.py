@@ -33,7 +33,6 @@ from thirdvote.core.portable.quorum_device import (
     effective_token_ms,
 )
 from thirdvote.core.portable.quoting import format_command
-from thirdvote.errors import UserError
 from thirdvote.node_setup.conf.corosync_conf import ConfError, ConfigDocument, ConfigMap
 
 MAX_LINKS = 8
@@ -146,11 +145,11 @@ class ConfiguredCluster:
         return " or ".join(node.label for node in self.nodes if node.node_id in node_ids)
 
     def get_node(self, node_id: int) -> ConfiguredNode:
-        """Return the node with this ID, or raise `UserError`."""
+        """Return the node with this ID, or raise `ConfError`."""
         for node in self.nodes:
             if node.node_id == node_id:
                 return node
-        raise UserError(
+        raise ConfError(
             f"node {node_id} runs, but it is not in corosync.conf",
             "reload the file first: corosync-cfgtool -R",
         )

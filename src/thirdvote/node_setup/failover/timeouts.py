@@ -232,11 +232,6 @@ def _lower_sync_timeout(
     warning = _late_vote_warning(cluster, conflict, timeout_ms) if timeout_ms else ""
     if warning:
         print_line(warning)
-    for node in cluster.manual_nodes:
-        print_line(
-            f"{node.label}: SBD_WATCHDOG_TIMEOUT must not be shorter than "
-            f"{conflict.watchdog_s} there"
-        )
     return Timeouts(timeout_ms, sync_ms=conflict.sync_timeout_ms, is_late_for_sbd=bool(warning))
 
 

@@ -17,7 +17,8 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
 from thirdvote.core.portable.fault_tolerance import FFSPLIT, VoteCount
@@ -42,7 +43,7 @@ from thirdvote.node_setup.execution.host import (
     path_exists,
     try_script,
 )
-from thirdvote.node_setup.nodes import packages
+from thirdvote.node_setup.nodes import packages, sbd
 from thirdvote.node_setup.nodes.journal import ConfFile, JournalEntry, read_conf_file
 
 CONF_PATH = "/etc/corosync/corosync.conf"
@@ -345,8 +346,20 @@ def inspect_node(host: Host) -> NodeReport:
     conf_error = parse_conf_error(host.run(*CONF_TEST_COMMAND).text)
     if conf_error:
         raise ConfError(conf_error, FIX_CONF_HINT)
-    config = conf_cluster.build_cluster(document)
-    return NodeReport(config.get_node(quorum.node), config, text, is_proxmox, quorum)
+    with guard_conf_hints(host, text):
+        config = conf_cluster.build_cluster(document)
+        return NodeReport(config.get_node(quorum.node), config, text, is_proxmox, quorum)
+
+
+@contextmanager
+def guard_conf_hints(host: Host, conf_text: str) -> Iterator[None]:
+    """Make the hint of a `ConfError` safe with SBD, because a corrected file has to be loaded."""
+    try:
+        yield
+    except ConfError as error:
+        if error.hint:
+            error.hint = sbd.guard_cluster_hint(error.hint, [host], conf_text)
+        raise
 
 
 def connect_from_node(local_host: Host, report: NodeReport, connect: HostFactory) -> RunningCluster:
@@ -414,9 +427,10 @@ def _load_conf_files(cluster: RunningCluster) -> RunningCluster:
     def read_conf(host: Host) -> ConfFile:
         file = read_conf_file(host, CONF_PATH, cluster.conf_path)
         if file is None:
+            hint = f"copy the file from {first_host.name}, then: corosync-cfgtool -R"
             raise UserError(
                 f"{host.name} has no {CONF_PATH}",
-                f"copy it from {first_host.name}, then: corosync-cfgtool -R",
+                sbd.guard_cluster_hint(hint, cluster.hosts, cluster.conf_text),
             )
         return file
 
@@ -461,10 +475,11 @@ def _check_same_settings(
         raise ConfError(f"{host.name}: {error}", error.hint) from None
     if keys:
         newer = "" if cluster.config.version is None else ", with the higher config_version,"
+        hint = f"copy the right one{newer} to {CONF_PATH} on both, then: corosync-cfgtool -R"
         raise UserError(
             f"corosync.conf differs between {host.name} and {cluster.hosts[0].name}: "
             f"{', '.join(keys[:3])}",
-            f"copy the right one{newer} to {CONF_PATH} on both, then: corosync-cfgtool -R",
+            sbd.guard_cluster_hint(hint, cluster.hosts, cluster.conf_text, conf_text),
         )
 
 

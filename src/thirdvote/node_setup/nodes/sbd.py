@@ -4,6 +4,9 @@ SBD resets a node that has lost quorum. It also treats quorum as lost if
 `quorum.device.sync_timeout` exceeds its own watchdog timeout (see `sbd-cluster.c`). With the
 defaults, 30 s and 5 s, adding a device would therefore reset all nodes. A node with a shared disk
 is reset only if it loses that disk too.
+
+SBD reacts as soon as Corosync loads such a file, so `guard_hint` has to precede any advice to copy
+or load a corosync.conf.
 """
 
 from __future__ import annotations
@@ -12,6 +15,9 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from thirdvote.core.portable.quorum_device import DEFAULT_SYNC_TIMEOUT_MS
+from thirdvote.node_setup.conf.conf_edit import DEVICE_KEY, VERSION_KEY
+from thirdvote.node_setup.conf.corosync_conf import ConfigDocument
 from thirdvote.node_setup.execution.host import Host, map_hosts, try_script
 
 # SBD's watchdog timeout if its settings have none.
@@ -194,3 +200,58 @@ def find_configs(hosts: Sequence[Host]) -> list[SbdConfig]:
 
     configs = [config for config in map_hosts(hosts, inspect) if config]
     return sorted(configs, key=lambda config: config.watchdog_s)
+
+
+def read_sync_timeout_ms(*documents: ConfigDocument) -> int:
+    """Return the longest sync_timeout of the newest files, or 0 if they have no device."""
+    newest = max((document.number(VERSION_KEY) or 0 for document in documents), default=0)
+    timeouts_ms = [
+        document.number(f"{DEVICE_KEY}.sync_timeout") or DEFAULT_SYNC_TIMEOUT_MS
+        for document in documents
+        if document.has_section(DEVICE_KEY) and (document.number(VERSION_KEY) or 0) == newest
+    ]
+    return max(timeouts_ms, default=0)
+
+
+def describe_conflict(configs: Sequence[SbdConfig], sync_timeout_ms: int) -> tuple[str, str] | None:
+    """Return the danger and its remedy, if SBD would fence a node that loads this sync_timeout."""
+    diskless = [config for config in configs if not config.has_disk]
+    strictest = min(diskless, key=lambda config: config.watchdog_s, default=None)
+    if strictest is None or not strictest.conflicts_with(sync_timeout_ms):
+        return None
+    return (
+        f"SBD would fence {strictest.node}: its watchdog waits {strictest.watchdog_s} s, "
+        f"and quorum.device.sync_timeout is {sync_timeout_ms} ms",
+        f"set quorum.device.sync_timeout: {strictest.sync_timeout_ms} and quorum.two_node: 0 in "
+        'each corosync.conf that has a device, or follow "Wait longer for the vote" in '
+        "docs/pacemaker.md",
+    )
+
+
+def guard_hint(
+    hint: str, configs: Sequence[SbdConfig], sync_timeout_ms: int, manual_nodes: str = ""
+) -> str:
+    """Precede a hint that loads a file with this sync_timeout by what keeps SBD from fencing.
+
+    `manual_nodes` names the nodes that load the file, but whose SBD cannot be inspected.
+    """
+    conflict = describe_conflict(configs, sync_timeout_ms)
+    if conflict:
+        danger, remedy = conflict
+        return f"{danger}. First {remedy}. Then {hint}"
+    has_diskless_sbd = any(not config.has_disk for config in configs)
+    if manual_nodes and sync_timeout_ms and has_diskless_sbd:
+        return (
+            f"make sure that SBD's watchdog timeout on {manual_nodes} is at least "
+            f"{sync_timeout_ms // 1000} s, or this file makes SBD fence that node. Then {hint}"
+        )
+    return hint
+
+
+def guard_cluster_hint(
+    hint: str, hosts: Sequence[Host], *conf_texts: str, manual_nodes: str = ""
+) -> str:
+    """Apply `guard_hint` to a hint that makes the hosts load the newest of these files."""
+    sync_timeout_ms = read_sync_timeout_ms(*map(ConfigDocument, conf_texts))
+    configs = find_configs(hosts) if sync_timeout_ms else []
+    return guard_hint(hint, configs, sync_timeout_ms, manual_nodes)

@@ -138,13 +138,15 @@ class ExistingDevice:
     def _check_sbd(self) -> None:
         """Raise `UserError` if the device would make SBD, Pacemaker's watchdog, reset a node."""
         sync_ms = self._device.sync_timeout_ms or DEFAULT_SYNC_TIMEOUT_MS
-        for config in sbd.find_configs(self._cluster.hosts):
-            if config.conflicts_with(sync_ms) and not config.has_disk:
-                raise UserError(
-                    f"SBD would fence {config.node}: its watchdog waits {config.watchdog_s} s, "
-                    f"and quorum.device.sync_timeout is {sync_ms} ms",
-                    f"to set the timeouts that it needs, {TUNE_HINT}",
-                )
+        hosts = self._cluster.hosts
+        conflict = sbd.describe_conflict(sbd.find_configs(hosts), sync_ms)
+        if conflict is None:
+            return
+        danger, remedy = conflict
+        # `tune` refuses to run while a node lacks the vote.
+        if all(quorum.has_device_vote for quorum in map_hosts(hosts, query_quorum)):
+            raise UserError(danger, f"to set the timeouts that it needs, {TUNE_HINT}")
+        raise UserError(danger, f"{remedy}. Then try again")
 
     def steps(self) -> list[SetupStep]:
         """Return the repair steps, or [] if nothing is missing and all nodes have the vote."""

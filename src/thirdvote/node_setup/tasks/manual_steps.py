@@ -29,7 +29,7 @@ from thirdvote.core.portable.wrapping import Verbatim
 from thirdvote.node_setup.conf.cluster import ConfiguredNode
 from thirdvote.node_setup.execution.host import QDEVICE_UNIT, Host, run_script, write_file
 from thirdvote.node_setup.execution.steps import SetupStep, undo_only_step
-from thirdvote.node_setup.nodes import journal, node_files
+from thirdvote.node_setup.nodes import journal, node_files, sbd
 from thirdvote.node_setup.nodes.certificates import (
     CERTUTIL,
     DATABASE_PATH,
@@ -108,8 +108,16 @@ def build_steps(
     names = format_names(context.cluster.manual_nodes)
     has_files = conf_text is not None or manual.files is not None
 
+    # The nodes are inspected now, because they may be unreachable during an undo.
+    copy_hint = ""
+    if conf_text is not None:
+        copy_hint = sbd.guard_cluster_hint(
+            f"copy {CONF_PATH} from {host.name} to {names}, then ",
+            context.cluster.hosts,
+            context.cluster.conf_text,
+        )
     undo_step = undo_only_step(
-        partial(_print_undo_instructions, context, manual, conf_text),
+        partial(_print_undo_instructions, context, manual, copy_hint),
         f"{names}: the steps that were done by hand",
     )
     wait_step = SetupStep(
@@ -164,6 +172,8 @@ def _instruct_and_wait(
         )
     else:
         intro = f"on {names}, "
+    if conf_text is not None:
+        intro = sbd.guard_cluster_hint(intro, context.cluster.hosts, conf_text, manual_nodes=names)
 
     in_turn = ", on one node at a time" if len(nodes) > 1 else ""
     lines = [f"{command} &&" for command in commands] + [f"echo {READY_MARKER}"]
@@ -174,14 +184,11 @@ def _instruct_and_wait(
     )
 
 
-def _print_undo_instructions(
-    context: SetupContext, manual: ManualSteps, conf_text: str | None
-) -> None:
+def _print_undo_instructions(context: SetupContext, manual: ManualSteps, copy_hint: str) -> None:
     names = format_names(context.cluster.manual_nodes)
-    heading = f"if you have already run something on {names}: "
+    heading = f"if you have already run something on {names}: {copy_hint}"
     commands = [f"rm -rf {IMPORT_DIRECTORY}"]
-    if conf_text is not None:
-        heading += f"copy {CONF_PATH} from {context.cluster.hosts[0].name} to {names}, then "
+    if copy_hint:
         commands.append(" ".join(RELOAD_COMMAND))
     _print_commands(context, f"{heading}run there, as root:", [*commands, *manual.undo])
 

@@ -15,6 +15,7 @@ from pathlib import Path
 from thirdvote.errors import UserError
 from thirdvote.node_setup.conf import cluster
 from thirdvote.node_setup.conf.cluster import ConfiguredNode
+from thirdvote.node_setup.conf.corosync_conf import ConfigDocument
 from thirdvote.node_setup.execution.host import (
     Host,
     LinePrinter,
@@ -24,6 +25,7 @@ from thirdvote.node_setup.execution.host import (
     run_checked,
 )
 from thirdvote.node_setup.execution.steps import InterruptFlag, SetupStep
+from thirdvote.node_setup.nodes import sbd
 from thirdvote.node_setup.nodes.journal import JOURNAL_PATH, ConfFile, read_conf_file
 from thirdvote.node_setup.nodes.running_cluster import (
     CONF_PATH,
@@ -88,6 +90,9 @@ def plan_recovery(
 
     There are none unless some host has a journal entry, and Corosync is down on some host. There
     are none on Proxmox VE. The user is asked to update `manual_nodes`.
+
+    Raises:
+        UserError: If SBD would fence a node that starts with that file.
     """
     has_journal_entry = any(map_hosts(hosts, lambda host: path_exists(host, JOURNAL_PATH)))
     if not has_journal_entry or path_exists(hosts[0], PROXMOX_CONF_PATH):
@@ -100,6 +105,13 @@ def plan_recovery(
     if not stopped or newest is None:
         return []
 
+    sbd_configs = sbd.find_configs(hosts)
+    sync_timeout_ms = sbd.read_sync_timeout_ms(ConfigDocument(newest.text))
+    conflict = sbd.describe_conflict(sbd_configs, sync_timeout_ms)
+    if conflict:
+        danger, remedy = conflict
+        raise UserError(danger, f"{remedy}. Then try again")
+
     steps = []
     for host, file, version in zip(hosts, files, versions):
         if file and version < highest_version:
@@ -107,8 +119,13 @@ def plan_recovery(
             steps.append(SetupStep(f"{host.name}: bring {CONF_PATH} up to date", update))
     if manual_nodes:
         names = format_names(manual_nodes)
+        hint = (
+            f"copy {CONF_PATH} from {hosts[0].name} to {names}, "
+            "then run there, as root: systemctl restart corosync"
+        )
+        hint = sbd.guard_hint(hint, sbd_configs, sync_timeout_ms, names)
         steps.append(
-            SetupStep("", partial(_request_manual_update, hosts[0], names, print_line, confirm))
+            SetupStep("", partial(_request_manual_update, hint, names, print_line, confirm))
         )
     for host in stopped:
         steps.append(SetupStep(f"{host.name}: start corosync", partial(_start_corosync, host)))
@@ -152,12 +169,9 @@ def _update_conf(host: Host, newest_text: str) -> None:
 
 
 def _request_manual_update(
-    source: Host, names: str, print_line: LinePrinter, confirm: Confirm
+    hint: str, names: str, print_line: LinePrinter, confirm: Confirm
 ) -> None:
-    print_line(
-        f"copy {CONF_PATH} from {source.name} to {names}, "
-        "then run there, as root: systemctl restart corosync"
-    )
+    print_line(hint)
     confirm(f"press Enter when this is done on {names}: ")
 
 

@@ -41,7 +41,7 @@ from thirdvote.node_setup.execution.host import NODE_DAEMON_UNIT, QDEVICE_UNIT, 
 from thirdvote.node_setup.execution.steps import InterruptFlag, SetupStep
 from thirdvote.node_setup.failover import dependencies, timeout_report
 from thirdvote.node_setup.failover.timeouts import choose_timeouts
-from thirdvote.node_setup.nodes import node_files
+from thirdvote.node_setup.nodes import node_files, sbd
 from thirdvote.node_setup.nodes.device_status import (
     VOTE_TIMEOUT_S,
     describe_vote_wait,
@@ -52,6 +52,7 @@ from thirdvote.node_setup.nodes.journal import TUNE, JournalEntry
 from thirdvote.node_setup.nodes.running_cluster import (
     CONF_PATH,
     RELOAD_COMMAND,
+    RunningCluster,
     check_ready,
     query_quorum,
     read_cmap_value,
@@ -140,7 +141,7 @@ def plan(
         summary=(_RESTART_SUMMARY_TEXT if needs_restart else _NO_RESTART_SUMMARY_TEXT) + reminder,
         done_message=outcome + ending,
         idle_message=f"nothing to change{ending}",
-        manual_follow_up=_manual_follow_up(cluster.hosts[0]),
+        manual_follow_up=_manual_follow_up(cluster, timeouts),
         file_changes=file_changes,
     )
 
@@ -155,11 +156,20 @@ def _check_has_vote(hosts: list[Host]) -> None:
             )
 
 
-def _manual_follow_up(source: Host) -> str:
+def _manual_follow_up(cluster: RunningCluster, timeouts: Timeouts) -> str:
+    if not cluster.manual_nodes:
+        return ""
+    source = cluster.hosts[0]
+    copy_hint = sbd.guard_cluster_hint(
+        f"copy the file from {source.name}, "
+        f"then run there: {format_command(*RELOAD_COMMAND)} && {manual_steps.RESTART_COMMAND}",
+        cluster.hosts,
+        conf_edit.with_timeouts(cluster.conf_text, timeouts),
+        manual_nodes=manual_steps.format_names(cluster.manual_nodes),
+    )
     return (
         f"check whether `cksum {CONF_PATH}` prints the same there as on {source.name}. "
-        f"If it does not, copy the file from {source.name}, "
-        f"then run there: {format_command(*RELOAD_COMMAND)} && {manual_steps.RESTART_COMMAND}"
+        f"If it does not, {copy_hint}"
     )
 
 
