@@ -62,6 +62,24 @@ def test_node_stays_until_switched_off_and_then_rejoins(pair):
     await_output(pair, "history", "node 1 is back")
 
 
+def test_lan_dies_during_a_joint_shutdown(pair):
+    faulty, healthy = pair.nodes
+    for node in pair.nodes:
+        node.qdevice.stop()
+    for node in pair.nodes:
+        pair.cut_power(node)
+    pair.arbitrator.stop_server()
+    pair.arbitrator.start_server()
+    await_output(pair, "status", "five minutes")
+
+    for node in pair.nodes:
+        pair.power_on(node)
+    pair.switch.partition([faulty.name], [healthy.name, pair.arbitrator.name])
+    plug_direct_cable(pair)
+    pair.start_nodes()
+    await_output(pair, "status", "A node has no LAN")
+
+
 def test_node_without_second_link_waits_for_its_lan(pair):
     healthy, faulty = pair.nodes
     pair.switch.partition([faulty.name], [healthy.name, pair.arbitrator.name])
