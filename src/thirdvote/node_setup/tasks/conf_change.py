@@ -29,6 +29,7 @@ from thirdvote.errors import UserError
 from thirdvote.node_setup.conf import cluster as conf_cluster
 from thirdvote.node_setup.conf import conf_edit
 from thirdvote.node_setup.conf.cluster import ConfiguredNode
+from thirdvote.node_setup.conf.corosync_conf import ConfigDocument
 from thirdvote.node_setup.execution.host import (
     RECEIVE_SCRIPT,
     TEMP_FILE_SCRIPT,
@@ -39,6 +40,7 @@ from thirdvote.node_setup.execution.host import (
     try_script,
 )
 from thirdvote.node_setup.execution.steps import SetupStep, undo_only_step
+from thirdvote.node_setup.nodes import sbd
 from thirdvote.node_setup.nodes.journal import BACKUP_SUFFIX, encode_conf, read_conf_file
 from thirdvote.node_setup.nodes.running_cluster import (
     CONF_PATH,
@@ -128,6 +130,10 @@ class ConfChange:
         self._may_be_loaded = cluster.is_half_written
         # The text to restore on each node on which `_write_new` has got as far as writing.
         self._old_texts: dict[Host, str] = {}
+        # SBD is inspected now, because a node may be unreachable during an undo.
+        old_sync_ms = sbd.read_sync_timeout_ms(ConfigDocument(cluster.conf_text))
+        sbd_configs = sbd.find_configs(cluster.hosts) if old_sync_ms else []
+        self._old_sbd_conflict = sbd.describe_conflict(sbd_configs, old_sync_ms)
 
     def steps(self, before_writing: Sequence[SetupStep] = ()) -> list[SetupStep]:
         """Return the steps. `before_writing` runs after the manual nodes are done."""
@@ -242,8 +248,13 @@ class ConfChange:
         return outdated
 
     def _reload_old(self) -> None:
-        if self._may_be_loaded:
-            self._reload()
+        if not self._may_be_loaded:
+            return
+        # Corosync may never have loaded the old file, so SBD has not reacted to it yet.
+        if self._old_sbd_conflict:
+            danger, remedy = self._old_sbd_conflict
+            raise UserError(danger, f"{remedy}. Then reload the file: corosync-cfgtool -R")
+        self._reload()
 
     def _reload(self) -> None:
         host = self._cluster.hosts[0]

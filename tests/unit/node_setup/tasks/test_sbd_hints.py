@@ -1,10 +1,12 @@
 """Tests that no task has the user copy or load a corosync.conf with which SBD fences a node."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from tests.support.fakes.node_hosts import SetupJob, create_fake_cluster
 from tests.support.samples.corosync_confs import PROXMOX
-from tests.support.setup_jobs import JOINED_CONF, create_joined_cluster, run_join
+from tests.support.setup_jobs import JOINED_CONF, create_joined_cluster, make_remove_job, run_join
 from thirdvote.errors import UserError
 from thirdvote.node_setup.conf import conf_edit
 from thirdvote.node_setup.conf.cluster import parse_cluster
@@ -124,3 +126,18 @@ def test_undo_by_hand_waits_for_safe_timeouts(tmp_path):
 
     assert "SBD" not in removal
     assert "on pve2: SBD would fence n1" in undo
+
+
+def test_undo_loads_no_file_that_fences(tmp_path, monkeypatch):
+    fake_cluster = create_joined_cluster(tmp_path)
+    fake_cluster.hosts[0].start_sbd()
+    monkeypatch.setattr(remove, "_wait_for_quorum", Mock(side_effect=UserError("no quorum")))
+    output = []
+    job = make_remove_job(fake_cluster, output)
+    job.prepare()
+
+    with pytest.raises(UserError, match="no quorum"):
+        job.run()
+
+    assert "device" not in (fake_cluster.folder / "in-force").read_text()
+    assert "this could not be undone: SBD would fence n1" in "\n".join(output)
