@@ -4,7 +4,7 @@ HA moves a guest's configuration without looking at its disks, and accepts guest
 anywhere else. This check only reads, and never says that a guest will start.
 
 `guest_facts` asks the nodes, and `guest_config` parses their files. `guest_ha` finds out whether HA
-would try to start a guest, and `guest_needs` whether the other node has what that takes.
+would move a guest there and back, and `guest_needs` whether the other node has what it takes.
 `guest_storage` finds the storages that fail with a node, and `guest_remedies` words the way to ZFS.
 """
 
@@ -163,23 +163,48 @@ class GuestCheck:
         Only the owner's job replicates a disk. It runs on the owner's node, and discards all
         changes of the other node's copy (`job_status` and `volume_import` in Proxmox VE).
         """
+        for owner, options in self._find_borrowed(guest, target):
+            is_written = not is_true(options.get("ro"))
+            if is_written and self._would_separate(guest, owner, target.name):
+                text = f"new data on a disk that guest {owner.vmid}'s replication would overwrite"
+                yield GuestFinding("may lose", f"{text}. Use separate disks, or {TOGETHER_STEP}")
+
+    def _find_borrowed(
+        self, guest: Guest, target: Target
+    ) -> Iterator[tuple[Guest, dict[str, str]]]:
+        """Yield the owner and the options of each replicated disk of another guest that it uses."""
         for _, volume, options in list_disks(guest.settings):
             name, _, path = volume.partition(":")
             owner = self._guests_by_id.get(find_owner(volume) or guest.vmid)
             if owner is None or owner is guest or name not in self._storages:
                 continue
-            is_written = not is_true(options.get("ro"))
-            has_replica = target.get_replication_time(self._storages[name], path)
-            if is_written and has_replica and self._would_separate(guest, owner, target.name):
-                text = f"new data on a disk that guest {owner.vmid}'s replication would overwrite"
-                yield GuestFinding("may lose", f"{text}. Use separate disks, or {TOGETHER_STEP}")
+            if target.get_replication_time(self._storages[name], path):
+                yield owner, options
 
     def _would_separate(self, guest: Guest, owner: Guest, survivor: str) -> bool:
         owner_moves = self.ha.would_move(owner.service, survivor)
         if guest.node != owner.node or self.ha.would_move(guest.service, survivor) != owner_moves:
             return True
         # The guest cannot follow, because Proxmox VE refuses to migrate another guest's disk.
-        return owner_moves and self.ha.would_move_back(owner.service, survivor)
+        return self.ha.would_move_back(owner.service, owner.node, survivor)
+
+    def _check_failback(self, guest: Guest, target: Target) -> Iterator[GuestFinding]:
+        """Yield a finding if HA would do harm by moving the guest back to the node that fails."""
+        home = target.source_name
+        if not self.ha.would_move_back(guest.service, home, target.name):
+            return
+        if self.ha.get_requested_state(guest.service) != "started":
+            return
+        remedy = f"Run `{self.ha.format_nofailback_command(guest.service)}`"
+        # HA stops a container before it migrates it, so only a VM can end up running twice.
+        if guest.is_vm:
+            risk = "a network failure could leave it running on both nodes"
+            text = f"HA migrates it as soon as {home} returns, when {risk}. {remedy}"
+            yield GuestFinding("fails back:", text)
+        elif any(self._find_borrowed(guest, target)):
+            reason = "it uses another guest's disk"
+            text = f"HA stops it when {home} returns, but cannot migrate it, because {reason}"
+            yield GuestFinding("cannot fail back:", f"{text}. {remedy}")
 
     def _describe(self, node: str, target: Target) -> Iterator[str]:
         """Yield what happens to the node's guests, and to those that depend on it."""
@@ -203,13 +228,17 @@ class GuestCheck:
             if not obstacles:
                 starting[guest.label] = needs
         shortage = _check_memory(sum(needs.memory_mib for needs in starting.values()), target)
-        for label in starting:
-            findings[label] += shortage
         for guest in self._guests:
+            if guest.label in starting:
+                findings[guest.label] += [*shortage, *self._check_failback(guest, target)]
             if guest.node == node:
                 findings.setdefault(guest.label, []).extend(self._check_borrowed(guest, target))
         for guest in self._find_running_guests(target.name, target.resources):
-            findings[f"{guest.label} on {target.name}"] = target.check_served_data(guest)
+            findings[f"{guest.label} on {target.name}"] = [
+                *target.check_served_data(guest),
+                # Such a guest has already failed over, and its return may only be delayed.
+                *self._check_failback(guest, target),
+            ]
         yield from _format_findings(findings)
 
         clear = [

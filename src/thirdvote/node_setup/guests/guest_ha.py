@@ -1,4 +1,4 @@
-"""Find out whether Proxmox VE's HA manager would try to start a guest on the other node."""
+"""Find out whether Proxmox VE's HA manager would move a guest to the other node, and back."""
 
 from __future__ import annotations
 
@@ -36,7 +36,8 @@ class HaManager:
             for service in () if rule.is_on("disable") else listed:
                 self._rules.setdefault(service, []).append((rule, running))
         self._rule_findings: dict[tuple[str, str], dict[str, GuestFinding]] = {}
-        self._bound_guests: dict[str, list[str]] = {}  # `_judge_rules` fills this.
+        # Each guest's own and inherited node affinity rules, by name. `_judge_rules` fills this.
+        self._node_rules: dict[str, dict[str, Section]] = {}
         try:
             status = json.loads(files.get("ha/manager_status") or "{}")
             self._is_disarmed = bool(status.get("disarm"))
@@ -101,15 +102,29 @@ class HaManager:
             return False
         return all(finding.verdict != STAYS_DOWN for finding in self.check(service, node))
 
-    def would_move_back(self, service: str, node: str) -> bool:
-        """Return whether HA would move the guest back. `would_move` must have returned True."""
-        resource = self.resources[service]
-        group = self._groups.get(resource.get("group"), Section("group", "", {}))
-        if group.is_on("nofailback") or not is_true(resource.get("failback", "1")):
+    def would_move_back(self, service: str, home: str, survivor: str) -> bool:
+        """Return whether HA would move the guest from `survivor` to `home` once that returns.
+
+        A guest inherits the rules of those that it must stay with, but not their failback setting
+        (`select_service_node` in Proxmox VE). HA moves a stopped guest back only once it runs.
+        """
+        if not self.would_move(service, survivor):
             return False
-        members = set(self._bound_guests[service])
-        rules = [rule for member in members for rule, _ in self._rules.get(member, [])]
-        return any(_prefers_other_node(section, node) for section in (group, *rules))
+        resource = self.resources[service]
+        group = self._groups.get(resource.get("group"))
+        # Until Proxmox VE 9 has converted a group to a rule, it ignores the guest's own setting.
+        if group:
+            return not group.is_on("nofailback") and _prefers(group, home, survivor)
+        is_on = is_true(resource.get("failback", "1"))
+        rules = self._node_rules[service].values()
+        return is_on and any(_prefers(rule, home, survivor) for rule in rules)
+
+    def format_nofailback_command(self, service: str) -> str:
+        """Return the command that turns the guest's failback off."""
+        group = self.resources[service].get("group")
+        if group in self._groups:
+            return f"ha-manager groupset {group} --nofailback 1"
+        return f"ha-manager set {service} --failback 0"
 
     def _judge_rules(self, service: str, node: str) -> None:
         """Keep the first finding of each verdict for a guest, and those that must stay with it.
@@ -117,29 +132,32 @@ class HaManager:
         Such guests inherit each other's rules, so judging each one would take quadratic time.
         """
         findings: dict[str, GuestFinding] = {}
+        node_rules: dict[str, Section] = {}
         members = [service]
         expanded_ids = set()
         for member in members:  # The list grows while we go through it.
             if self._rule_findings.get((member, node)) is findings:
                 continue
             self._rule_findings[member, node] = findings
-            self._bound_guests[member] = members
+            self._node_rules[member] = node_rules
             for rule, running in self._rules.get(member, []):
                 for finding in _check_rule(rule, node, len(running) > (member in running)):
                     findings.setdefault(finding.verdict, finding)
+                if rule.kind == "node-affinity" and rule.get("resources"):
+                    node_rules[rule.name] = rule
                 binds = rule.kind == "resource-affinity" and rule.get("affinity") == "positive"
                 if binds and id(rule) not in expanded_ids:
                     expanded_ids.add(id(rule))
                     members += rule.get_list("resources")
 
 
-def _prefers_other_node(section: Section, node: str) -> bool:
-    """Return whether a rule or group ranks another node higher, as "pve1:2,pve2:1" does pve1."""
+def _prefers(section: Section, home: str, other: str) -> bool:
+    """Return whether a rule or group ranks `home` higher, as "pve1:2,pve2:1" does pve1."""
     if section.get("affinity") == "negative":
-        return section.lists_node(node)
+        return section.lists_node(other) and not section.lists_node(home)
     entries = re.findall(r"([\w.-]+)(?::(\d{1,9}))?", section.get("nodes"))
     priorities = {name: int(priority or 0) for name, priority in entries}
-    return any(priority > priorities.get(node, -1) for priority in priorities.values())
+    return priorities.get(home, -1) > priorities.get(other, -1)
 
 
 def _check_rule(rule: Section, node: str, has_other_guest: bool) -> Iterator[GuestFinding]:

@@ -50,6 +50,11 @@ OVERWRITTEN = (
     "may lose new data on a disk that guest 7's replication would overwrite. "
     f"Use separate disks, or {KEEP_TOGETHER}"
 )
+FAILS_BACK = (
+    "fails back: HA migrates it as soon as pve1 returns, when a network failure could leave it "
+    "running on both nodes. Run `ha-manager {}`"
+)
+SET_FAILBACK = FAILS_BACK.format("set vm:100 --failback 0")
 ENABLE_JOB = "Enable its replication, once you have saved any disks that you need"
 
 DISK = "scsi1: tank:vm-100-disk-1,size=8G"
@@ -265,9 +270,9 @@ RULE_CASES = [
     ([(*PINNED, "resources vm:100")], FORBIDDEN),
     ([(*PINNED, "resources vm:101")], CLEAR),
     ([(*PINNED, "resources vm:100", "disable")], CLEAR),
-    ([(*PINNED, "resources vm:100", "strict no")], CLEAR),
+    ([(*PINNED, "resources vm:100", "strict no")], SET_FAILBACK),
     ([(*PINNED, "resources vm:100", "disable no")], FORBIDDEN),
-    ([(*PINNED, "resources vm:100", "nodes pve1:2,pve2:1")], CLEAR),
+    ([(*PINNED, "resources vm:100", "nodes pve1:2,pve2:1")], SET_FAILBACK),
     ([(*PINNED, "resources vm:100", "affinity negative")], CLEAR),
     ([(*PINNED, "resources vm:100", "affinity negative", "nodes pve2")], FORBIDDEN),
     ([(*APART, "resources vm:100,vm:101")], FORBIDDEN),
@@ -366,6 +371,95 @@ def test_failing_job_is_reported_before_its_replica_is_old(state, verdict):
     assert describe(files, pve1=[f"jobs {state}"], pve2=[FRESH]).startswith(verdict)
 
 
+def make_homed_files(settings, rule, **guest):
+    """Return files in which guest 100 has these HA settings, and a node affinity rule."""
+    files = make_files(**guest)
+    kind = "ct" if "ct" in guest else "vm"
+    files["ha/resources.cfg"] = section(f"{kind}: 100", *settings)
+    files["ha/rules.cfg"] = section("node-affinity: r", f"resources {kind}:100", *rule)
+    return files
+
+
+@pytest.mark.parametrize(
+    ("settings", "rule", "is_named"),
+    [
+        ([], ["nodes pve1"], True),
+        (["state enabled"], ["nodes pve1:10,pve2:9"], True),
+        ([], ["nodes pve1:1,pve2", "strict 1"], True),
+        ([], ["nodes pve2", "affinity negative"], True),
+        ([], ["nodes pve1", "strict 1"], False),
+        ([], ["nodes pve1:3,pve2:3"], False),
+        ([], ["nodes removed:2,pve1,pve2"], False),
+        ([], ["nodes pve1", "disable"], False),
+        (["failback 0"], ["nodes pve1"], False),
+        *(([f"state {state}"], ["nodes pve1"], False) for state in ("stopped", "disabled")),
+        (["state ignored"], ["nodes pve1"], False),
+    ],
+)
+@pytest.mark.parametrize(("node", "label"), [("pve1", "100 web"), ("pve2", "100 web on pve2")])
+def test_vm_that_would_fail_back_is_named_once(settings, rule, is_named, node, label):
+    files = make_homed_files(settings, rule)
+    files[VM_PATH.replace("pve1", node)] = files.pop(VM_PATH)
+    report = run_check(files)
+
+    finding = f"  ! {label} {SET_FAILBACK}"
+    assert (finding in report["If pve1 fails:"]) is is_named
+    assert str(report).count("fails back") == is_named
+
+
+@pytest.mark.parametrize(
+    ("settings", "group", "is_named"),
+    [
+        ([], ["nodes pve1"], True),
+        ([], ["nodes pve1:2,pve2", "restricted 1"], True),
+        (["failback 0"], ["nodes pve1"], True),
+        ([], ["nodes pve1", "nofailback 1"], False),
+        ([], ["nodes pve1,pve2"], False),
+    ],
+)
+def test_group_decides_about_the_failback_of_its_vms(settings, group, is_named):
+    files = make_files() | {
+        "ha/resources.cfg": section("vm: 100", "group home", *settings),
+        "ha/groups.cfg": section("group: home", *group),
+    }
+    finding = FAILS_BACK.format("groupset home --nofailback 1")
+    assert describe(files) == (finding if is_named else CLEAR)
+
+
+@pytest.mark.parametrize(("own", "partner"), [(1, 0), (0, 1)])
+def test_vm_inherits_a_rule_but_no_failback_setting(own, partner):
+    files = make_files() | {"nodes/pve1/lxc/101.conf": CT_CONF}
+    files["ha/resources.cfg"] = section("vm: 100", f"failback {own}")
+    files["ha/resources.cfg"] += section("ct: 101", f"failback {partner}")
+    files["ha/rules.cfg"] = section("node-affinity: r", "resources ct:101", "nodes pve1")
+    files["ha/rules.cfg"] += section(*TOGETHER, "resources vm:100,ct:101")
+    assert describe(files).count("fails back") == own
+
+
+@pytest.mark.parametrize(
+    ("mount", "settings", "warns"),
+    [
+        ("tank:subvol-7-disk-0", [], True),
+        ("tank:subvol-7-disk-0,ro=1", [], True),
+        ("tank:subvol-7-disk-0", ["failback 0"], False),
+        ("nas:7/vm-7-disk-0.raw", [], False),
+        ("nas:100/vm-100-disk-1.raw", [], False),
+    ],
+)
+def test_container_cannot_fail_back_with_a_borrowed_disk(mount, settings, warns):
+    files = make_homed_files(settings, ["nodes pve1"], ct=f"mp0: {mount},mp=/data")
+    add_guest(files, "pve1", 7, CT_CONF)
+    files["replication.cfg"] = section("local: 7-0") + section("local: 100-0")
+    verdicts = describe(files, pve2=[replica("subvol-7-disk-0", 600)]).splitlines()
+
+    finding = (
+        "cannot fail back: HA stops it when pve1 returns, but cannot migrate it, because it uses "
+        "another guest's disk. Run `ha-manager set ct:100 --failback 0`"
+    )
+    assert verdicts[:-1] == ([finding] if warns else [])
+    assert ("100 web" in verdicts[-1]) is not warns
+
+
 def describe_borrower(resources, rules="", owner_node="pve1", options=""):
     """Describe a cluster in which guest 100 uses a replicated disk of guest 7."""
     disk = "scsi1: tank:vm-7-disk-0"
@@ -457,8 +551,8 @@ def test_guest_is_judged_by_its_ha_state_and_group(settings, status, verdict):
     files["ha/resources.cfg"] = section("vm: 100", *settings)
     files["ha/manager_status"] = manager_status(**status)
     files["ha/groups.cfg"] = (
-        section("group: both", "nodes pve1:2,pve2", "restricted 1")
-        + section("group: prefers", "nodes pve1", "restricted 0")
+        section("group: both", "nodes pve1:2,pve2", "restricted 1", "nofailback 1")
+        + section("group: prefers", "nodes pve1", "restricted 0", "nofailback 1")
         + section("group: only", "nodes pve1,pve22", "restricted 1")
         + section("group: odd", "nodes pve1,pve2", "weight 3")
     )
