@@ -34,7 +34,9 @@ COMMAND_TIMEOUT_S = 180.0
 RESTORE_ATTEMPTS = 2
 
 CONNECT_TIMEOUT_S = 10
-MAX_OUTPUT_BYTES = 1 << 22
+
+# The longest output is that of the guest check: about 15 MiB for 500 guests with 50 snapshots each.
+MAX_OUTPUT_MIB = 64
 
 # The number of nodes that run a command at the same time.
 MAX_CONCURRENCY = 16
@@ -139,6 +141,10 @@ class CommandFailedError(UserError):
     """A command on a node exited with a non-zero status."""
 
 
+class OutputTooLongError(UserError):
+    """A command printed more than `MAX_OUTPUT_MIB`."""
+
+
 class LoginRefusedError(UserError):
     """The node is reachable, but does not let root log in and run commands."""
 
@@ -158,7 +164,7 @@ class Host(Protocol):
         """Run a command with `data` as its stdin. A non-zero exit status is not an error.
 
         Raises:
-            UserError: If the node is unreachable, or the command times out.
+            UserError: If the node is unreachable, or the command times out or prints too much.
         """
 
 
@@ -418,12 +424,15 @@ def _run(
             else:
                 reason = f"did not end within {timeout_s:.0f} s"
             raise UserError(f"{host_name}: {command[0]} {reason}", hint) from None
-        if process.returncode not in _EARLY_SIGNAL_CODES:
-            return CommandResult(
-                process.returncode,
-                process.stdout[:MAX_OUTPUT_BYTES],
-                process.stderr[:MAX_OUTPUT_BYTES].decode("utf-8", "replace"),
+        # A caller would mistake a truncated output for a complete one, or for another fault.
+        if len(process.stdout) + len(process.stderr) > MAX_OUTPUT_MIB * 2**20:
+            raise OutputTooLongError(
+                f"{host_name}: the output of a command is too long (over {MAX_OUTPUT_MIB} MiB)",
+                hint,
             )
+        if process.returncode not in _EARLY_SIGNAL_CODES:
+            stderr = process.stderr.decode("utf-8", "replace")
+            return CommandResult(process.returncode, process.stdout, stderr)
 
 
 def map_hosts(hosts: Sequence[Host], function: Callable[[Host], T]) -> list[T]:

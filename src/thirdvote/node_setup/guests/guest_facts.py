@@ -15,7 +15,12 @@ from typing import Any
 
 from thirdvote.core.portable.quoting import escape_unprintable
 from thirdvote.errors import UserError
-from thirdvote.node_setup.execution.host import CommandResult, Host
+from thirdvote.node_setup.execution.host import (
+    MAX_OUTPUT_MIB,
+    CommandResult,
+    Host,
+    OutputTooLongError,
+)
 
 # A healthy node answers the probe at once. Waiting longer would only delay the result.
 PROBE_TIMEOUT_S = 8
@@ -92,7 +97,7 @@ class NodeProbe:
 
 def read_files(host: Host, deadline: float) -> dict[str, str]:
     """Return the relevant files in /etc/pve by their relative path, or nothing without it."""
-    result = _run(host, _READ_FILES_SCRIPT, deadline)
+    result = _run(host, _READ_FILES_SCRIPT, "the configuration in /etc/pve", deadline)
     lines = result.text.split("\n")
     if lines[-2:] != [".", ""]:
         hint = "check the service: systemctl status pve-cluster"
@@ -106,7 +111,7 @@ def read_files(host: Host, deadline: float) -> dict[str, str]:
 
 def read_resources(host: Host, deadline: float) -> dict[str, Any]:
     """Return Proxmox VE's status of each node, storage and guest, by IDs such as "node/pve1"."""
-    result = _run(host, _RESOURCES_SCRIPT, deadline)
+    result = _run(host, _RESOURCES_SCRIPT, "the output of pvesh", deadline)
     try:
         return {item["id"]: item for item in json.loads(result.text)}
     except (ValueError, TypeError, KeyError, RecursionError):
@@ -120,7 +125,8 @@ def read_resources(host: Host, deadline: float) -> dict[str, Any]:
 def probe_node(host: Host, paths: Iterable[str], deadline: float) -> NodeProbe:
     """Find out which of the paths a node has, and list its replicas and devices."""
     deadline = min(deadline, time.monotonic() + PROBE_TIMEOUT_S)
-    result = _run(host, _PROBE_SCRIPT, deadline, "".join(f"{path}\n" for path in paths))
+    stdin = "".join(f"{path}\n" for path in paths)
+    result = _run(host, _PROBE_SCRIPT, "the list of volumes and devices", deadline, stdin)
     probe = parse_probe(result.text)
     if "cpu" not in probe.facts:  # The facts before it would seem to be missing.
         raise UserError(f"{host.name} does not list its devices: {result.last_line}", "try again")
@@ -151,14 +157,22 @@ def parse_probe(output: str) -> NodeProbe:
     return NodeProbe(facts, replicated_at, failed_replications)
 
 
-def _run(host: Host, script: str, deadline: float, stdin: str = "") -> CommandResult:
-    """Return what a script prints until it ends, or until the monotonic time `deadline`."""
+def _run(host: Host, script: str, subject: str, deadline: float, stdin: str = "") -> CommandResult:
+    """Return what a script prints until it ends, or until the monotonic time `deadline`.
+
+    `subject` names the output in an error message.
+    """
     seconds = max(deadline - time.monotonic(), 0.1)
     command = ("sh", "-c", _TIME_LIMIT_SCRIPT, "sh", f"{seconds:.3f}", script)
     data = stdin.encode("utf-8", "surrogateescape")
     try:
         # The extra time is for logging in over SSH.
         result = host.run(*command, data=data, timeout_s=seconds + 2)
+    except OutputTooLongError:
+        raise UserError(
+            f"{host.name}: {subject} is too long for this check (over {MAX_OUTPUT_MIB} MiB)",
+            "see 'Check your guests' in the manual for what each guest needs",
+        ) from None
     except UserError as error:  # Its hint may contain the whole script.
         raise UserError(str(error), "when that is solved, try again") from None
     # The status is that of `cat`, so it shows neither a timeout nor a failure.

@@ -43,6 +43,16 @@ def test_run_returns_status_and_output():
     assert result.last_line == "odd"
 
 
+@pytest.mark.parametrize("redirection", ["", ">&2"])
+@pytest.mark.parametrize("is_remote", [False, True])
+def test_long_output_is_an_error_and_not_truncated(tmp_path, monkeypatch, redirection, is_remote):
+    monkeypatch.setattr("thirdvote.node_setup.execution.host.MAX_OUTPUT_MIB", 1)
+    remote = SshHost("n2", "10.0.0.2", fake_ssh(tmp_path, RUN_LOCALLY_SCRIPT))
+    host = remote if is_remote else LOCAL
+    with pytest.raises(UserError, match=r"output of a command is too long \(over 1 MiB\)"):
+        host.run("sh", "-c", f"head -c {2**20 + 1} /dev/zero {redirection}")
+
+
 def test_last_line_without_output_is_the_status():
     assert LOCAL.run("true").last_line == "status 0"
 

@@ -146,6 +146,23 @@ def test_failing_program_gets_a_sentence(cluster, check, program, script, text):
     assert status == 1
 
 
+@pytest.mark.parametrize(
+    ("program", "subject"),
+    [
+        ("xargs", "the configuration in /etc/pve"),
+        ("pvesh", "the output of pvesh"),
+        ("zfs", "the list of volumes and devices"),
+    ],
+)
+def test_long_output_is_reported_as_such(cluster, check, monkeypatch, program, subject):
+    monkeypatch.setattr("thirdvote.node_setup.execution.host.MAX_OUTPUT_MIB", 1)
+    cluster.install(program, "seq -f %0100g 11000")
+    status, output = check()
+    assert f"{subject} is too long for this check" in output
+    assert "pve-cluster" not in output
+    assert status == 1
+
+
 def test_scripts_keep_odd_bytes_and_list_only_real_facts(cluster):
     host = LocalHost("pve1")
     deadline = time.monotonic() + 60
