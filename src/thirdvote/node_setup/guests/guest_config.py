@@ -11,7 +11,13 @@ from thirdvote.errors import UserError
 _GUEST_PATH_RE = re.compile(r"nodes/([^/]+)/(qemu-server|lxc)/(\d+)\.conf")
 _PENDING_HEADINGS = ("pending", "pve:pending")
 
-DISK_KEY_RE = re.compile(r"rootfs|(mp|ide|sata|scsi|virtio|efidisk|tpmstate)\d+")
+DISK_KEY_RE = re.compile(r"rootfs|(?:mp|ide|sata|scsi|virtio|efidisk|tpmstate)\d+")
+# The further settings that name a volume.
+OTHER_VOLUME_KEYS = r"unused\d+|vmstate"
+
+_HEADING_RE = re.compile(r"\n[^\S\n]*\[([\w:-]+)\][^\S\n]*(?=\n|$)")
+_SETTING_RE = re.compile(r"([\w-]+):\s*(.*)")
+_VOLUME_LINE_RE = re.compile(rf"\n[^\S\n]*((?:{DISK_KEY_RE.pattern}|{OTHER_VOLUME_KEYS}):.*)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,7 +31,7 @@ class Guest:
     settings: dict[str, str]
     # A container's `lxc.*` lines, whose keys can repeat, and any lines that make no sense.
     raw_lines: list[str]
-    # The settings without pending changes, and those of each snapshot by its name.
+    # The settings without pending changes, and the volumes of each snapshot by its name.
     active_settings: dict[str, str]
     snapshots: dict[str, dict[str, str]]
 
@@ -91,27 +97,41 @@ def parse_guests(files: Mapping[str, str]) -> list[Guest]:
 
 
 def _parse_guest(kind: str, vmid: int, node: str, text: str) -> Guest:
-    active: dict[str, str] = {}
+    active_text, *sections = _HEADING_RE.split(f"\n{text}")
+    active, raw_lines = _parse_settings(active_text)
     pending: dict[str, str] = {}
     snapshots: dict[str, dict[str, str]] = {}
-    raw_lines = []
-    section = active
-    for line in filter(None, map(str.strip, text.split("\n"))):
-        heading = re.fullmatch(r"\[([\w:-]+)\]", line)
-        setting = re.fullmatch(r"([\w-]+):\s*(.*)", line)
-        if heading:
-            is_pending = heading[1].lower() in _PENDING_HEADINGS
-            section = pending if is_pending else snapshots.setdefault(heading[1], {})
-        elif setting:
-            section[setting[1]] = setting[2]
-        elif not line.startswith("#") and (section is active or section is pending):
-            raw_lines.append(line)
+    # A guest can have many snapshots, and most have the same volumes. These share one result.
+    parsed_volumes: dict[str, dict[str, str]] = {}
+    for name, body in zip(sections[::2], sections[1::2]):
+        if name.lower() in _PENDING_HEADINGS:
+            changes, lines = _parse_settings(body)
+            pending.update(changes)
+            raw_lines += lines
+            continue
+        volumes = "\n".join(_VOLUME_LINE_RE.findall(body))
+        if volumes not in parsed_volumes:
+            parsed_volumes[volumes], _ = _parse_settings(volumes)
+        snapshots[name] = parsed_volumes[volumes]
 
     # A start applies the pending changes.
     settings = {**active, **pending}
     for key in re.findall(r"[\w-]+", settings.pop("delete", "")):
         settings.pop(key, None)
     return Guest(f"{kind}:{vmid}", vmid, node, settings, raw_lines, active, snapshots)
+
+
+def _parse_settings(text: str) -> tuple[dict[str, str], list[str]]:
+    """Return the settings in a section of a guest's file, and its other lines except comments."""
+    settings = {}
+    raw_lines = []
+    for line in filter(None, map(str.strip, text.split("\n"))):
+        setting = _SETTING_RE.fullmatch(line)
+        if setting:
+            settings[setting[1]] = setting[2]
+        elif not line.startswith("#"):
+            raw_lines.append(line)
+    return settings, raw_lines
 
 
 def list_disks(
@@ -122,10 +142,10 @@ def list_disks(
     CD drives are left out. `other_keys` is a pattern for further settings that name a volume.
     """
     for key, value in settings.items():
-        options = parse_options(value)
-        is_disk = DISK_KEY_RE.fullmatch(key) or re.fullmatch(other_keys, key)
-        if is_disk and options.get("media") != "cdrom":
-            yield key, get_volume(options), options
+        if DISK_KEY_RE.fullmatch(key) or (other_keys and re.fullmatch(other_keys, key)):
+            options = parse_options(value)
+            if options.get("media") != "cdrom":
+                yield key, get_volume(options), options
 
 
 def find_volume_users(guests: list[Guest]) -> dict[str, set[int]]:

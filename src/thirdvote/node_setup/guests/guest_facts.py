@@ -25,17 +25,18 @@ from thirdvote.node_setup.execution.host import (
 # A healthy node answers the probe at once. Waiting longer would only delay the result.
 PROBE_TIMEOUT_S = 8
 
-# Prints each line as "PATH:LINE". The dot shows that the output is complete.
-_READ_FILES_SCRIPT = """cd /etc/pve 2> /dev/null || { echo .; exit; }
+# Prints each file's path, and then its lines, indented. The dot shows that the output is complete.
+_READ_FILES_SCRIPT = """cd /etc/pve 2> /dev/null || { printf '\\n.'; exit; }
 set -- corosync.conf storage.cfg replication.cfg ha/*.cfg ha/manager_status mapping/*.cfg \
     nodes/*/qemu-server/*.conf nodes/*/lxc/*.conf
-ls -d "$@" 2> /dev/null | xargs sh -c 'grep -aH "" /dev/null "$@"; [ $? -lt 2 ]' sh && echo ."""
+ls -d "$@" 2> /dev/null | LC_ALL=C xargs -r sed -s '1F; s/^/ /' && printf '\\n.'"""
 
 _RESOURCES_SCRIPT = "pvesh get /cluster/resources --output-format json"
 
 # Prints one "KIND TEXT" for each fact. The paths come from stdin. Whatever may hang runs in the
 # background, so that a storage does not hide the answers about the others. Long output comes before
 # that, because the lines from the background could interrupt it. A list ends with "." or "! ERROR".
+# The lists omit the guests' snapshots, of which there can be tens of thousands.
 _PROBE_SCRIPT = """for usb in /sys/bus/usb/devices/*/idVendor; do
     cd "${usb%/*}" && id=$(cat idVendor):$(cat idProduct) &&
         printf 'usb %s\\n' "$id" "$id ${PWD##*/}"
@@ -59,8 +60,10 @@ while IFS= read -r path; do
     else printf 'missing %s\\n' "$path"; fi &
 done
 list() { set -f; error=$("$@" 2>&1 >&3) && echo . || echo ! ${error:-status $?}; } 3>&1
-list zfs list -H -t all -o name | sed -u 's/^/zfs /' &
-list lvs --readonly --noheadings -o lv_full_name | sed -u 's/^ */lvm /; s/ *$//' &
+list zfs list -H -t all -o name | sed 's/^/zfs /' |
+    grep -aE --line-buffered '^[^@]*$|@__replicate_|^zfs ! ' &
+list lvs --readonly --noheadings -o lv_full_name | sed 's/^ */lvm /; s/ *$//' |
+    grep -av --line-buffered '^lvm [^ ]*/snap_' &
 for unit in pve-ha-crm pve-ha-lrm; do echo "$(systemctl is-active $unit) $unit"; done
 wait"""
 
@@ -98,15 +101,15 @@ class NodeProbe:
 def read_files(host: Host, deadline: float) -> dict[str, str]:
     """Return the relevant files in /etc/pve by their relative path, or nothing without it."""
     result = _run(host, _READ_FILES_SCRIPT, "the configuration in /etc/pve", deadline)
-    lines = result.text.split("\n")
-    if lines[-2:] != [".", ""]:
+    if not result.stdout.endswith(b"\n."):
         hint = "check the service: systemctl status pve-cluster"
         raise UserError(f"{host.name}: /etc/pve cannot be read: {result.last_line}", hint)
-    lines_by_path: dict[str, list[str]] = {}
-    for line in lines[:-2]:
-        path, _, text = line.partition(":")
-        lines_by_path.setdefault(path, []).append(text)
-    return {path: "\n".join(texts) for path, texts in lines_by_path.items()}
+    files = {}
+    for entry in re.split(r"\n(?! )", result.text):
+        path, separator, text = entry.partition("\n ")
+        if separator:
+            files[path] = text.replace("\n ", "\n")
+    return files
 
 
 def read_resources(host: Host, deadline: float) -> dict[str, Any]:

@@ -488,27 +488,28 @@ class GuestNeeds:
     def _check_replica(
         self, storage: Section, path: str, options: dict[str, str]
     ) -> Iterator[GuestFinding]:
-        # A linked clone names its base first: "base-100-disk-0/vm-101-disk-0".
-        base, _, disk = path.rpartition("/")
         replicated_at = self._target.get_replication_time(storage, path)
-        is_excluded = not is_replicated(options)
-        owner = find_owner(disk)
-        if owner not in (None, self._guest.vmid):
-            remedy = f"Replicate guest {owner}, which owns that disk. Also {TOGETHER_STEP}"
-        elif base and replicated_at is None:
-            remedy = self._advice.advise("replicate its template")
-        else:
-            remedy = self._advice.advise()
-
         if not self._probe.has("zfs", "."):
             error = self._probe.get_error("zfs")
             yield GuestFinding(NOT_CHECKED, f"`zfs list` fails on {self._node}: {error}")
         elif replicated_at is None:
+            remedy = self._advise_on_replica(path, has_copy=False)
             yield GuestFinding(STAYS_DOWN, f"a disk is not on {self._node}. {remedy}")
-        elif is_excluded or not replicated_at:
+        elif not is_replicated(options) or not replicated_at:
+            remedy = self._advise_on_replica(path, has_copy=True)
             yield GuestFinding("gets", f"an old copy of a disk on {self._node}. {remedy}")
         else:
             self.data_age_s = max(self.data_age_s or 0, self._target.now - replicated_at)
+
+    def _advise_on_replica(self, path: str, *, has_copy: bool) -> str:
+        # A linked clone names its base first: "base-100-disk-0/vm-101-disk-0".
+        base, _, disk = path.rpartition("/")
+        owner = find_owner(disk)
+        if owner not in (None, self._guest.vmid):
+            return f"Replicate guest {owner}, which owns that disk. Also {TOGETHER_STEP}"
+        if base and not has_copy:
+            return self._advice.advise("replicate its template")
+        return self._advice.advise()
 
     def _is_served(self, path: str) -> bool:
         return bool(self._target.lost_storages.find_source(path))

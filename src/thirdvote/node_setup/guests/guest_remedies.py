@@ -13,7 +13,13 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Set
 
-from thirdvote.node_setup.guests.guest_config import Guest, Section, is_replicated, list_disks
+from thirdvote.node_setup.guests.guest_config import (
+    OTHER_VOLUME_KEYS,
+    Guest,
+    Section,
+    is_replicated,
+    list_disks,
+)
 
 UNPROTECT_STEP = "turn its protection off"
 # Two running VMs would corrupt a disk that they share, and Proxmox VE does not prevent that.
@@ -123,7 +129,7 @@ class ReplicationAdvice:
     def _find_blockers(self, settings: Mapping[str, str]) -> dict[str, str]:
         """Return the volumes that make Proxmox VE refuse a job, by their keys."""
         blockers = {}
-        for key, volume, options in list_disks(settings, r"unused\d+|vmstate"):
+        for key, volume, options in list_disks(settings, OTHER_VOLUME_KEYS):
             # Proxmox VE skips another guest's volume.
             is_own_local = self._is_local(volume) and not self._is_foreign(volume)
             if is_replicated(options) and (volume.startswith("/") or is_own_local):

@@ -181,6 +181,46 @@ def test_scripts_keep_odd_bytes_and_list_only_real_facts(cluster):
     assert guest_facts.probe_node(host, [], deadline).facts["usb"] == {"10c4:ea60", "10c4:ea60 1-4"}
 
 
+def test_files_stay_apart_whatever_they_contain(cluster):
+    texts = {"ha/groups.cfg": "a\n.", "ha/rules.cfg": " b\n\nstorage.cfg\n\tc"}
+    cluster.write({**texts, "ha/resources.cfg": ""})
+    files = guest_facts.read_files(LocalHost("pve1"), time.monotonic() + 60)
+    assert texts.items() <= files.items()
+    assert "ha/resources.cfg" not in files
+
+
+def test_probe_omits_snapshots_but_no_replica_or_error(cluster):
+    cluster.install("zfs", "printf '%s\\n' a a@daily a@__replicate_1-0_5__; echo a@b >&2; exit 1")
+    cluster.install("lvs", "printf '  %s\\n' pve/vm-1-disk-0 pve/snap_vm-1-disk-0_daily")
+    facts = guest_facts.probe_node(LocalHost("pve1"), [], time.monotonic() + 60).facts
+    assert facts["zfs"] == {"a", "a@__replicate_1-0_5__", "! a@b"}
+    assert facts["lvm"] == {"pve/vm-1-disk-0", "."}
+
+
+@pytest.mark.slow
+def test_500_guests_with_50_snapshots_each_are_checked(cluster, check):
+    vmids = range(100, 600)
+    for vmid in vmids:
+        conf = f"rootfs: tank:subvol-{vmid}-disk-0,size=8G\n" + "tags: a-long-list-of-tags\n" * 20
+        snapshots = "".join(f"\n[daily{day}]\n{conf}" for day in range(50))
+        cluster.write({f"nodes/pve1/lxc/{vmid}.conf": conf + snapshots})
+    cluster.write(
+        {
+            "ha/resources.cfg": "".join(section(f"ct: {vmid}") for vmid in vmids),
+            "replication.cfg": "".join(section(f"local: {vmid}-0") for vmid in vmids),
+        }
+    )
+    names = [*(f"daily{day}" for day in range(50)), f"__replicate_1-0_{time.time():.0f}__"]
+    listing = [f"rpool/data/subvol-{vmid}-disk-0@{name}\n" for vmid in vmids for name in names]
+    cluster.write({"../datasets": "".join(listing)})
+    cluster.install("zfs", f"cat {cluster.root}/datasets")
+
+    status, output = check()
+
+    assert output.count("min old)") == len(vmids)
+    assert status == 0
+
+
 def test_probe_lists_empty_directories_volumes_and_hardware(cluster):
     ids = {
         "vendor": "8086",
