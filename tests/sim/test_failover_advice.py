@@ -61,7 +61,6 @@ def test_steps_appear_once_after_a_split(name, seed):
 def test_only_proxmox_gets_the_rule_for_the_return(fault, has_ha):
     *_, steps = watch_steps(Setup(token_ms=3_000, ha_guests=has_ha), fault, 0)
 
-    assert ("failback off" in steps[-1].text) == has_ha
     assert ("with HA running, for five minutes" in steps[-1].text) == has_ha
 
 

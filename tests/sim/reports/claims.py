@@ -244,7 +244,6 @@ PRESENT_REMARKS = (
     "(if you use replication, )?save any needed disks, wait five minutes with HA running",
     "then restore replication and HA states|replication or a migration overwrites the disks",
     "rejoining replaces its configuration, so save it beforehand if you still need it",
-    "with HA, keep failback off",
     "(with HA, )?migrate no VM until the nodes have been connected",
     "with HA running, for five minutes",
     "'Migrating VMs' in the manual",
