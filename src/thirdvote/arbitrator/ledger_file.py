@@ -249,7 +249,7 @@ class LedgerFile:
             return self._translate_errors(self._open)
         except LedgerError as error:
             self._close_connection()
-            error.recovered = self._try_read_only()
+            error.recovered = self.try_read_only()
             # A copy of a running ledger would otherwise pass for one that was closed and moved.
             if error.recovered is None or not error.recovered.is_stale:
                 self._record_wal_checkpoint()
@@ -349,7 +349,7 @@ class LedgerFile:
         self.record_count = len(records)
         return replace(result, records=records, is_first_start=is_empty and generation is None)
 
-    def _try_read_only(self) -> LedgerLoadResult | None:
+    def try_read_only(self) -> LedgerLoadResult | None:
         """Read a ledger that is locked or on a full disk, so that its holders keep the vote.
 
         Returns None if it cannot be read either.

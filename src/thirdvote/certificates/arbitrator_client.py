@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from thirdvote.certificates import inventory, paths
 from thirdvote.certificates.inventory import CertificateUse, IssuedCertificate
@@ -39,6 +39,15 @@ PeerCertificateJson = Mapping[str, Any]
 # node reported: "config_list" has the nodes in its corosync.conf, and "membership_list" those in
 # its partition. The key "node" always holds a node ID.
 ClusterJson = Mapping[str, Any]
+
+
+class VoteNeed(NamedTuple):
+    """How a cluster depends on the arbitrator's vote."""
+
+    # The names of the nodes that have quorum now, and would lose it without the vote.
+    dependent_nodes: Sequence[str] = ()
+    # Whether the nodes that were seen last, which may be off or waiting, are too few for quorum.
+    is_short_of_nodes: bool = False
 
 
 def format_node_label(certificate: PeerCertificateJson) -> str:
@@ -109,22 +118,20 @@ def disconnect_revoked(control_socket: Path, cluster: str | None) -> int | None:
         raise UserError(message, f"{first_step}run the command again") from None
 
 
-def query_dependent_nodes(
+def query_vote_need(
     control_socket: Path,
     cluster: str,
     serial_numbers: Collection[str] | None = None,
     kept_serial: str = "",
-) -> list[str] | None:
-    """Return the names of a cluster's nodes that would lose quorum without the arbitrator's vote.
+) -> VoteNeed | None:
+    """Return how a cluster depends on the vote, or None if the arbitrator is not running.
 
-    If `serial_numbers` is given, consider only nodes that present one of those certificates.
-    Nodes that present the certificate `kept_serial` are left out. Returns None if the arbitrator is
-    not running.
+    If `serial_numbers` is given, only nodes that present one of those certificates count as
+    dependent. Nodes that present the certificate `kept_serial` never do.
     """
     try:
         with ControlClient(control_socket, TIMEOUT_S) as client:
-            response = client.request({"command": "snapshot", "cluster": cluster})
-            clusters = response["snapshot"]["clusters"]
+            snapshot = client.request({"command": "snapshot", "cluster": cluster})["snapshot"]
             node_ids = None
             if serial_numbers is not None or kept_serial:
                 response = client.request({"command": "certificates", "cluster": cluster})
@@ -136,7 +143,14 @@ def query_dependent_nodes(
                 ]
     except NotRunning:
         return None
-    return [name for snapshot in clusters for name in find_dependent_nodes(snapshot, node_ids)]
+    connected = snapshot["clusters"]
+    was_short = any(offline["needed_vote"] for offline in snapshot.get("absent", ()))
+    return VoteNeed(
+        dependent_nodes=[
+            name for state in connected for name in find_dependent_nodes(state, node_ids)
+        ],
+        is_short_of_nodes=was_short or any(map(_is_short_of_nodes, connected)),
+    )
 
 
 def find_dependent_nodes(cluster: ClusterJson, node_ids: Iterable[int] | None = None) -> list[str]:
@@ -145,23 +159,38 @@ def find_dependent_nodes(cluster: ClusterJson, node_ids: Iterable[int] | None = 
     If `node_ids` is given, consider only those nodes.
     """
     selected = None if node_ids is None else frozenset(node_ids)
+    names = {entry["node"]: entry["name"] for entry in cluster.get("names", ())}
+    minority = _find_minority_nodes(cluster)
+
+    dependent = []
+    for node in cluster["nodes"]:
+        is_selected = selected is None or node["node"] in selected
+        if node["has_vote"] and is_selected and node["node"] in minority:
+            dependent.append(format_node(node["node"], names))
+    return dependent
+
+
+def _is_short_of_nodes(cluster: ClusterJson) -> bool:
+    """Return whether none of the reported partitions has quorum without the vote."""
+    # A node that has only just connected has not reported its partition yet.
+    reporting = {node["node"] for node in cluster["nodes"] if node["membership_list"]}
+    return bool(reporting) and reporting <= _find_minority_nodes(cluster)
+
+
+def _find_minority_nodes(cluster: ClusterJson) -> set[int]:
+    """Return the IDs of the connected nodes whose partition is inquorate without the vote."""
     configured = {entry["node"] for node in cluster["nodes"] for entry in node["config_list"]}
     # "times" holds the timeouts that the cluster has reported, along with its nodes' votes.
     reported_timeouts = cluster.get("times") or {}
     reported_votes = reported_timeouts.get("votes", ())
     vote_count = count_reported_votes(configured, str(cluster["algorithm"]), reported_votes)
-    names = {entry["node"]: entry["name"] for entry in cluster.get("names", ())}
 
-    dependent = []
+    minority = set()
     for node in cluster["nodes"]:
-        if not node["has_vote"]:
-            continue
-        if selected is not None and node["node"] not in selected:
-            continue
         members = configured.intersection(entry["node"] for entry in node["membership_list"])
         if not vote_count.are_quorate(members, with_device=False):
-            dependent.append(format_node(node["node"], names))
-    return dependent
+            minority.add(node["node"])
+    return minority
 
 
 def format_quorum_warning(cluster: str, nodes: Sequence[str]) -> str:

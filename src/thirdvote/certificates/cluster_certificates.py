@@ -13,13 +13,16 @@ from thirdvote.certificates import (
     inventory,
     paths,
     revocation,
+    revocation_list,
     rollover,
     server_certificates,
     signing,
     x509_utils,
 )
+from thirdvote.certificates.arbitrator_client import VoteNeed
 from thirdvote.certificates.revocation import RevocationTarget
 from thirdvote.errors import UserError
+from thirdvote.types import ClusterName, format_cluster_name
 
 
 def sign(  # noqa: PLR0913
@@ -108,3 +111,48 @@ def revoke(
     if paths.pki_layout(data_dir).path.exists():
         revocation.revoke(data_dir, target, reason)
     return target
+
+
+def check_can_revoke(
+    data_dir: Path,
+    cluster: str,
+    serial_numbers: Collection[str] | None,
+    need: VoteNeed,
+    force_text: str,
+) -> None:
+    """Raise `UserError` if an administrator's revocation would cost quorum or lock out a node.
+
+    Args:
+        serial_numbers: The certificates to revoke, or None for the whole cluster.
+        force_text: How to revoke them anyway, such as "add --force".
+    """
+    name = format_cluster_name(ClusterName(cluster.encode()))
+    if need.dependent_nodes:
+        warning = arbitrator_client.format_quorum_warning(name, need.dependent_nodes)
+        hint = f"wait until its nodes are together again, or {force_text}"
+        raise UserError(f"nothing was revoked: {warning}", hint)
+    # Such a node could neither reconnect, which needs all nodes, nor take over, which needs a
+    # certificate. A cluster that was retired or renamed one node at a time looks the same.
+    if need.is_short_of_nodes and _removes_all_access(data_dir, cluster, serial_numbers):
+        raise UserError(
+            f"nothing was revoked: {name} was last seen with too few nodes for quorum without the "
+            "arbitrator's vote, and a node that is off or waiting would be locked out",
+            "wait until all its nodes are up. If the cluster is gone or has a new name, or a node "
+            f"was stolen, {force_text}",
+        )
+
+
+def _removes_all_access(
+    data_dir: Path, cluster: str, serial_numbers: Collection[str] | None
+) -> bool:
+    """Return whether a revocation would take the last valid certificate from a cluster."""
+    pki_dir = paths.pki_layout(data_dir).path
+    if not pki_dir.exists():
+        return False
+    usable = inventory.filter_usable(inventory.load(pki_dir), datetime.now(UTC))
+    valid_serials = {entry.serial_number for entry in usable if entry.cluster == cluster}
+    if serial_numbers is not None:
+        return bool(valid_serials) and valid_serials.issubset(serial_numbers)
+    # Until it is revoked as a whole, a cluster may have certificates that are not on record.
+    revocations = revocation_list.read(pki_dir)
+    return bool(valid_serials) or revocations.with_cluster(cluster) != revocations

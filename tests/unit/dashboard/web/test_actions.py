@@ -173,6 +173,22 @@ def test_revocation_that_costs_quorum_needs_force(harness):
         node1.wait_until_closed()
 
 
+def test_locking_out_a_waiting_node_needs_force(harness):
+    with cluster_without_node_2(harness, "wait") as node1:
+        poll_until(
+            lambda: not harness.arbitrator.clusters()["wait"]["nodes"][0]["has_vote"],
+            "node 1 waits for the vote",
+        )
+        error = harness.call_api(
+            "POST", "/certificates/revoke", {"certificate": "wait"}, status=409
+        )
+        assert "would be locked out" in error["detail"]
+
+        harness.call_api("POST", "/enrolment/tokens", {"cluster": "wait", "replace": True})
+        harness.call_api("POST", "/certificates/revoke", {"certificate": "wait", "force": True})
+        node1.wait_until_closed()
+
+
 def test_name_node_through_api(harness):
     """Name a node, try invalid names for the others, and then remove the name."""
     path = "/clusters/attic/names"

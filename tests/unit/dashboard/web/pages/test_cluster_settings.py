@@ -67,11 +67,12 @@ def test_search_reaches_clusters_without_a_link(tmp_path):
     assert find_revocable(browser.get("/settings?q=web")) == ["web"]
 
 
-def test_offline_cluster_can_be_removed(tmp_path):
+def test_offline_cluster_can_be_removed_or_revoked(tmp_path):
     dashboard, browser = open_dashboard(tmp_path, "office")
     views = dashboard.context.live_state.clusters
     views["office"] = replace(views["office"], cluster=None)
     assert "/act/forget" in browser.get("/settings").text
+    assert find_revocable(browser.get("/settings")) == ["office"]
 
 
 def test_reader_gets_no_form(tmp_path):
