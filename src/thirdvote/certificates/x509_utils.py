@@ -79,9 +79,12 @@ def read_certificate(path: Path, label: str, hint: str = RESTORE_HINT) -> x509.C
     """Read a PEM certificate. If it is corrupt, raise a `UserError` with `hint`."""
     pem = files.read_pem_or_der(path, label)
     try:
-        return x509.load_pem_x509_certificate(pem)
-    except (ValueError, x509.InvalidVersion):
+        certificate = x509.load_pem_x509_certificate(pem)
+        # These parts are decoded only when they are used, where nobody expects an error.
+        _ = (certificate.public_key(), certificate.subject, certificate.issuer)
+    except (ValueError, KeyError, TypeError, x509.InvalidVersion, UnsupportedAlgorithm):
         raise UserError(f"the {label}, {path}, is damaged", hint) from None
+    return certificate
 
 
 def read_key(path: Path, label: str, hint: str = RESTORE_HINT) -> SupportedPrivateKey:
