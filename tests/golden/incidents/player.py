@@ -20,6 +20,7 @@ from __future__ import annotations
 import asyncio
 import re
 import sqlite3
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, nullcontext
 from dataclasses import asdict, dataclass, field, replace
@@ -214,7 +215,10 @@ class IncidentPlayer:
             # The commands call `request` instead of using a control socket.
             patch("thirdvote.cli.status.control_client", lambda _: nullcontext(self)),
             patch("thirdvote.cli.history.control_client", lambda _: nullcontext(self)),
-            patch("thirdvote.dashboard.state.store.time", SimpleNamespace(time=self.wall_time_s)),
+            patch(
+                "thirdvote.dashboard.state.store.time",
+                SimpleNamespace(time=self.wall_time_s, monotonic=time.monotonic),
+            ),
             patch("thirdvote.cli.history.datetime", self._make_fake_datetime()),
             patch(
                 "thirdvote.dashboard.web.pages.history.time", SimpleNamespace(time=self.wall_time_s)

@@ -60,7 +60,7 @@ MAX_PENDING_ROUND_TRIPS = 1_000
 
 
 class Store:
-    """Retains at most `max_events` events, for at most `retention_days`.
+    """Retains at most `max_events` events, for `retention_days`.
 
     Beyond that number, the clusters with the most events lose their oldest. `warn` is called on the
     worker thread. Methods that read raise `UserError` if the file cannot be read. All except `add`
@@ -84,7 +84,9 @@ class Store:
             self._on_file_replaced,
         )
         self._lock_fd: int | None = None
-        self._cleaned_at: float | None = None
+        # The time of the last cleanup on both clocks. The first cleanup is due at once.
+        self._cleaned_at = -inf
+        self._cleaned_monotonic_at = time.monotonic()
         self._flushed_at = 0.0
         self._pending_samples: list[RoundTripSample] = []
         self._pending_known_until: float | None = None
@@ -242,10 +244,15 @@ class Store:
             )
             self._written_names |= {cluster.name: cluster.names for cluster in clusters}
             self._flushed_at = now
-            if self._cleaned_at is None or now >= self._cleaned_at + CLEANUP_INTERVAL_S:
-                self._cleaned_at = now
-                cutoff = now - self._retention_days * DAY_S
-                self._database.write(lambda file: file.delete_expired(cutoff, now))
+            if not 0 <= now - self._cleaned_at < CLEANUP_INTERVAL_S:
+                self._delete_expired(now)
+
+    def _delete_expired(self, now: float) -> None:
+        elapsed_s = time.monotonic() - self._cleaned_monotonic_at
+        self._cleaned_monotonic_at += elapsed_s
+        self._cleaned_at = now
+        retention_s = self._retention_days * DAY_S
+        self._database.write(lambda file: file.delete_expired(retention_s, now, elapsed_s))
 
     def _open(self) -> StoreFile:
         self._lock_fd = self._lock_fd or _acquire_lock(self._database.path.with_name(LOCK_NAME))

@@ -15,7 +15,9 @@ from __future__ import annotations
 
 import json
 import math
+import sqlite3
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from itertools import groupby, pairwise
@@ -28,6 +30,7 @@ from thirdvote.common.history.history_file import COLUMNS, HistoryFile
 from thirdvote.common.system.formatting import format_iso_ms, format_time
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.node_names import names_by_id
+from thirdvote.dashboard.state import retention
 from thirdvote.errors import UserError
 from thirdvote.explain.cluster_health import configured_nodes
 from thirdvote.explain.history.record import RECORD_EVENTS, build_record
@@ -131,11 +134,12 @@ AND (cluster = ? OR bucket = 'voter') ORDER BY id
 _DELETE_EXPIRED_EVENTS_SQL = """
 WITH last_rings AS (
   SELECT cluster, max(events.id) AS id FROM events JOIN clusters ON name = cluster
-  WHERE time < :before AND event = 'changed' AND instr(fact, '"members"')
-    AND node IN (SELECT value FROM json_each(nodes))
+  WHERE time < :before AND events.id <= :last_id AND event = 'changed'
+    AND instr(fact, '"members"') AND node IN (SELECT value FROM json_each(nodes))
   GROUP BY cluster, node
 ), firsts AS (SELECT cluster, min(id) AS id, count(*) AS witnesses FROM last_rings GROUP BY cluster)
-DELETE FROM events WHERE time < :before AND id < (SELECT max(id) FROM events) AND id NOT IN (
+DELETE FROM events WHERE time < :before AND id <= :last_id
+AND id < (SELECT max(id) FROM events) AND id NOT IN (
   SELECT events.id FROM firsts JOIN events USING (cluster)
   WHERE events.id >= firsts.id AND event IN ('joined', 'left', 'changed', 'quorum', 'removed')
   UNION ALL SELECT max(events.id) FROM firsts JOIN events USING (cluster)
@@ -145,6 +149,12 @@ DELETE FROM events WHERE time < :before AND id < (SELECT max(id) FROM events) AN
   UNION ALL SELECT id FROM events
   WHERE event IN ('started', 'stopped', 'paused', 'history') AND id > (SELECT min(id) FROM firsts)
 )
+"""
+
+# `seen` alone is not enough, because it may be from a clock that was behind.
+_DELETE_EXPIRED_CLUSTERS_SQL = """
+DELETE FROM clusters WHERE seen < :before
+AND id NOT IN (SELECT cluster FROM trips WHERE start >= :before)
 """
 
 _ADD_TRIP_SQL = """
@@ -258,6 +268,9 @@ class StoreFile(HistoryFile):
     def _initialize(self) -> None:
         super()._initialize()
         self._database.execute(NAMES_SCHEMA)
+        # This must precede any write by a wrong clock. A full disk must not prevent reading.
+        with suppress(sqlite3.OperationalError), self.transaction():
+            retention.create_table_if_missing(self._database)
 
     def add_events(
         self,
@@ -355,25 +368,32 @@ class StoreFile(HistoryFile):
             self._database.execute("DELETE FROM trips WHERE cluster = ?", row)
             self._database.execute("DELETE FROM clusters WHERE id = ?", row)
 
-    def delete_expired(self, before: float, now: float) -> None:
-        """Delete everything that is older than `before` or exceeds the size limits.
+    def delete_expired(self, retention_s: float, now: float, elapsed_s: float = 0.0) -> None:
+        """Delete everything that is older than `retention_s` or exceeds the size limits.
 
         The events from which the state of a cluster at that time follows are retained.
+        `elapsed_s` is the time since this process last called this, on the monotonic clock.
         """
         self._migrate_if_due()
         with self.transaction():
-            self._database.execute("DELETE FROM clusters WHERE seen < ?", (before,))
+            retention.create_table_if_missing(self._database)
+            retention.record_hours(self._database, now, elapsed_s, retention_s)
+            cutoff = retention.find_cutoff(self._database, now, retention_s)
+            before = cutoff.before
+            retention.delete_hours(self._database, before)
+            self._database.execute(_DELETE_EXPIRED_CLUSTERS_SQL, {"before": before})
             # The events that must stay are recognized by their details.
             if self._is_migrated:
-                self._database.execute(_DELETE_EXPIRED_EVENTS_SQL, {"before": before})
+                self._database.execute(_DELETE_EXPIRED_EVENTS_SQL, cutoff._asdict())
             # A gap stays for as long as older events do, because it may have ended their state.
             (oldest_at,) = self._fetch_one("SELECT min(time) FROM events WHERE node IS NOT NULL")
             self._database.execute(
                 "DELETE FROM gaps WHERE until < ? OR rowid <= (SELECT max(rowid) FROM gaps) - ?",
-                (min(before, oldest_at or before), MAX_GAPS),
+                (before if oldest_at is None else min(before, oldest_at), MAX_GAPS),
             )
             self._database.execute(_DELETE_UNUSED_NAMES_SQL)
-            fine_cutoff = max(before, now - FINE_RETENTION_S)
+            fine_retention_s = min(retention_s, FINE_RETENTION_S)
+            fine_cutoff = retention.find_cutoff(self._database, now, fine_retention_s).before
             for span, oldest in ((FINE_BUCKET_S, fine_cutoff), (COARSE_BUCKET_S, before)):
                 self._database.execute(
                     "DELETE FROM trips WHERE span = ? AND start < ?", (span, oldest)

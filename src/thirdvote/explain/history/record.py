@@ -14,7 +14,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
-from itertools import takewhile
+from itertools import groupby, takewhile
 from math import inf
 from operator import itemgetter
 
@@ -54,6 +54,10 @@ RECORD_EVENTS = (
 # is when a Raspberry Pi boots. The clocks in a group of arbitrators differ by less.
 MIN_BACKWARD_STEP_S = 60.0
 
+# An event that is further in the future is from a wrong clock. If it kept its time, a timeline
+# would show nothing that has happened since, until that time has come.
+MAX_CLOCK_LEAD_S = 3_600.0
+
 # Times are stored in milliseconds. A silence begins this long after the last message.
 RESOLUTION_S = 0.001
 
@@ -87,7 +91,7 @@ def build_record(
         signs_of_life: Further times at which the arbitrator ran, which help to date a crash.
         connected_now: Nodes that are known to be connected, which can reveal a missing return.
     """
-    ordered, to_clock_time = undo_clock_steps(list(events))
+    ordered, to_clock_time = undo_clock_steps(_redate_future_events(list(events), now))
     alive_at = list(signs_of_life)
     interventions = []
     last_events = {}
@@ -149,6 +153,18 @@ def undo_clock_steps(events: Sequence[LogEvent]) -> tuple[list[LogEvent], Callab
         return moved_at + steps[index][1] if index < len(steps) else moved_at
 
     return moved, to_clock_time
+
+
+def _redate_future_events(events: Sequence[LogEvent], now: float) -> list[LogEvent]:
+    """Date the events from a clock that was far ahead just after the event before them."""
+    redated: list[LogEvent] = []
+    for is_future, group in groupby(events, lambda event: event.at > now + MAX_CLOCK_LEAD_S):
+        period = list(group)
+        if is_future and redated:
+            shift_s = redated[-1].at + 1 - period[0].at
+            period = [replace(event, at=min(event.at + shift_s, now)) for event in period]
+        redated += period
+    return redated
 
 
 def _correct_boot_times(events: Sequence[LogEvent]) -> list[LogEvent]:

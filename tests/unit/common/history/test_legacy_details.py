@@ -135,9 +135,9 @@ def test_last_old_ring_does_not_expire_on_a_full_disk(path):
     execute(path, "INSERT INTO clusters (name, nodes, seen) VALUES ('office', '[1, 2]', 99)")
 
     with fake_full_disk() as connections, closing(StoreFile(path, MAX_EVENTS)) as store:
-        store.delete_expired(before=10.0, now=99.0)
+        store.delete_expired(retention_s=89.0, now=99.0)
         connections[0].execute("PRAGMA max_page_count = 100000")
-        store.delete_expired(before=10.0, now=99.0)
+        store.delete_expired(retention_s=89.0, now=99.0)
 
     assert execute(path, "SELECT count(*) FROM events WHERE event = 'changed'") == [(1,)]
 

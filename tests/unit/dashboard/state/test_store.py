@@ -226,7 +226,7 @@ def test_names_are_kept_while_cluster_has_events(tmp_path):
 
         # The names expire with the cluster's last event.
         store_events(file, make_event("listens", minute=2, cluster=None, event="started"))
-        file.delete_expired(before=NOON + 100, now=NOON + 100)
+        file.delete_expired(retention_s=0, now=NOON + 100)
         file.record_snapshot([build_cluster(name="web")], known_until=None, now=NOON + 200)
         assert stored_clusters(file)["web"] == ()
 
@@ -266,7 +266,7 @@ def test_old_data_is_deleted_and_ids_continue(tmp_path):
         assert first_id == min_id
         file.record_snapshot([build_cluster()], known_until=None, now=NOON)
 
-        file.delete_expired(before=NOON + DAY_S, now=NOON + 90 * DAY_S)
+        file.delete_expired(retention_s=89 * DAY_S, now=NOON + 90 * DAY_S)
 
         # The newest event is retained, because IDs continue from it.
         assert find_texts(file, EventQuery()) == ["b"]
@@ -338,13 +338,13 @@ def test_hourly_buckets_outlive_five_minute_buckets(trips_file, monkeypatch):
 
     for sampled_at in (NOON, NOON + FINE_BUCKET_S, last_hour, last_hour + FINE_BUCKET_S):
         trips_file.add_trips(CLUSTER_A, {1: 0.001}, sampled_at)
-    trips_file.delete_expired(before=NOON - 1, now=now)
+    trips_file.delete_expired(retention_s=now - NOON + 1, now=now)
     assert bucket_times(since=NOON) == ["12:00", "21:00"]
     assert bucket_times(since=last_hour) == ["21:00", "21:05"]
 
     # The limit on the number of rows applies to hourly buckets too.
     monkeypatch.setattr(store_file, "MAX_ROUND_TRIP_ROWS", 1)
-    trips_file.delete_expired(before=NOON - 1, now=now)
+    trips_file.delete_expired(retention_s=now - NOON + 1, now=now)
     assert len(bucket_times(since=0)) == 1
 
 

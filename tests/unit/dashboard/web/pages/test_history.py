@@ -55,7 +55,7 @@ def ago(days):
 
 @pytest.fixture(autouse=True)
 def clock(monkeypatch):
-    clock = SimpleNamespace(time=lambda: NOW)
+    clock = SimpleNamespace(time=lambda: NOW, monotonic=lambda: 0.0)
     monkeypatch.setattr("thirdvote.dashboard.web.pages.history.time", clock)
     monkeypatch.setattr("thirdvote.dashboard.state.store.time", clock)
     return clock
@@ -390,7 +390,7 @@ def test_expiry_keeps_the_state_of_an_only_witness(tmp_path, members):
         file.record_snapshot([NODE_2_AWAY], known_until=None, now=NOW)
         state = file.read_history("office").build_record(NOW).states[-1]
 
-        file.delete_expired(before=ago(90), now=NOW)
+        file.delete_expired(retention_s=NOW - ago(90), now=NOW)
 
         assert file.read_history("office").build_record(NOW).states[-1] == state
 
