@@ -64,6 +64,17 @@ SSH_ERROR_HINTS = {
 _LOGIN_REFUSED_RE = re.compile("Permission denied|Too many authentication failures")
 _UNKNOWN_HOST_KEY_TEXT = "Host key verification failed"
 
+# apt and other programs repeat URLs with their logins, in which even the user name may be a token.
+# A password with a slash or a space is printed as part of the path, or as the next word.
+_LOGIN_RE = re.compile(
+    r"""
+    (?<=://) (?: (?! \s\s | \s< | \s\S*:// ) . )* (?=@)  # Up to a reason, an email or another URL.
+    | (?<=://) [^\s/:@[]* : (?!\d+\b) [^\s@]+  # The output was cut off within the password.
+    | (?<!\S) [^\s/:]+ : (?!//) \S+ (?=@)  # The scheme is missing or mistyped.
+    """,
+    re.VERBOSE,
+)
+
 _NONPORTABLE_CHARS_RE = re.compile(r"[\n\\!]")
 
 # Every remote command runs in this wrapper. The marker separates its output from that of the
@@ -133,8 +144,19 @@ class CommandResult:
         ]
         if not lines:
             return f"status {self.status}"
+        shown = map(hide_logins, lines[-count:])
         # Drop the full stop, because more text follows.
-        return escape_unprintable(" | ".join(line[:300].rstrip(".") for line in lines[-count:]))
+        return escape_unprintable(" | ".join(line[:300].rstrip(".") for line in shown))
+
+
+def hide_logins(line: str) -> str:
+    """Replace the user names and passwords in the URLs in a line of a program's output."""
+    # If a login has a slash, apt takes a part of it for the host, and quotes that.
+    parts = re.findall(r"[^\s/:@]+", " ".join(_LOGIN_RE.findall(line)))
+    line = _LOGIN_RE.sub("***", line)
+    for part in parts:
+        line = line.replace(f"'{part}'", "'***'")
+    return line
 
 
 class CommandFailedError(UserError):

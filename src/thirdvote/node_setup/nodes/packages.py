@@ -8,7 +8,13 @@ from functools import partial
 
 from thirdvote.core.portable.quoting import escape_unprintable, format_command
 from thirdvote.errors import UserError
-from thirdvote.node_setup.execution.host import CommandFailedError, Host, filter_hosts, try_script
+from thirdvote.node_setup.execution.host import (
+    CommandFailedError,
+    Host,
+    filter_hosts,
+    hide_logins,
+    try_script,
+)
 from thirdvote.node_setup.execution.steps import SetupStep
 
 # The package has this name in Debian, Red Hat and SUSE. It pulls in the certificate tools.
@@ -131,7 +137,9 @@ def _install(host: Host, manager: PackageManager) -> None:
     message = f"{host.name}: {PACKAGE} cannot be installed: {retry.last_lines(MAX_ERROR_LINES)}"
     errors = [line for line in refresh.stderr.splitlines() if ENTERPRISE_REPOSITORY not in line]
     if errors:
-        message += f". Updating the package lists gave: {escape_unprintable(errors[0])}"
+        message += (
+            f". Updating the package lists gave: {escape_unprintable(hide_logins(errors[0]))}"
+        )
     raise CommandFailedError(message, manager.hint)
 
 

@@ -448,3 +448,38 @@ def test_unknown_host_key_is_an_error(tmp_path):
 
     advice = "root@10.0.0.2 true` must work without a prompt: if it asks, accept the host's key"
     assert advice in raised.value.hint
+
+
+@pytest.mark.parametrize(
+    "login",
+    ["me:secret", "token", "me:a@b", "me:a/b", "me:a:b c", "me:a%40b", "me/b", "me:" + "x" * 400],
+    ids=lambda login: login[:12],
+)
+def test_output_is_shown_without_logins(login):
+    line = "E: Failed to fetch tor+https://{0}@a.example/x via socks5h://{0}@[::1]:1080  401"
+
+    assert host.CommandResult(1, b"", line.format(login)).last_line == line.format("***")
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("Failed to fetch http://me:sec", "Failed to fetch http://***"),
+        ("Bad proxy me:secret@proxy:3128", "Bad proxy ***@proxy:3128"),
+        ("http://to/ken@a/x  Cannot resolve 'to'", "http://***@a/x  Cannot resolve '***'"),
+    ],
+)
+def test_malformed_login_is_hidden(line, expected):
+    assert host.hide_logins(line) == expected
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "GPG error: http://a.example:3142 stable InRelease: EXPKEYSIG 1F Team <team@a.example>",
+        "Failed to fetch http://[2001:db8::1]/x  403  Ask admin@a.example",
+        "root@192.0.2.1: Permission denied (publickey)",
+    ],
+)
+def test_output_without_a_login_is_unchanged(line):
+    assert host.hide_logins(line) == line

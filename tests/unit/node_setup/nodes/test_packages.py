@@ -149,3 +149,12 @@ def test_failure_shows_the_reason_of_apt(bin_dir, stdout, stderr, reason):
 def test_unknown_package_manager_is_an_error(bin_dir):
     with pytest.raises(UserError, match="its package manager is unknown"):
         make_installer().check(may_install=True)
+
+
+def test_failed_update_is_shown_without_the_password(bin_dir):
+    add_outdated_apt(bin_dir, "E: Failed to fetch http://me:secret@a.example/x  401  Unauthorized")
+    script = bin_dir / "apt-get"
+    script.write_text(script.read_text().replace('cat "$here/answer"', 'cat "$here/answer" >&2'))
+
+    with pytest.raises(UserError, match=r"http://\*\*\*@a.example/x  401  Unauthorized"):
+        install()
