@@ -381,12 +381,12 @@ class _FileReader:
 
     def _parse_toml(self) -> dict[str, Any]:
         # Imported late, because most arbitrators have no settings file.
-        import tomllib
+        from thirdvote.core.settings.toml_parser import parse_toml
 
         file = self._file
         try:
-            return tomllib.loads(file.text)
-        except tomllib.TOMLDecodeError as error:
+            return parse_toml(file.text)
+        except ValueError as error:
             from thirdvote.core.settings.toml_errors import parse_without_invalid_lines
 
             return parse_without_invalid_lines(file.name, file.text, error, self._feature_errors)

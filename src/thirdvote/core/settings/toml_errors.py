@@ -7,7 +7,6 @@ is imported only if the file is not valid TOML.
 from __future__ import annotations
 
 import re
-import tomllib
 from typing import Any
 
 from thirdvote.core.settings.options import (
@@ -16,6 +15,7 @@ from thirdvote.core.settings.options import (
     SECRET_PARSERS,
     OptionalFeature,
 )
+from thirdvote.core.settings.toml_parser import TomlLimitError, parse_toml
 from thirdvote.errors import UserError
 
 # Text copied from a web page or word processor may contain these, and TOML rejects them.
@@ -40,7 +40,7 @@ _UNQUOTED_CLUSTER_RE = re.compile(r"\s*\[\s*clusters\s*\.\s*(?P<name>[^\"'\]]+?)
 def parse_without_invalid_lines(
     file_name: str,
     content: str,
-    error: tomllib.TOMLDecodeError,
+    error: ValueError,
     feature_errors: list[tuple[OptionalFeature, UserError]],
 ) -> dict[str, Any]:
     """Parse the file without its invalid lines, appending their errors to `feature_errors`.
@@ -55,8 +55,12 @@ def parse_without_invalid_lines(
         # An error at the end of the document has no line number.
         index = int(position[1]) - 1 if position else _find_last_nonblank(lines)
         line = lines[index][:MAX_LINE_LENGTH]
-        message = f"{file_name} is not TOML: {error_text[:1].lower()}{error_text[1:]}"
-        hint = _lookalike_hint(content) or _syntax_hint(line if position else "", error_text)
+        if isinstance(error, TomlLimitError):
+            message = f"{file_name} cannot be read: {error_text}"
+            hint = "correct or remove this setting"
+        else:
+            message = f"{file_name} is not TOML: {error_text[:1].lower()}{error_text[1:]}"
+            hint = _lookalike_hint(content) or _syntax_hint(line if position else "", error_text)
         user_error = UserError(message, hint)
 
         key = re.match(r"\s*([a-z-]+)\s*[=:]", line)
@@ -68,8 +72,8 @@ def parse_without_invalid_lines(
         # Blank the line instead of deleting it, so that later errors have the right line numbers.
         lines[index] = ""
         try:
-            return tomllib.loads("\n".join(lines))
-        except tomllib.TOMLDecodeError as next_error:
+            return parse_toml("\n".join(lines))
+        except ValueError as next_error:
             error = next_error
 
 
