@@ -1,7 +1,8 @@
 """Track rejected peers, so that an administrator can see them without reading the log.
 
 A rejected node retries every few seconds. It is listed with its address and a hint until it joins,
-or has been silent for `ENTRY_TTL_S`.
+or has been silent for `ENTRY_TTL_S`. A daemon whose heartbeat a limit rejects exits instead of
+retrying, so a known node stays listed for that reason until it joins, or its cluster is removed.
 
 Any host on the network can cause a rejection, and that should not raise an alarm. A peer is
 therefore listed individually only if it has a certificate from our CA, has the address of a known
@@ -157,7 +158,9 @@ class RejectionTracker:
 
     def list_peers(self, now: float) -> list[RejectedPeer]:
         """Drop expired entries, and return the listed peers in order of their first rejection."""
-        _drop_expired(self._listed, now)
+        for key, peer in list(self._listed.items()):
+            if _has_expired(peer, now) and not self._awaits_restart(peer):
+                del self._listed[key]
         return sorted(self._listed.values(), key=lambda peer: peer.first_at)
 
     def list_unauthenticated(self, now: float) -> list[RejectedPeer]:
@@ -173,7 +176,19 @@ class RejectionTracker:
         return any(
             _get_reason_code(peer.event) not in CLOCK_DEPENDENT_REASONS
             for peer in self.list_peers(now)
+            if not _has_expired(peer, now)
         )
+
+    def _awaits_restart(self, peer: RejectedPeer) -> bool:
+        """Return whether the peer is a known node whose daemon has exited because of our limit."""
+        event = peer.event
+        reason = event.details.reason
+        if reason is None or all(part.code != ReasonCode.HEARTBEAT_LIMIT for part in reason.parts):
+            return False
+        if self.known_clusters.get(event.cluster).is_removed:
+            return False
+        addresses = self.known_clusters.get_node_addresses(event.cluster)
+        return strip_port(event.address) in addresses.values()
 
     def _on_joined(self, event: LogEvent) -> None:
         """Remove the entries that this node's success has made obsolete."""

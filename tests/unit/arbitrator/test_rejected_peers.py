@@ -34,7 +34,7 @@ from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.core.protocol.codec import encode
 from thirdvote.core.protocol.messages import Preinit
-from thirdvote.core.settings import Limits
+from thirdvote.core.settings import Limits, Settings
 from thirdvote.types import (
     Algorithm,
     ClusterName,
@@ -515,3 +515,40 @@ async def test_addresses_survive_restart(tmp_path):
         {"node": 1, "address": "192.0.2.1", "connected": False},
         {"node": 2, "address": "192.0.2.2", "connected": False},
     ]
+
+
+@pytest.mark.parametrize(
+    ("limits", "text"),
+    [
+        (Limits(heartbeat_ms_min=9_000), "8000 ms is below limits.heartbeat-ms-min (9000)"),
+        (Limits(heartbeat_ms_max=7_000), "8000 ms is above limits.heartbeat-ms-max (7000)"),
+    ],
+)
+async def test_limit_that_rejects_a_heartbeat_is_named(tmp_path, ca, limits, text):
+    async with run_control_server(tmp_path, context=arbitrator_context(ca)) as harness:
+        harness.server.reconfigure(Settings(limits=limits), max_connections=100)
+        client = await harness.connect()
+        with await connect_tls_node(harness, ca.issue("office"), heartbeat_ms=8_000):
+            peer = await wait_for_rejected_peer(client)
+
+    assert text in peer["text"]
+    assert "remove this limit" in peer["remedy"]
+
+
+@pytest.mark.parametrize(
+    "ending",
+    [joined_event(1, "192.0.2.3"), LogEvent(LogLevel.INFO, EventKind.REMOVED, "gone", OFFICE)],
+    ids=["joined", "removed"],
+)
+def test_known_node_that_has_exited_stays_listed(tracker, ending):
+    reason = Reason(ReasonCode.ERROR_SENT, parts=(Reason(ReasonCode.HEARTBEAT_LIMIT),))
+    feed(tracker, joined_event(1, "192.0.2.3"), now=0.0)
+    for host in ("192.0.2.3", "192.0.2.99"):
+        event = unauthenticated_event(host=host, details=EventDetails(reason=reason))
+        tracker.on_event(event, now=1.0, is_certified=True)
+    later = 100 * ENTRY_TTL_S
+
+    assert [strip_port(peer.event.address) for peer in tracker.list_peers(later)] == ["192.0.2.3"]
+    assert not tracker.proves_reachability(later)
+    feed(tracker, ending, later)
+    assert tracker.list_peers(later) == []

@@ -26,15 +26,12 @@ from enum import Enum, auto
 
 from thirdvote.core.protocol.errors import ReplyCode
 from thirdvote.core.protocol.messages import InitReply, MessageType, OptionType
+from thirdvote.core.settings import MAX_REPLY_SIZE, MIN_REQUEST_SIZE
 from thirdvote.types import Algorithm, TlsSupport
 
 # The maximum message size in bytes, including the header, until INIT_REPLY announces the
 # arbitrator's limits. The stock client uses the same value.
 INITIAL_MESSAGE_SIZE = 32_768
-
-# Like the stock client, we reject an arbitrator whose announced limits are outside these bounds.
-MIN_REQUEST_SIZE = 32_768
-MAX_REPLY_SIZE = 16_777_216
 
 # How often the node asks a group of arbitrators for their addresses. The interval roughly doubles
 # from the minimum to the maximum, because a new leader does not know the other members at first.

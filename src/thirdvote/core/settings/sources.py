@@ -25,7 +25,16 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from thirdvote.core.portable.quoting import quoted
-from thirdvote.core.settings import CONTROL_SOCKET, OFF, ClusterSettings, Settings, options
+from thirdvote.core.settings import (
+    CONTROL_SOCKET,
+    MAX_REPLY_SIZE,
+    MIN_REQUEST_SIZE,
+    OFF,
+    ClusterSettings,
+    Limits,
+    Settings,
+    options,
+)
 from thirdvote.core.settings.invalid_setting import WrongSetting
 from thirdvote.core.settings.options import (
     CLUSTER_OPTIONS_BY_NAME,
@@ -65,6 +74,9 @@ KUBERNETES_ENV_VAR_RE = re.compile(
 SEE_HELP_HINT = "`thirdvote serve --help` and docs/settings.md explain each setting"
 
 FLAG_ORIGIN = "flag"
+
+# The effect of a limit that nodes reject.
+DAEMONS_EXIT_TEXT = "corosync-qdevice exits on each node that connects"
 
 # The hint for an unknown name lists all valid names if there are no more than this.
 MAX_SUGGESTIONS = 20
@@ -229,7 +241,22 @@ def _build_settings(
         control=settings.control or f"{data}/{CONTROL_SOCKET}",
         qnetd_socket=settings.qnetd_socket or f"{data}/qnetd.sock",
     )
-    return _disable_features(settings, feature_errors)
+    settings = _disable_features(settings, feature_errors)
+    return replace(settings, wrong=(*settings.wrong, *_find_rejected_limits(limits)))
+
+
+def _find_rejected_limits(limits: Limits) -> Iterator[WrongSetting]:
+    """Yield the limits that make a node's daemon exit as soon as the arbitrator announces them.
+
+    They still apply, as in corosync-qnetd, because a daemon can be configured to accept them.
+    """
+    hint = "remove this limit"
+    if limits.receive_size < MIN_REQUEST_SIZE:
+        text = f"limits.receive-size is {limits.receive_size}, but nodes need {MIN_REQUEST_SIZE}"
+        yield WrongSetting(effect=DAEMONS_EXIT_TEXT, text=f"{text} or more", hint=hint)
+    if limits.send_size > MAX_REPLY_SIZE:
+        text = f"limits.send-size is {limits.send_size}, but nodes need {MAX_REPLY_SIZE}"
+        yield WrongSetting(effect=DAEMONS_EXIT_TEXT, text=f"{text} or less", hint=hint)
 
 
 def _find_conflicts(settings: Settings) -> Iterator[tuple[OptionalFeature, UserError]]:
@@ -528,11 +555,13 @@ def _disable_features(settings: Settings, feature_errors: FeatureErrors) -> Sett
 
 def with_restart_hint(settings: Settings, restart_hint: str) -> Settings:
     """Return the settings with `restart_hint` appended to the hint of each invalid setting."""
-    invalid_settings = tuple(
-        replace(setting, hint=f"{setting.hint}{_HINT_SEPARATOR}{restart_hint}")
-        for setting in settings.wrong
-    )
-    return replace(settings, wrong=invalid_settings)
+    invalid_settings = []
+    for setting in settings.wrong:
+        hint = f"{setting.hint}{_HINT_SEPARATOR}{restart_hint}"
+        if setting.effect == DAEMONS_EXIT_TEXT:
+            hint += ". Finally, restart corosync-qdevice on the nodes"
+        invalid_settings.append(replace(setting, hint=hint))
+    return replace(settings, wrong=tuple(invalid_settings))
 
 
 def merge_reloaded(reloaded: Settings, previous: Settings, restart_hint: str) -> Settings:
@@ -550,9 +579,9 @@ def merge_reloaded(reloaded: Settings, previous: Settings, restart_hint: str) ->
     invalid_settings = []
     for setting in reloaded.wrong:
         was_disabled = _is_disabled(previous, setting.effect)
-        # Node names are per-cluster settings, which `previous_values` does not restore.
-        is_about_node_names = setting.effect == options.NODE_NAMES.effect
-        if was_disabled or is_about_node_names:
+        # `previous_values` restores neither per-cluster settings nor the limits that nodes reject.
+        is_applied = setting.effect in (options.NODE_NAMES.effect, DAEMONS_EXIT_TEXT)
+        if was_disabled or is_applied:
             invalid_settings.append(setting)
         else:
             invalid_settings.append(_as_ignored_change(setting, restart_hint))
