@@ -110,6 +110,7 @@ def test_tune_shortens_timeout_without_losing_vote(lab):
         status, output = lab.on(lab.nodes[0], "tune", "--ssh", lab.ssh)
 
     assert status == 0, f"{output}\n{lab.evidence()}"
+    assert "now knows the cluster's timeouts" in output
     (timeout_ms,) = re.findall(r"(?m)^\+ +timeout: (\d+)$", output)
     assert re.search(r"Failover will take up to [\d.]+ s", output), output
     assert_timeout(lab, int(timeout_ms))

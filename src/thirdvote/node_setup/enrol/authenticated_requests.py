@@ -1,7 +1,8 @@
 """Requests to the arbitrator that are authenticated with the cluster's certificate.
 
-A cluster uses them to report its timeouts, and to announce that it has left. The server is not
-verified, because nothing secret is sent: the private key is only used to sign.
+A cluster uses them to report its timeouts, and to announce that it has left. They go only to a
+server with an arbitrator's certificate from the CA that the nodes trust. `thirdvote-take-over`
+makes the same check in shell code.
 """
 
 from __future__ import annotations
@@ -11,47 +12,76 @@ import json
 import re
 import ssl
 import tempfile
+from base64 import b64decode
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from math import inf
 from typing import Any
 
+from thirdvote.core.portable.bootstrap_command import derive_server_name
+from thirdvote.core.portable.join_url import format_url_host
 from thirdvote.errors import UserError
-from thirdvote.node_setup.enrol.https_request import send_request
+from thirdvote.node_setup.enrol.https_request import UntrustedServerError, send_request
 from thirdvote.node_setup.execution.host import Host, try_script
-from thirdvote.node_setup.nodes.certificates import PKCS12_PATH
+from thirdvote.node_setup.nodes.certificates import AUTHORITY_NICKNAME, DATABASE_PATH, PKCS12_PATH
 
 _SETTING_RE = re.compile(r"[a-z-]{1,20} = [a-z0-9]{1,10}")
+_PEM_RE = re.compile(r"-----BEGIN ([A-Z ]+)-----([A-Za-z0-9+/=\s]+)-----END")
+
+# The ssl module has no name for OpenSSL's X509_V_FLAG_NO_CHECK_TIME.
+_NO_CHECK_TIME = 0x200000
+
+# The DER encodings of an extension's identifier, and of a certificate's version field.
+_BASIC_CONSTRAINTS = b"\x06\x03\x55\x1d\x13"
+_VERSION_3 = b"\xa0\x03\x02\x01\x02"
+_VERSION_1 = b"\xa0\x03\x02\x01\x00"
 
 
-def read_certificate_and_key(hosts: Sequence[Host]) -> bytes:
-    """Return the cluster's certificate and key as PEM. Raise `UserError` if no node has them."""
+@dataclass(frozen=True)
+class Credentials:
+    """What a cluster needs to prove its identity, and to verify the arbitrator."""
+
+    # PEM.
+    certificate_and_key: bytes
+    # Both are DER.
+    ca_certificate: bytes
+    ca_public_key: bytes
+
+
+def read_credentials(hosts: Sequence[Host]) -> Credentials:
+    """Return the credentials of the first node that has them. Raise `UserError` if none does."""
     convert = 'openssl pkcs12 -passin pass: -nomacver -nodes -clcerts < "$1"'
     # OpenSSL 3 needs -legacy for files that old versions of NSS wrote.
-    script = f"{convert} || {convert} -legacy"
+    identity_script = f"{convert} || {convert} -legacy"
+    # $1 is the database, and $2 the CA's name in it.
+    ca_script = 'ca=$(certutil -L -d "$1" -n "$2" -a) && echo "$ca" | openssl x509 -pubkey'
     for host in hosts:
-        result = try_script(host, script, PKCS12_PATH)
-        if result.status == 0:
-            return result.stdout
+        result = identity = try_script(host, identity_script, PKCS12_PATH)
+        if identity.status == 0:
+            result = try_script(host, ca_script, DATABASE_PATH, AUTHORITY_NICKNAME)
+            ca = {label: b64decode(text) for label, text in _PEM_RE.findall(result.text)}
+            if ca.keys() == {"CERTIFICATE", "PUBLIC KEY"}:
+                return Credentials(identity.stdout, ca["CERTIFICATE"], ca["PUBLIC KEY"])
     raise UserError(f"the cluster's certificate cannot be read on {host.name}: {result.last_line}")
 
 
-def send_departure(host: str, port: int, identity: bytes) -> None:
+def send_departure(host: str, port: int, credentials: Credentials) -> None:
     """Notify the arbitrator that the cluster has left, so that it does not report a failure."""
-    _post(host, port, identity, "/leave")
+    _post(host, port, credentials, "/leave")
 
 
 def send_timeout_report(
-    host: str, port: int, identity: bytes, times: Mapping[str, Any]
+    host: str, port: int, credentials: Credentials, times: Mapping[str, Any]
 ) -> tuple[list[str], float | None]:
     """Send a timeout report, and return the settings that contradict it and the longest failover.
 
     Raises:
         UserError: If the request fails.
     """
-    response = _post(host, port, identity, "/times", json.dumps(times).encode())
+    response = _post(host, port, credentials, "/times", json.dumps(times).encode())
     try:
         fields = json.loads(response)
-        # The server is unverified, so drop anything that does not look like a setting or a time.
+        # The result is printed, so drop anything that does not look like a setting or a time.
         settings = list(filter(_SETTING_RE.fullmatch, fields["contradicting_settings"]))
         seconds = fields.get("after_failure_s")
         return settings, seconds if isinstance(seconds, float) and 0 < seconds < inf else None
@@ -59,20 +89,43 @@ def send_timeout_report(
         return [], None
 
 
-def _post(host: str, port: int, identity: bytes, path: str, body: bytes | None = None) -> bytes:
-    """Send a request and return the response body. `identity` is the certificate and key."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    # The ssl module loads certificates only from files. This file is readable only by its owner.
-    with tempfile.NamedTemporaryFile() as file:
-        file.write(identity)
-        file.flush()
-        try:
-            context.load_cert_chain(file.name)
-        except (OSError, ValueError) as error:
-            raise UserError(f"the cluster's certificate cannot be loaded: {error}") from None
-    status, response = send_request(host, port, context, "POST", path, body)
+def _post(
+    host: str, port: int, credentials: Credentials, path: str, body: bytes | None = None
+) -> bytes:
+    """Verify the server, send a request, and return the response body."""
+    context = _create_context(credentials)
+    # While the CA is being replaced, this name selects the certificate that the nodes trust.
+    server_name = derive_server_name(credentials.ca_public_key)
+    try:
+        status, response = send_request(host, port, context, "POST", path, body, server_name)
+    except UntrustedServerError:
+        raise UserError(
+            f"the server at {format_url_host(host)}:{port} has no certificate from the CA that "
+            "the nodes trust, so no request was sent"
+        ) from None
     if status != http.HTTPStatus.OK:
         raise UserError(f"port {port} of {host} answers with status {status}")
     return response
+
+
+def _create_context(credentials: Credentials) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    # The certificate has no host name. `send_request` checks its common name instead.
+    context.check_hostname = False
+    # A connected daemon keeps voting after a date has passed, or the node's clock has jumped.
+    context.verify_flags |= _NO_CHECK_TIME
+    ca_certificate = credentials.ca_certificate
+    if _BASIC_CONSTRAINTS not in ca_certificate:
+        # NSS accepts such a CA, but OpenSSL does so only for X.509 version 1. The edit breaks the
+        # CA's signature on its own certificate, which nobody verifies.
+        ca_certificate = ca_certificate.replace(_VERSION_3, _VERSION_1, 1)
+    # The ssl module loads certificates only from files. This file is readable only by its owner.
+    with tempfile.NamedTemporaryFile() as file:
+        file.write(credentials.certificate_and_key)
+        file.flush()
+        try:
+            context.load_cert_chain(file.name)
+            context.load_verify_locations(cadata=ca_certificate)
+        except (OSError, ValueError) as error:
+            raise UserError(f"the cluster's certificate cannot be loaded: {error}") from None
+    return context

@@ -30,12 +30,23 @@ class ArbitratorUnreachableError(UserError):
     """The arbitrator cannot be reached over HTTPS, or the server cannot prove its identity."""
 
 
+class UntrustedServerError(ArbitratorUnreachableError):
+    """The server has no valid certificate from the expected CA."""
+
+
 def send_request(
-    host: str, port: int, context: ssl.SSLContext, method: str, path: str, body: bytes | None = None
+    host: str,
+    port: int,
+    context: ssl.SSLContext,
+    method: str,
+    path: str,
+    body: bytes | None = None,
+    server_name: str | None = None,
 ) -> tuple[int, bytes]:
     """Send a request, and return the status and body of the response.
 
     If `context` verifies the server, the certificate must also have the name `SERVER_NAME`.
+    `server_name` replaces `host` in the TLS handshake.
 
     Raises:
         UserError: If the connection, the verification or the HTTP exchange fails.
@@ -44,7 +55,9 @@ def send_request(
     is_connected = False
     connection = http.client.HTTPSConnection(host, port, timeout=TIMEOUT_S, context=context)
     try:
-        connection.connect()
+        # `HTTPSConnection.connect` would always send `host` as the server name.
+        http.client.HTTPConnection.connect(connection)
+        connection.sock = context.wrap_socket(connection.sock, server_hostname=server_name or host)
         is_connected = True
         if context.verify_mode is ssl.CERT_REQUIRED:
             _check_server_name(connection, endpoint)
@@ -106,7 +119,7 @@ def _verification_error(error: ssl.SSLError, endpoint: str) -> UserError:
     # Python 3.6 does not have `verify_message`.
     reason = getattr(error, "verify_message", "it cannot be verified")
     now = time.strftime("%Y-%m-%d %H:%M", time.gmtime())
-    return ArbitratorUnreachableError(
+    return UntrustedServerError(
         f"{endpoint} has no server certificate from the token's authority ({reason})",
         f"nothing secret was sent. Is it the arbitrator, and is {now} UTC the right time? "
         "`timedatectl` shows whether it is synchronised",

@@ -138,8 +138,11 @@ class TokenEnrolment:
         self, cluster_name: str, times: Mapping[str, Any], nodes: Sequence[Host]
     ) -> float | None:
         url = self._url
-        identity = authenticated_requests.read_certificate_and_key(nodes)
-        return authenticated_requests.send_timeout_report(url.host, url.port, identity, times)[1]
+        credentials = authenticated_requests.read_credentials(nodes)
+        _, seconds = authenticated_requests.send_timeout_report(
+            url.host, url.port, credentials, times
+        )
+        return seconds
 
     def explain_rejection(self, cluster_name: str) -> tuple[str, str]:
         response = self._post_with_receipt("/refused", cluster_name)

@@ -196,8 +196,8 @@ def _departure_step(context: SetupContext, arbitrator: str, port: int) -> SetupS
 
     def notify() -> None:
         try:
-            identity = authenticated_requests.read_certificate_and_key(cluster.hosts)
-            authenticated_requests.send_departure(arbitrator, port, identity)
+            credentials = authenticated_requests.read_credentials(cluster.hosts)
+            authenticated_requests.send_departure(arbitrator, port, credentials)
         except UserError as error:
             command = format_command(
                 "thirdvote", "ca", "revoke", cluster.config.name_in_certificate

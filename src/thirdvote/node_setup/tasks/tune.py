@@ -178,9 +178,9 @@ def _send_report(context: SetupContext, arbitrator: str, port: int) -> None:
     cluster = context.cluster
     try:
         report = timeout_report.collect_report(cluster)
-        identity = authenticated_requests.read_certificate_and_key(cluster.hosts)
+        credentials = authenticated_requests.read_credentials(cluster.hosts)
         contradictions, seconds = authenticated_requests.send_timeout_report(
-            arbitrator, port, identity, report
+            arbitrator, port, credentials, report
         )
     except UserError as error:
         context.print_line(

@@ -13,7 +13,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from tests.support.ports import free_port
-from tests.support.samples.certificate_requests import curve_key, make_csr
+from tests.support.samples.certificate_requests import (
+    certutil,
+    curve_key,
+    make_csr,
+    needs_nss_tools,
+)
 from tests.support.samples.clusters import build_cluster
 from tests.support.samples.tls_material import Authority, make_authority
 from tests.support.servers.enrolment_https import run_https_service
@@ -31,6 +36,7 @@ from thirdvote.control_client import ControlClient
 from thirdvote.enrolment.name_conflicts import describe_name_holder
 from thirdvote.errors import UserError
 from thirdvote.node_setup.enrol import authenticated_requests
+from thirdvote.node_setup.enrol.authenticated_requests import Credentials
 from thirdvote.node_setup.execution.host import LocalHost
 
 
@@ -48,13 +54,22 @@ def issue_identity(enrolment_server, cluster="office"):
     return Authority(enrolment_server.data, key, certificate).issue(cluster).read_bytes()
 
 
-def send_departure(enrolment_server, identity):
-    authenticated_requests.send_departure("127.0.0.1", enrolment_server.port, identity)
+def build_credentials(enrolment_server, identity):
+    """Return the credentials of a node that trusts the server's oldest CA."""
+    path = rollover.list_trusted_ca_paths(paths.pki_layout(enrolment_server.data))[-1]
+    ca = x509.load_pem_x509_certificate(path.read_bytes())
+    return Credentials(identity, x509_utils.certificate_der(ca), x509_utils.public_key_der(ca))
+
+
+def send_departure(enrolment_server, identity, host="127.0.0.1", port=None):
+    credentials = build_credentials(enrolment_server, identity)
+    authenticated_requests.send_departure(host, port or enrolment_server.port, credentials)
 
 
 def send_timeout_report(enrolment_server, identity, times):
     port = enrolment_server.port
-    return authenticated_requests.send_timeout_report("127.0.0.1", port, identity, times)
+    credentials = build_credentials(enrolment_server, identity)
+    return authenticated_requests.send_timeout_report("127.0.0.1", port, credentials, times)
 
 
 def removal_events(enrolment_server):
@@ -110,7 +125,7 @@ def test_cluster_reports_its_timeouts(enrolment_server, monkeypatch, tmp_path):
     monkeypatch.setattr(ControlClient, "request", fake_request)
     times = {"token": 5000, "timeout": 2000, "sync_timeout": 30000, "wait_for_all": False}
     feedback = send_timeout_report(enrolment_server, issue_identity(enrolment_server), times)
-    # The server is not authenticated, so anything but a setting is dropped from its response.
+    # Anything but a setting is dropped from the response.
     assert feedback == (["token = 10000"], cluster.bounds.after_failure_s)
     assert requests == [{"command": "tell-times", "cluster": "office", "times": times}]
     foreign_identity = make_authority(tmp_path / "other").issue("office").read_bytes()
@@ -157,7 +172,7 @@ def test_cluster_can_leave_during_ca_rollover(enrolment_server):
 def test_unreachable_arbitrator_error_names_address(enrolment_server):
     port = free_port()
     with pytest.raises(UserError, match=f"127.0.0.1:{port} cannot be reached .connection refused"):
-        authenticated_requests.send_departure("127.0.0.1", port, issue_identity(enrolment_server))
+        send_departure(enrolment_server, issue_identity(enrolment_server), port=port)
 
 
 def test_dns_failure_is_reported(enrolment_server, monkeypatch):
@@ -168,20 +183,23 @@ def test_dns_failure_is_reported(enrolment_server, monkeypatch):
     with pytest.raises(
         UserError, match=r"finds no address for witness\.home\.lan .name or service not known.$"
     ):
-        authenticated_requests.send_departure(
-            "witness.home.lan", 5443, issue_identity(enrolment_server)
-        )
+        send_departure(enrolment_server, issue_identity(enrolment_server), "witness.home.lan")
 
 
 def test_unreadable_certificate_error_has_the_reason(tmp_path, monkeypatch):
     monkeypatch.setattr(authenticated_requests, "PKCS12_PATH", str(tmp_path / "missing.p12"))
     with pytest.raises(UserError, match=r"n1: .*missing\.p12: No such file"):
-        authenticated_requests.read_certificate_and_key([LocalHost("n1")])
+        authenticated_requests.read_credentials([LocalHost("n1")])
 
 
+@needs_nss_tools
 def test_legacy_pkcs12_file_can_be_read(tmp_path, monkeypatch):
     """Old versions of NSS encrypted it with RC2."""
-    pem = make_authority(tmp_path).issue("office")
+    authority = make_authority(tmp_path)
+    pem = authority.issue("office")
+    certutil("-N", "-d", tmp_path, "--empty-password")
+    certutil("-A", "-d", tmp_path, "-n", "QNet CA", "-t", "CT,c,c", "-i", authority.path)
+    monkeypatch.setattr(authenticated_requests, "DATABASE_PATH", str(tmp_path))
     bundle = tmp_path / "old.p12"
     legacy_options = (
         "-legacy",
@@ -200,7 +218,7 @@ def test_legacy_pkcs12_file_can_be_read(tmp_path, monkeypatch):
     if result.returncode:
         pytest.skip("this OpenSSL cannot write such a file")
     monkeypatch.setattr(authenticated_requests, "PKCS12_PATH", str(bundle))
-    identity_pem = authenticated_requests.read_certificate_and_key([LocalHost("n1")])
+    identity_pem = authenticated_requests.read_credentials([LocalHost("n1")]).certificate_and_key
 
     original = x509.load_pem_x509_certificate(pem.read_bytes())
     assert x509.load_pem_x509_certificate(identity_pem).subject == original.subject

@@ -393,7 +393,7 @@ def test_wait_for_all_counts_until_corosync_restarts(tmp_path, monkeypatch):
     cluster = create_joined_cluster(tmp_path, JOINED_CONF.replace("ffsplit", "lms"))
     (cluster.hosts[1].root / "flags").write_text("WaitForAll")
     send_report = Mock(return_value=([], None))
-    monkeypatch.setattr(authenticated_requests, "read_certificate_and_key", lambda hosts: b"")
+    monkeypatch.setattr(authenticated_requests, "read_credentials", lambda hosts: b"")
     monkeypatch.setattr(authenticated_requests, "send_timeout_report", send_report)
 
     output = run_tune(cluster, timeout_ms=10_000)

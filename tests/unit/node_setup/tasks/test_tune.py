@@ -42,7 +42,7 @@ def fake_cluster(tmp_path, monkeypatch):
         cluster.reported.append((host, times))
         return cluster.contradicting, 11.91
 
-    monkeypatch.setattr(authenticated_requests, "read_certificate_and_key", lambda hosts: b"")
+    monkeypatch.setattr(authenticated_requests, "read_credentials", lambda hosts: b"")
     monkeypatch.setattr(authenticated_requests, "send_timeout_report", record_times)
     return cluster
 

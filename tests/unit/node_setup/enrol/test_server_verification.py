@@ -1,0 +1,248 @@
+"""Tests that nodes send requests to their arbitrator, and to no other server.
+
+The enrolment service, the nodes' NSS databases, curl and openssl are real. Each test runs with both
+clients: the Python code of `tune` and `remove`, and the shell code of `thirdvote-take-over`.
+"""
+
+import shutil
+import subprocess
+from contextlib import ExitStack
+from datetime import UTC, datetime, timedelta
+from http import HTTPStatus
+from types import SimpleNamespace
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.serialization import pkcs12
+
+from tests.support.fakes.node_scripts import NODE_FILES
+from tests.support.ports import free_port
+from tests.support.samples.certificate_requests import (
+    certutil,
+    create_nss_database,
+    curve_key,
+    make_csr,
+    needs_nss_tools,
+)
+from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
+from tests.support.servers.enrolment_https import run_https_service
+from thirdvote.certificates import (
+    cluster_certificates,
+    paths,
+    qnetd_migration,
+    rollover,
+    server_certificates,
+    signing,
+    x509_utils,
+)
+from thirdvote.common.http.http_connection import SimpleResponse
+from thirdvote.enrolment import https_tls
+from thirdvote.enrolment.https import HttpsService
+from thirdvote.errors import UserError
+from thirdvote.node_setup.enrol import authenticated_requests
+from thirdvote.node_setup.execution.host import LocalHost
+
+pytestmark = [pytest.mark.slow, needs_nss_tools]
+
+# Importing the key and exporting it again takes NSS seconds, so this copies the bundle instead.
+POST_SCRIPT = r"""
+corosync_value() { if [[ $1 == *.host ]]; then echo "$HOST"; else echo 2; fi; }
+pk12util() { cp "$NSS_DB/node.p12" "${!#}"; }
+started_at=0
+ask_arbitrator check
+"""
+
+
+def post_with_python(database, host, port):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(authenticated_requests, "DATABASE_PATH", str(database))
+        patch.setattr(authenticated_requests, "PKCS12_PATH", str(database / "node.p12"))
+        credentials = authenticated_requests.read_credentials([LocalHost("n1")])
+    authenticated_requests.send_departure(host, port, credentials)
+
+
+def post_with_script(database, host, port):
+    text = (NODE_FILES / "thirdvote-take-over").read_text().replace('main "$@"', POST_SCRIPT)
+    text = text.replace("PORT=5443", f"PORT={port}").replace("tmpdir=/run", f"tmpdir={database}")
+    text = text.replace("/etc/corosync/qdevice/net/nssdb", str(database))
+    result = subprocess.run(
+        ["bash", "-c", f"HOST={host}\n{text}"],
+        capture_output=True,
+        text=True,
+        timeout=WAIT_TIMEOUT_S,
+        check=False,
+    )
+    if result.returncode:
+        raise UserError(f"status {result.returncode}: {result.stderr}")
+    assert result.stderr == ""
+
+
+@pytest.fixture(params=[post_with_python, post_with_script], ids=["python", "script"])
+def post(request):
+    return request.param
+
+
+@pytest.fixture
+def senders(monkeypatch):
+    """Record the cluster that sent each request, or None, instead of handling the request."""
+    clusters = []
+
+    async def record(service, scope, body, address):
+        clusters.append(await https_tls.authenticate_cluster(service._context.data, scope["tls"]))
+        return SimpleResponse(HTTPStatus.OK, "text/plain", b"")
+
+    monkeypatch.setattr(HttpsService, "_route", record)
+    return clusters
+
+
+@pytest.fixture
+def serve(senders):
+    """Return a function that starts the service for a data directory, and returns its port."""
+    with ExitStack() as stack:
+        yield lambda *args: stack.enter_context(run_https_service(*args)).port
+
+
+@pytest.fixture
+def data(tmp_path):
+    server_certificates.ensure(tmp_path / "data")
+    return tmp_path / "data"
+
+
+def enrol(data, cluster, ca_path=None, now=None):
+    """Return the NSS database of a new node. By default, it trusts the current CA."""
+    key = curve_key()
+    der = cluster_certificates.sign(data, make_csr(cluster, key), cluster, now=now)
+    certificate = x509.load_der_x509_certificate(der)
+    database = data.with_name(f"node-{cluster}")
+    database.mkdir()
+    certutil("-N", "-d", database, "--empty-password")
+    ca_path = ca_path or paths.pki_layout(data).ca_certificate
+    certutil("-A", "-d", database, "-n", "QNet CA", "-t", "CT,c,c", "-i", ca_path)
+    (database / "node.p12").write_bytes(
+        pkcs12.serialize_key_and_certificates(
+            b"Cluster Cert", key, certificate, None, serialization.NoEncryption()
+        )
+    )
+    return database
+
+
+def replace_server_certificate(data, common_name, valid_from):
+    """Give the server a certificate without extensions, as corosync-qnetd's tool signs them."""
+    pki = paths.pki_layout(data)
+    ca = rollover.read_authority(pki)
+    certificate = x509.CertificateBuilder(
+        issuer_name=ca.certificate.subject,
+        subject_name=x509.Name.from_rfc4514_string(f"CN={common_name}"),
+        public_key=x509_utils.read_key(pki.server_key, "key").public_key(),
+        serial_number=1,
+        not_valid_before=valid_from.replace(tzinfo=None),
+        not_valid_after=valid_from.replace(tzinfo=None) + timedelta(days=2),
+    ).sign(ca.key, hashes.SHA256())
+    pki.server_certificate.write_bytes(x509_utils.certificate_pem(certificate))
+
+
+@pytest.mark.parametrize(
+    ("host", "listen_host"),
+    [("127.0.0.1", "127.0.0.1"), ("localhost", "127.0.0.1"), ("::1", "[::1]")],
+)
+def test_arbitrator_gets_the_request(post, serve, senders, data, host, listen_host):
+    port = serve(data, f"{listen_host}:{free_port()}")
+
+    post(enrol(data, "office"), host, port)
+
+    assert senders == ["office"]
+
+
+def test_nodes_of_all_cas_are_served_in_a_rollover(post, serve, senders, data):
+    port = serve(data)
+    databases = [enrol(data, "oldest")]
+    for cluster in ("older", "new"):
+        rollover.begin(paths.pki_layout(data), datetime.now(UTC))
+        databases.append(enrol(data, cluster))
+
+    for database in databases:
+        post(database, "127.0.0.1", port)
+
+    assert senders == ["oldest", "older", "new"]
+
+
+@pytest.mark.parametrize("constraints", [True, False], ids=["stock", "no-constraints"])
+def test_imported_ca_is_verified(post, serve, senders, tmp_path, constraints):
+    source = create_nss_database(tmp_path / "qnetd", tmp_path / "noise", constraints)
+    original_ca = tmp_path / "original.crt"
+    original_ca.write_text(certutil("-L", "-d", source, "-n", "QNet CA", "-a"))
+    data = tmp_path / "data"
+    qnetd_migration.import_stock(source, data)
+    database = enrol(data, "office", original_ca)
+    port = serve(data)
+
+    post(database, "127.0.0.1", port)
+    rollover.begin(paths.pki_layout(data), datetime.now(UTC))
+    post(database, "127.0.0.1", port)
+    # Every arbitrator's first CA has the same name.
+    with pytest.raises(UserError, match="no request was sent"):
+        post(database, "127.0.0.1", serve(tmp_path / "other"))
+
+    assert senders == ["office", "office"]
+
+
+@pytest.mark.parametrize("days", [-4_000, 4_000], ids=["expired", "not-yet-valid"])
+def test_dates_of_the_server_are_ignored(post, serve, senders, data, days):
+    """To the node, this is the same as a clock that is wrong by that much."""
+    start = datetime.now(UTC) + timedelta(days=days)
+    port = serve(data)
+    replace_server_certificate(data, "Qnetd Server", start)
+
+    post(enrol(data, "office"), "127.0.0.1", port)
+
+    assert senders == ["office"]
+
+
+def test_arbitrator_with_a_slow_clock_accepts_nodes(post, serve, senders, data):
+    database = enrol(data, "office", now=datetime.now(UTC) + timedelta(days=30))
+
+    post(database, "127.0.0.1", serve(data))
+
+    assert senders == ["office"]
+
+
+def test_expired_node_is_not_authenticated(serve, senders, data, monkeypatch):
+    database = enrol(data, "office")
+    later = datetime.now(UTC) + 2 * signing.VALIDITY
+    monkeypatch.setattr(https_tls, "time", SimpleNamespace(time=later.timestamp))
+
+    post_with_python(database, "127.0.0.1", serve(data))
+
+    assert senders == [None]
+
+
+def test_server_of_another_ca_gets_nothing(post, serve, senders, data, tmp_path, monkeypatch):
+    """The server would accept the node, and the host's own trust store has the server's CA."""
+    database = enrol(data, "office")
+    other = tmp_path / "other"
+    shutil.copytree(data, other)
+    rollover.begin(paths.pki_layout(other), datetime.now(UTC))
+    monkeypatch.setattr(https_tls, "derive_server_name", lambda key: "unused")
+    monkeypatch.setenv("SSL_CERT_FILE", str(paths.pki_layout(other).ca_certificate))
+
+    with pytest.raises(UserError, match=r"^(status 3: T|t)he server .* no request was sent"):
+        post(database, "127.0.0.1", serve(other))
+
+    assert senders == []
+
+
+def test_cluster_cannot_pose_as_the_arbitrator(post, serve, senders, data):
+    """Like one from corosync-qnetd, its certificate has no extension that limits it to clients."""
+    port = serve(data)
+    replace_server_certificate(data, "branch", datetime.now(UTC))
+
+    with pytest.raises(UserError, match=r"not for an arbitrator|no request was sent"):
+        post(enrol(data, "office"), "127.0.0.1", port)
+
+    assert senders == []
+
+
+def test_closed_port_is_no_answer(post, data):
+    with pytest.raises(UserError, match=r"cannot be reached|status 2: curl: \(7\)"):
+        post(enrol(data, "office"), "127.0.0.1", free_port())
