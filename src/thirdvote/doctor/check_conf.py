@@ -617,6 +617,8 @@ def _check_device_timeout(
 
     # A timeout below Corosync's default was chosen deliberately, so it is not reported as slow.
     if timeout_ms >= DEFAULT_TIMEOUT_MS and recommended_ms < timeout_ms:
+        # Without the option, `tune` keeps such a timeout if it is in the file.
+        option = f" --timeout {recommended_ms}" if document.number("quorum.device.timeout") else ""
         yield Finding(
             FindingKind.HAND_OVER_SLOW,
             node.where,
@@ -625,7 +627,7 @@ def _check_device_timeout(
             evidence=f"quorum.device.timeout: {timeout_ms}, sync_timeout: {sync_timeout_ms}, "
             f"token timeout: {token_timeout_ms}",
             remedy=(
-                f"{node.tune_command}   # sets it on all nodes",
+                f"{node.tune_command}{option}   # sets it on all nodes",
                 f"# or, if the arbitrator is thirdvote, run {NODE_DAEMON_UNIT} "
                 f"in place of {QDEVICE_UNIT}, on one node after the other:",
                 f"systemctl disable --now {QDEVICE_UNIT} "

@@ -934,6 +934,19 @@ def test_changed_link_transport_has_a_way_out(transport, may_refuse):
     assert any("Undo the change" in step for step in remedy) is may_refuse
 
 
+@pytest.mark.parametrize(
+    ("text", "command"),
+    [
+        (DEFAULT_TIMEOUT_CONF, "thirdvote tune"),
+        (CONF.replace("timeout: 2500", "timeout: 10000"), "thirdvote tune --timeout 2500"),
+    ],
+    ids=["default", "chosen"],
+)
+def test_remedy_for_a_long_timeout_shortens_it(text, command):
+    finding = get_only_finding(diagnose(make_node_facts(conf_text=text)), "hand-over-slow")
+    assert finding.remedy[0] == f"{command}   # sets it on all nodes"
+
+
 def test_identical_conf_is_checked_once():
     findings = diagnose(
         make_node_facts(conf_text=DEFAULT_TIMEOUT_CONF), second_node(conf_text=DEFAULT_TIMEOUT_CONF)

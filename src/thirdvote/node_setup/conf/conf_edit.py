@@ -10,7 +10,11 @@ import difflib
 import re
 from dataclasses import dataclass
 
-from thirdvote.core.portable.quorum_device import DEFAULT_TIMEOUT_MS, VOTE_PORT
+from thirdvote.core.portable.quorum_device import (
+    DEFAULT_TIMEOUT_MS,
+    RECOMMENDED_TIMEOUT_MS,
+    VOTE_PORT,
+)
 from thirdvote.node_setup.conf.cluster import (
     ConfiguredCluster,
     DeviceChoice,
@@ -30,10 +34,17 @@ from thirdvote.node_setup.conf.corosync_conf import (
 # fencing, that option lets both nodes keep running alone.
 TWO_NODE_MARKER_COMMENT = "was 1 before thirdvote put the device in"
 
+# `tune` keeps a timeout that the user has chosen. A timeout above the recommended one counts as the
+# user's, and any other as ours, unless one of these comments says otherwise. Each contains the
+# value, so that it does not apply to a line that was edited since.
+_CALCULATED_COMMENT = "thirdvote calculated {} ms, and may change it"
+_CHOSEN_COMMENT = "{} ms was chosen with --timeout"
+
 VERSION_KEY = "totem.config_version"
 EXPECTED_VOTES_KEY = "quorum.expected_votes"
 TWO_NODE_KEY = "quorum.two_node"
 DEVICE_KEY = "quorum.device"
+TIMEOUT_KEY = f"{DEVICE_KEY}.timeout"
 CONNECT_TIMEOUT_KEY = f"{DEVICE_KEY}.net.connect_timeout"
 
 # The keys that change when a device is added, tuned or removed.
@@ -54,6 +65,8 @@ class Timeouts:
     connect_ms: int | None = None
     # Whether the vote can arrive too late for SBD if several nodes fail at once.
     is_late_for_sbd: bool = False
+    # Whether `timeout_ms` is the user's choice, which the file must show for later runs.
+    is_chosen: bool = False
 
 
 def unchanged(text: str) -> str:
@@ -96,10 +109,36 @@ def with_timeouts(text: str, timeouts: Timeouts) -> str:
     return _bump_version_and_validate(_set_timeouts(text, timeouts), parse_cluster(text))
 
 
+def find_chosen_timeout_ms(text: str) -> int | None:
+    """Return the device's timeout if it counts as the user's choice."""
+    timeout_ms = ConfigDocument(text).number(TIMEOUT_KEY)
+    if not timeout_ms:
+        return None
+    comment = _get_comment_above(text, TIMEOUT_KEY)
+    if timeout_ms > RECOMMENDED_TIMEOUT_MS:
+        return None if comment == _CALCULATED_COMMENT.format(timeout_ms) else timeout_ms
+    return timeout_ms if comment == _CHOSEN_COMMENT.format(timeout_ms) else None
+
+
+def _set_timeout(text: str, timeout_ms: int, *, is_chosen: bool) -> str:
+    """Set the device's timeout, so that `find_chosen_timeout_ms` can tell who chose it."""
+    old_comment = re.sub(r"\d+", "{}", _get_comment_above(text, TIMEOUT_KEY) or "")
+    if old_comment in (_CALCULATED_COMMENT, _CHOSEN_COMMENT):
+        text = _remove_comment_above(text, TIMEOUT_KEY)
+    if timeout_ms == DEFAULT_TIMEOUT_MS and not is_chosen:
+        return _set_device_value(text, "timeout", None)
+
+    text = _set_device_value(text, "timeout", str(timeout_ms))
+    if is_chosen and timeout_ms <= RECOMMENDED_TIMEOUT_MS:
+        return _add_comment_above(text, TIMEOUT_KEY, _CHOSEN_COMMENT.format(timeout_ms))
+    if not is_chosen and timeout_ms > RECOMMENDED_TIMEOUT_MS:
+        return _add_comment_above(text, TIMEOUT_KEY, _CALCULATED_COMMENT.format(timeout_ms))
+    return text
+
+
 def _set_timeouts(text: str, timeouts: Timeouts) -> str:
     if timeouts.timeout_ms is not None:
-        value = None if timeouts.timeout_ms == DEFAULT_TIMEOUT_MS else str(timeouts.timeout_ms)
-        text = _set_device_value(text, "timeout", value)
+        text = _set_timeout(text, timeouts.timeout_ms, is_chosen=timeouts.is_chosen)
     if timeouts.connect_ms is not None:
         text = set_value(text, CONNECT_TIMEOUT_KEY, str(timeouts.connect_ms))
     if timeouts.sync_ms is not None:

@@ -28,6 +28,7 @@ from thirdvote.core.portable.quorum_device import (
     DEFAULT_TIMEOUT_MS,
     DEFAULT_TOKEN_MS,
     MIN_DEVICE_TIMEOUT_MS,
+    RECOMMENDED_TIMEOUT_MS,
     TOKEN_TIMEOUT_KEY,
     effective_token_ms,
     recommend_timeout_ms,
@@ -35,7 +36,11 @@ from thirdvote.core.portable.quorum_device import (
 )
 from thirdvote.errors import UserError
 from thirdvote.node_setup.conf.cluster import ConfiguredCluster
-from thirdvote.node_setup.conf.conf_edit import CONNECT_TIMEOUT_KEY, Timeouts
+from thirdvote.node_setup.conf.conf_edit import (
+    CONNECT_TIMEOUT_KEY,
+    Timeouts,
+    find_chosen_timeout_ms,
+)
 from thirdvote.node_setup.conf.corosync_conf import ConfigDocument
 from thirdvote.node_setup.execution.host import (
     NODE_DAEMON_UNIT,
@@ -77,12 +82,15 @@ def choose_timeouts(
 ) -> Timeouts:
     """Choose the timeouts and explain them to the user, without changing the cluster.
 
-    If `timeout_ms` is None, it is derived from the round trip time to the arbitrator.
+    If `timeout_ms` is None, it is derived from the round trip time to the arbitrator. A timeout
+    that the user chose earlier stays instead, unless it has become unsafe.
 
     Raises:
         UserError: If SBD's watchdog timeout is too short for the vote to arrive.
     """
     timeouts = _choose_vote_timeouts(cluster, services, arbitrator, port, timeout_ms, print_line)
+    is_chosen = timeout_ms is not None or _continues_choice(cluster, timeouts.timeout_ms)
+    timeouts = replace(timeouts, is_chosen=is_chosen)
     if _IP_ADDRESS_RE.fullmatch(arbitrator):
         return timeouts
 
@@ -100,6 +108,17 @@ def choose_timeouts(
         "if the first DNS server is down, the node asks the next server only after 5 s"
     )
     return replace(timeouts, connect_ms=CONNECT_TIMEOUT_MS)
+
+
+def _continues_choice(cluster: RunningCluster, timeout_ms: int | None) -> bool:
+    """Return whether `timeout_ms` stands for an earlier choice of the user.
+
+    A long choice that had to be raised remains one, or the next run could go below it.
+    """
+    chosen_ms = find_chosen_timeout_ms(cluster.conf_text)
+    if chosen_ms is None or timeout_ms is None:
+        return False
+    return timeout_ms == chosen_ms or timeout_ms > chosen_ms > RECOMMENDED_TIMEOUT_MS
 
 
 def _needs_connect_timeout(cluster: RunningCluster, name: str, timeouts: Timeouts) -> bool:
@@ -139,8 +158,10 @@ def _choose_vote_timeouts(
     explanation = ""
     if timeout_ms is None:
         max_wait_ms = conflict.sync_timeout_ms if conflict else limit_ms
+        # Only without a shared disk does SBD fence a node whose vote is late.
+        fence_after_ms = max_wait_ms if has_diskless_sbd else inf
         timeout_ms, explanation = _recommend_timeout(
-            cluster, services, arbitrator, port, max_wait_ms
+            cluster, services, arbitrator, port, max_wait_ms, fence_after_ms, print_line
         )
     if timeout_ms and limit_ms < inf:
         timeout_ms = _limit_for_sbd(cluster, timeout_ms, sync_ms, is_user_choice, print_line)
@@ -299,11 +320,18 @@ def _late_vote_warning(cluster: RunningCluster, conflict: SbdConfig, timeout_ms:
 
 
 def _recommend_timeout(
-    cluster: RunningCluster, services: Systemd, arbitrator: str, port: int, max_wait_ms: float
+    cluster: RunningCluster,
+    services: Systemd,
+    arbitrator: str,
+    port: int,
+    max_wait_ms: float,
+    fence_after_ms: float,
+    print_line: LinePrinter,
 ) -> tuple[int | None, str]:
     """Return a quorum.device.timeout, or None to leave it unchanged, and any explanation.
 
     `max_wait_ms` is the limit that SBD puts on `longest_wait_ms`, or `inf` if there is none.
+    `fence_after_ms` is the same limit if SBD enforces it, so that it overrides the user's choice.
     """
     if uses_leases(cluster, services):
         return None, ""
@@ -320,6 +348,17 @@ def _recommend_timeout(
     is_too_slow = longest_wait_ms(timeout_ms, token_ms) > max_wait_ms
     if is_too_slow and longest_wait_ms(shortest_ms, token_ms) <= max_wait_ms:
         timeout_ms = shortest_ms
+
+    chosen_ms = find_chosen_timeout_ms(cluster.conf_text)
+    if chosen_ms and chosen_ms != timeout_ms:
+        if chosen_ms > timeout_ms and longest_wait_ms(chosen_ms, token_ms) > fence_after_ms:
+            return timeout_ms, f"with a timeout of {chosen_ms} ms, SBD could fence a surviving node"
+        if chosen_ms >= min(timeout_ms, recommend_timeout_ms(token_ms, round_trip_ms, 0)):
+            print_line(
+                f"quorum.device.timeout stays at {chosen_ms} ms. "
+                f"For the usual value, add --timeout {timeout_ms}"
+            )
+            return chosen_ms, ""
 
     if recommend_timeout_ms(token_ms) == DEFAULT_TIMEOUT_MS == timeout_ms:
         return timeout_ms, f"failover is slow, because of a token timeout of {token_ms} ms"

@@ -60,6 +60,10 @@ class ExistingDevice:
         self._needs_conf_change = self._cluster.is_half_written or not all(
             map_hosts(hosts, join.is_applied)
         )
+        # `join.check` has made sure that a --timeout is the one in effect. But the file may not
+        # show that it is the user's choice, and `tune` would then replace it.
+        chosen_ms = conf_edit.find_chosen_timeout_ms(self._cluster.conf_text)
+        self._records_choice = join.options.timeout_ms not in (None, chosen_ms)
 
     @property
     def votes(self) -> int:
@@ -71,7 +75,7 @@ class ExistingDevice:
 
         It is appended to a sentence, so it starts with that sentence's full stop.
         """
-        if self._device.timeout_ms:
+        if self._device.timeout_ms or self._records_choice:
             return ""
         return f". For a shorter wait after a power cut, {TUNE_HINT}"
 
@@ -109,14 +113,21 @@ class ExistingDevice:
         )
 
     def prepare(self) -> list[str]:
-        """Run the remaining checks, and return the diff of corosync.conf, which is empty."""
+        """Run the remaining checks, and return the diff of corosync.conf."""
         self._check_sbd()
         self._hosts_to_repair += self._find_stale_certificates()
         check_vote_port(self._hosts_to_repair, self._join.options.host, self._device.port)
         previous = self._cluster.journal_entry
         if previous is not None and previous.receipt:
             self._join.enrolment.resume(previous.receipt)
-        return []
+        text = self._cluster.conf_text
+        return conf_edit.unified_diff(text, self._edit_conf(text), self._cluster.conf_path)
+
+    def _edit_conf(self, text: str) -> str:
+        if not self._records_choice:
+            return text
+        timeouts = conf_edit.Timeouts(self._join.options.timeout_ms, is_chosen=True)
+        return conf_edit.with_timeouts(text, timeouts)
 
     def _find_stale_certificates(self) -> list[Host]:
         """Return the disconnected nodes whose certificate differs from a connected node's.
@@ -153,22 +164,23 @@ class ExistingDevice:
         join = self._join
         hosts = self._cluster.hosts
         hosts_to_start = [host for host in hosts if self._needs_start(host)]
-        if not hosts_to_start and self._cluster.journal_entry is None:
+        writes_conf = self._needs_conf_change or self._records_choice
+        if not (hosts_to_start or writes_conf) and self._cluster.journal_entry is None:
             quorums = map_hosts(hosts, query_quorum)
             if all(quorum.has_device_vote for quorum in quorums):
                 return []
 
         manual = manual_steps.for_repair(self._cluster, self._read_files_for_manual_nodes)
-        change = ConfChange(self._context, conf_edit.unchanged, join.is_applied, manual)
+        change = ConfChange(self._context, self._edit_conf, join.is_applied, manual)
         members = query_quorum(hosts[0]).members
-        needs_manual_steps = self._needs_conf_change or not all(
+        needs_manual_steps = writes_conf or not all(
             members[node.node_id].has_device_vote for node in self._cluster.manual_nodes
         )
 
         steps = [join.restart_on_undo_step()]
         if self._hosts_to_repair:
             steps += self._copy_steps()
-        if self._needs_conf_change:
+        if writes_conf:
             steps += change.steps()  # These include the manual steps.
         elif needs_manual_steps:
             steps += manual_steps.build_steps(self._context, manual, conf_text=None)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 
 from thirdvote.core.portable.quorum_device import VOTE_PORT
@@ -97,6 +98,10 @@ class NewDevice:
             timeout_ms,
             self._context.print_line,
         )
+        if self._join.options.timeout_ms is None:
+            # Carrying a calculated timeout over does not make it the user's choice.
+            was_chosen = conf_edit.find_chosen_timeout_ms(cluster.conf_text) is not None
+            self._timeouts = replace(self._timeouts, is_chosen=was_chosen)
         return conf_edit.unified_diff(
             cluster.conf_text, self._edit_conf(cluster.conf_text), cluster.conf_path
         )

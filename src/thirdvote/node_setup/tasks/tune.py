@@ -12,6 +12,7 @@ between depends on the settings that change:
 
     timeout or connect_timeout   Restart the daemons, write corosync.conf, and wait for the votes.
     only sync_timeout            Write corosync.conf, and wait for the votes.
+    only who chose the timeout   The same.
     none                         Nothing.
 """
 
@@ -34,7 +35,7 @@ from thirdvote.core.portable.quoting import format_command
 from thirdvote.errors import UserError
 from thirdvote.node_setup.conf import conf_edit
 from thirdvote.node_setup.conf.cluster import ConfiguredCluster, check_timeout
-from thirdvote.node_setup.conf.conf_edit import Timeouts
+from thirdvote.node_setup.conf.conf_edit import TIMEOUT_KEY, Timeouts
 from thirdvote.node_setup.conf.corosync_conf import ConfError
 from thirdvote.node_setup.enrol import authenticated_requests
 from thirdvote.node_setup.execution.host import NODE_DAEMON_UNIT, QDEVICE_UNIT, Host, run_checked
@@ -62,7 +63,6 @@ from thirdvote.node_setup.tasks.conf_change import ConfChange
 from thirdvote.node_setup.tasks.context import ChangePlan, SetupContext
 from thirdvote.node_setup.tasks.failover_warnings import REMINDER_TEXT, warn_about_failover
 
-TIMEOUT_KEY = f"{conf_edit.DEVICE_KEY}.timeout"
 SYNC_TIMEOUT_KEY = f"{conf_edit.DEVICE_KEY}.sync_timeout"
 
 # How long an undo waits for the vote before it restarts the next daemon.
@@ -90,7 +90,7 @@ def check(config: ConfiguredCluster, timeout_ms: int | None) -> None:
 def plan(
     context: SetupContext, timeout_ms: int | None, port: int = ENROLL_HTTPS_PORT
 ) -> ChangePlan:
-    """Check the cluster and plan the change. If `timeout_ms` is None, choose a suitable one.
+    """Check the cluster and plan the change. Without `timeout_ms`, see `choose_timeouts`.
 
     The last step sends a timeout report to the arbitrator's HTTPS `port`, even if nothing changed.
 
@@ -114,7 +114,9 @@ def plan(
     old_ms = device.timeout_ms or DEFAULT_TIMEOUT_MS
     # In `timeouts`, None means that a setting stays as it is.
     needs_restart = timeouts.timeout_ms not in (None, old_ms) or timeouts.connect_ms is not None
-    changes_timeouts = needs_restart or timeouts.sync_ms is not None
+    chosen_ms = conf_edit.find_chosen_timeout_ms(cluster.conf_text)
+    records_choice = timeouts.is_chosen and timeouts.timeout_ms != chosen_ms
+    changes_timeouts = needs_restart or records_choice or timeouts.sync_ms is not None
 
     file_changes = node_files.plan_installation(cluster)
     steps = node_files.build_steps(file_changes)

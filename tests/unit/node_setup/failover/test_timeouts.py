@@ -83,6 +83,100 @@ def create_cluster_with_sbd(directory, timeout_ms=2500, token_ms=3000, sbd_confi
     return fake_cluster
 
 
+def set_round_trips(fake_cluster, round_trips):
+    (fake_cluster.hosts[1].root / "connections").write_text(round_trips)
+
+
+def tune_and_read_timeout(fake_cluster, timeout_ms=None):
+    run_tune(fake_cluster, timeout_ms)
+    return device_timeouts(fake_cluster.loaded_conf)[0]
+
+
+@pytest.mark.parametrize("chosen_ms", [1250, 5000, 10_000])
+def test_timeout_chosen_in_the_setup_stays(fake_cluster, chosen_ms):
+    run_join(fake_cluster, timeout_ms=chosen_ms)
+    run_join(fake_cluster, replace_device=True)
+
+    assert f"stays at {chosen_ms} ms" in run_tune(fake_cluster)[0]
+    assert device_timeouts(fake_cluster.loaded_conf)[0] == chosen_ms
+    assert tune_and_read_timeout(fake_cluster, 2500) == 2500
+    assert tune_and_read_timeout(fake_cluster) == 2500
+
+
+@pytest.mark.parametrize("run", [run_tune, run_join], ids=["tune", "second join"])
+def test_chosen_default_is_recorded_without_a_restart(fake_cluster, run):
+    set_round_trips(fake_cluster, "")
+    run_join(fake_cluster)
+    assert device_timeouts(fake_cluster.loaded_conf) == (None, None)
+    set_round_trips(fake_cluster, "1000000\n" * 20)
+    restarts = [count_restarts(host) for host in fake_cluster.hosts]
+
+    run(fake_cluster, timeout_ms=10_000)
+    recorded = fake_cluster.loaded_conf
+    run(fake_cluster, timeout_ms=10_000)
+
+    assert tune_and_read_timeout(fake_cluster) == 10_000
+    assert [host.conf for host in fake_cluster.hosts] == [recorded] * 2
+    assert [count_restarts(host) for host in fake_cluster.hosts] == restarts
+
+
+@pytest.mark.parametrize(
+    ("lines", "expected_ms"),
+    [
+        ("timeout: 6000", 6000),
+        ("# thirdvote calculated 4000 ms, and may change it\n    timeout: 6000", 6000),
+        ("timeout: 1250", 2500),
+    ],
+    ids=["by hand", "edited", "from an old version"],
+)
+def test_timeout_of_unknown_origin_is_never_shortened(tmp_path, lines, expected_ms):
+    text = JOINED_CONF.replace("model: net\n", f"model: net\n    {lines}\n")
+    fake_cluster = with_devices_running(create_fake_cluster(tmp_path, text))
+
+    first_line, *_ = run_tune(fake_cluster)
+
+    assert device_timeouts(fake_cluster.hosts[0].conf)[0] == expected_ms
+    assert first_line.startswith("failover becomes slower") == (expected_ms == 2500)
+
+
+def test_calculated_timeout_follows_the_token_timeout(fake_cluster):
+    set_token(fake_cluster.hosts[0], 10_000)
+    run_join(fake_cluster)
+    run_join(fake_cluster, replace_device=True)
+    assert device_timeouts(fake_cluster.loaded_conf)[0] == 4000
+
+    set_token(fake_cluster.hosts[0], 3000)
+
+    assert tune_and_read_timeout(fake_cluster) == 2500
+    assert "calculated" not in fake_cluster.loaded_conf
+
+
+@pytest.mark.parametrize(("chosen_ms", "stays_raised"), [(1250, False), (3000, True)])
+def test_choice_is_raised_if_the_link_needs_more(connected, chosen_ms, stays_raised):
+    run_tune(connected, timeout_ms=chosen_ms)
+    set_round_trips(connected, "600000000\n" * 20)
+    raised_ms = tune_and_read_timeout(connected)
+    set_round_trips(connected, "1000000\n" * 20)
+
+    assert raised_ms > 3000
+    assert tune_and_read_timeout(connected) == (raised_ms if stays_raised else 2500)
+
+
+@pytest.mark.parametrize(
+    ("sbd_config", "expected"),
+    [("", (2500, 5000)), ("SBD_DEVICE=/dev/sdb\n", (10_000, None))],
+    ids=["diskless", "shared disk"],
+)
+def test_choice_yields_only_to_sbd_that_would_fence(connected, sbd_config, expected):
+    run_tune(connected, timeout_ms=10_000)
+    for host in connected.hosts:
+        host.start_sbd(watchdog_s=5, extra_config=sbd_config)
+
+    run_tune(connected)
+
+    assert device_timeouts(connected.loaded_conf) == expected
+
+
 def test_new_device_gets_timeouts_that_sbd_accepts(fake_cluster):
     fake_cluster.hosts[1].start_sbd(watchdog_s=5)
     output = run_join(fake_cluster)

@@ -175,16 +175,15 @@ def test_default_timeout_is_explained_by_its_cause(fake_cluster, token_ms, round
 
 
 def test_explicit_timeout_is_kept(fake_cluster):
-    assert join_and_read_timeout(fake_cluster, timeout_ms=10_000) is None
+    assert join_and_read_timeout(fake_cluster, timeout_ms=10_000) == "10000"
     assert join_and_read_timeout(fake_cluster, timeout_ms=3_000, replace_device=True) == "3000"
     assert join_and_read_timeout(fake_cluster, replace_device=True) == "3000"
 
 
 def test_timeout_is_not_tuned_with_heuristics(fake_cluster):
-    run_join(fake_cluster, timeout_ms=10_000)
-    with_heuristics = conf_edit.set_value(
-        fake_cluster.loaded_conf, "quorum.device.heuristics.mode", "on"
-    )
+    run_join(fake_cluster)
+    without_timeout = conf_edit.remove_value(fake_cluster.loaded_conf, conf_edit.TIMEOUT_KEY)
+    with_heuristics = conf_edit.set_value(without_timeout, "quorum.device.heuristics.mode", "on")
     install_conf(fake_cluster, with_heuristics)
     assert join_and_read_timeout(fake_cluster, replace_device=True) is None
 
@@ -556,9 +555,12 @@ def test_second_join_still_reports_node_names(fake_cluster):
     assert enrolment.times["names"] == [{"node": 1, "name": "pve1"}, {"node": 2, "name": "pve2"}]
 
 
-@pytest.mark.parametrize(("timeout_ms", "is_advised"), [(10_000, True), (2_000, False)])
-def test_second_join_suggests_tune_for_default_timeout(fake_cluster, timeout_ms, is_advised):
-    run_join(fake_cluster, timeout_ms=timeout_ms)
+@pytest.mark.parametrize("is_advised", [True, False], ids=["not set", "chosen"])
+def test_second_join_suggests_tune_for_default_timeout(fake_cluster, is_advised):
+    run_join(fake_cluster, timeout_ms=10_000)
+    if is_advised:
+        text = conf_edit.remove_value(fake_cluster.loaded_conf, conf_edit.TIMEOUT_KEY)
+        install_conf(fake_cluster, text)
     setup_job = make_join_job(fake_cluster)
     setup_job.prepare()
     assert ("with ` tune` at its very end" in setup_job.plan.idle_message) is is_advised

@@ -13,13 +13,13 @@ from thirdvote.core.portable.quorum_device import Dependency
 from thirdvote.errors import UserError
 from thirdvote.node_setup.conf import conf_edit
 from thirdvote.node_setup.conf.cluster import parse_cluster
+from thirdvote.node_setup.conf.conf_edit import TIMEOUT_KEY
 from thirdvote.node_setup.enrol import authenticated_requests
 from thirdvote.node_setup.execution.host import Systemd
 from thirdvote.node_setup.failover import dependencies
 from thirdvote.node_setup.nodes.journal import BACKUP_SUFFIX
 from thirdvote.node_setup.nodes.running_cluster import CONF_PATH, read_cmap_value
 from thirdvote.node_setup.tasks import tune
-from thirdvote.node_setup.tasks.tune import TIMEOUT_KEY
 
 pytestmark = pytest.mark.slow
 
@@ -150,21 +150,6 @@ def test_second_run_changes_nothing(fake_cluster):
     assert setup_job.plan.idle_message == "nothing to change"
     assert [host.conf for host in fake_cluster.hosts] == before
     assert [count_restarts(host) for host in fake_cluster.hosts] == [1, 1]
-
-
-def test_longer_timeout_is_explained_by_pauses(fake_cluster):
-    run_tune(fake_cluster, timeout_ms=1_250)
-
-    first_line, *_ = run_tune(fake_cluster)
-
-    assert first_line.startswith("failover becomes slower, so that a pause of the arbitrator")
-
-
-def test_default_timeout_is_omitted_from_conf(fake_cluster):
-    run_tune(fake_cluster, timeout_ms=3_000)
-    assert "timeout: 3000" in fake_cluster.loaded_conf
-    run_tune(fake_cluster, timeout_ms=10_000)
-    assert "timeout:" not in fake_cluster.loaded_conf
 
 
 def test_host_name_gets_long_connect_timeout(tmp_path):
