@@ -390,6 +390,17 @@ def _advise_starting(cluster: Cluster, lost: Collection[int]) -> Steps:
     were_stopped = set(lost) <= find_shut_down_nodes(cluster)
     start = f"start {newest}" if were_stopped else f"start {newest}, or repair {_its(lost)} network"
 
+    if _is_waiting_node_forced(cluster):
+        leave_running = Step(
+            title=f"leave {waiting} running",
+            caution=f"it has quorum without the vote. If it stops now, {newest} can get the vote",
+            text="after `--without-arbitrator`, the vote follows within two minutes if the node "
+            "reaches port 5443",
+            manual=manual.ONE_NODE_ALONE,
+        )
+        caution = "first protect any replicated disks there"
+        return leave_running, Step(title=start, caution=caution, manual=manual.BEFORE_REJOIN)
+
     if _needs_safe_order(cluster):
         # A restarting node returns by itself, so waiting for it is not safe here.
         shut_down = Step(
@@ -448,7 +459,9 @@ def _advise_taking_over(cluster: Cluster, lost: Collection[int]) -> Steps:
     waiting_nodes = _find_waiting_nodes(cluster)
     waiting = format_nodes_of(cluster, waiting_nodes)
     # The command refuses if several nodes wait: the others would use their quorum before the mark.
-    can_take_over = len(waiting_nodes) == 1
+    # A forced node has run it already.
+    is_forced = _is_waiting_node_forced(cluster)
+    can_take_over = len(waiting_nodes) == 1 and not is_forced
     last_resort = LastResort(
         case=f"only if {format_nodes_of(cluster, lost)} cannot start",
         warning=TAKEOVER_WARNING if can_take_over else RELEASE_WARNING,
@@ -456,7 +469,8 @@ def _advise_taking_over(cluster: Cluster, lost: Collection[int]) -> Steps:
     )
 
     title = f"unplug the power {'cable' if len(released) == 1 else 'cables'} of {released_names}"
-    if _needs_safe_order(cluster) or not has_boot_guard(cluster):
+    was_shut_down = _needs_safe_order(cluster) or not has_boot_guard(cluster)
+    if was_shut_down and not is_forced:
         title += f", then start {waiting} again"
     unplug = Step(
         title=title,
@@ -514,11 +528,20 @@ def _needs_safe_order(cluster: Cluster) -> bool:
     Without the boot guard, they would start guests before /etc/pve is synchronised. And if their
     own copy was abandoned in an earlier takeover, it could replace a current copy that is unmarked.
     """
+    if _is_waiting_node_forced(cluster):
+        return False
     if is_newest_copy_unknown(cluster):
         # No node gets the vote alone, so shutting one down would only swap the roles.
         return False
     has_abandoned_copy = _is_any_connected(cluster, find_unmarked_stale_nodes(cluster))
     return has_abandoned_copy or not has_boot_guard(cluster)
+
+
+def _is_waiting_node_forced(cluster: Cluster) -> bool:
+    """Return whether a single node waits, and has quorum although it was denied the vote."""
+    waiting_ids = _find_waiting_nodes(cluster)
+    waiting = [node for node in cluster.nodes if node.node in waiting_ids]
+    return [(node.quorate, node.last_ack_or_nack) for node in waiting] == [(True, "nack")]
 
 
 def is_newest_copy_unknown(cluster: Cluster) -> bool:

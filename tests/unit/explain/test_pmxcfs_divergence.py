@@ -60,6 +60,22 @@ def test_unmarked_takeover_warning_comes_first(cluster, verb):
     assert is_takeover_on(mark, "node 1")
 
 
+@pytest.mark.parametrize("times", [BOOT_GUARD_TIMEOUTS, None], ids=["guarded", "unguarded"])
+def test_forced_node_is_never_told_to_stop(times):
+    """Its quorum is all that keeps the vote from the other node."""
+    forced = replace(WAITING.nodes[0], quorate=True, last_ack_or_nack="nack")
+
+    condition = assess_cluster(replace(WAITING, nodes=(forced,), times=times))
+
+    assert "shut down" not in condition.sentence
+    assert [step.title for step in condition.steps] == [
+        "leave node 2 running",
+        "start node 1, or repair its network",
+        "unplug the power cable of node 1",
+        "release node 1",
+    ]
+
+
 def test_takeover_command_is_shown_before_quorum():
     """Users run `thirdvote clusters` right after `thirdvote release`."""
     cluster = build_cluster(
