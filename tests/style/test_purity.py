@@ -32,9 +32,9 @@ PURE_PACKAGES = (
 PURE_STANDARD_LIBRARY = frozenset(
     {
         "__future__", "abc", "base64", "binascii", "bisect", "codecs", "collections", "contextlib",
-        "dataclasses", "difflib", "enum", "errno", "functools", "heapq", "hmac", "ipaddress",
-        "itertools", "json", "math", "operator", "re", "shlex", "string", "struct", "tomllib",
-        "types", "typing", "unicodedata",
+        "dataclasses", "difflib", "enum", "errno", "functools", "hashlib", "heapq", "hmac",
+        "ipaddress", "itertools", "json", "math", "operator", "re", "shlex", "string", "struct",
+        "tomllib", "types", "typing", "unicodedata",
     }
 )  # fmt: skip
 

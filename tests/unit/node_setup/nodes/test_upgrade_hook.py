@@ -100,7 +100,7 @@ class TestInstallation:
         unit.read(NODE_FILES / "start-after-upgrade.conf")
 
         assert unit.sections() == ["Service"]
-        assert dict(unit["Service"]) == {"ExecStopPost": f"-{script.path}"}
+        assert dict(unit["Service"]) == {"ExecStopPost": f"-{script.path}", "RestartSec": "3"}
 
     def test_hook_is_an_executable_bash_script(self):
         assert (NODE_FILES / HOOK).read_text().startswith("#!/bin/bash\n")
