@@ -305,7 +305,7 @@ class FindingKind(Enum):
     """TLS is off on the node, so any host can pretend to be the arbitrator."""
     HAND_OVER_SLOW = ("hand-over-slow", _NOTE)
     """quorum.device.timeout is so long that the other node waits longer than necessary after a
-    power cut. Run `tune`, with --timeout if corosync.conf has one."""
+    power cut. Run `tune`. If you chose the timeout, pass a shorter one."""
     TIMEOUT_SHORT = ("timeout-short", _NOTE)
     """quorum.device.timeout is so short that a node that is left alone loses its quorum when the
     arbitrator pauses for 2 s."""
