@@ -1,4 +1,4 @@
-"""Tests for nodes that meet again only briefly, and for ACKs in Corosync's queue.
+"""Tests for nodes that return and may be stale, and for ACKs in Corosync's queue.
 
 Each story has its own cluster with Corosync's default token timeout. They run in parallel, because
 they spend most of their time waiting.
@@ -7,7 +7,7 @@ they spend most of their time waiting.
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from itertools import pairwise
 from threading import Semaphore
@@ -17,6 +17,7 @@ import pytest
 from tests.e2e.lab.arbitrator import ThirdvoteArbitrator
 from tests.e2e.lab.cluster import ALL_VOTES_TIMEOUT_S, running_cluster
 from tests.e2e.lab.fleet import MAX_PARALLEL_STARTS
+from tests.e2e.lab.namespaces import LabCommandError
 from tests.e2e.lab.scene import ARBITRATOR
 from tests.e2e.lab.settings import Settings
 
@@ -24,6 +25,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 PASTED = Settings(timeout_ms=2_500)
 PVECM = Settings()
+OWN_DAEMONS = replace(PASTED, own_daemons=frozenset({1, 2}))
 
 # Long enough for Corosync's `sync_timeout`, and for every wait of the arbitrator that has an end.
 WATCH_S = 120.0
@@ -46,7 +48,10 @@ def make_node_1_stale(cluster):
 
 def wait_for_connection(cluster, node_id):
     deadline = time.monotonic() + ALL_VOTES_TIMEOUT_S
-    while "State:\t\t\tConnected" not in cluster.node(node_id).qdevice_tool():
+    while True:
+        with suppress(LabCommandError):  # A daemon that has only just started has no socket yet.
+            if "State:\t\t\tConnected" in cluster.node(node_id).qdevice_tool():
+                return
         assert time.monotonic() < deadline, f"node {node_id} does not connect"
         time.sleep(0.2)
 
@@ -135,6 +140,70 @@ def shutdown_at_three_votes(cluster):
         cluster.restore()
 
 
+def shut_down_node_1(cluster):
+    node = cluster.node(1)
+    node.stop_qdevice()
+    node.corosync.stop()
+    cluster.cut_power(node)
+    wait(cluster, lambda now: now[2].is_quorate_alone, "a handover")
+
+
+def black_out(cluster):
+    cluster.arbitrator.power_off()
+    for node in cluster.nodes:
+        if node.on:
+            cluster.cut_power(node)
+
+
+def start_node_1_alone(cluster):
+    cluster.arbitrator.power_on()
+    cluster.arbitrator.start_server()
+    cluster.start_node(cluster.node(1))
+    wait_for_connection(cluster, node_id=1)
+
+
+def assert_node_1_waits_for_node_2(cluster):
+    since = time.monotonic()
+    start_node_1_alone(cluster)
+    assert measure_quorum_s(cluster, 1, since, watch_s=60.0) == 0
+    cluster.restore()
+
+
+def second_power_cut(cluster):
+    """A blackout follows node 1's return: first after 25 s, and then after a minute."""
+    shut_down_node_1(cluster)
+    cluster.restore()
+    time.sleep(25.0)
+    black_out(cluster)
+    assert_node_1_waits_for_node_2(cluster)
+
+    time.sleep(60.0)
+    black_out(cluster)
+    start_node_1_alone(cluster)
+    wait(cluster, lambda now: now[1].is_quorate_alone, "node 1 gets the vote")
+
+
+def old_snapshot(cluster):
+    """The ledger's files are overwritten with those from before node 1 returned three times."""
+    data = cluster.arbitrator.authority.parent
+    cluster.arbitrator.stop_server()
+    snapshot = {path: path.read_bytes() for path in data.glob("ledger.*")}
+    assert snapshot
+    cluster.restore()
+    for _ in range(3):
+        shut_down_node_1(cluster)
+        cluster.restore()
+    shut_down_node_1(cluster)
+    black_out(cluster)
+    for path in set(data.glob("ledger.*")) - snapshot.keys():
+        path.unlink()
+    for path, content in snapshot.items():
+        path.write_bytes(content)
+
+    assert_node_1_waits_for_node_2(cluster)
+    assert "its ring number is" in cluster.arbitrator.server.log.read_text(encoding="utf-8")
+
+
 def queued_vote_in_a_long_wait(cluster):
     """Node 1 gets an ACK in a broken ring, and then has to wait beyond its `sync_timeout`."""
     # With this token timeout in its settings, the arbitrator waits over 30 s for a lost node.
@@ -160,6 +229,10 @@ STORIES = {
     "second split after pvecm": (second_split, PVECM),
     "flapping tie-breaker": (flapping_tie_breaker, PASTED),
     "shutdown at three votes": (shutdown_at_three_votes, PASTED),
+    "second power cut": (second_power_cut, PASTED),
+    "second power cut with thirdvote node": (second_power_cut, OWN_DAEMONS),
+    "old snapshot": (old_snapshot, PASTED),
+    "old snapshot with thirdvote node": (old_snapshot, OWN_DAEMONS),
     "queued vote in a long wait": (
         queued_vote_in_a_long_wait,
         replace(PASTED, sync_timeout_ms=5_000),
