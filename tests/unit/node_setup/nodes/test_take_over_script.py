@@ -289,6 +289,12 @@ class TestWithoutArbitrator:
         assert "A node has joined or left" in take_over(host, ALONE, status=1)
         assert host.get_calls("corosync-") == ["corosync-quorumtool -e 3"]
 
+    def test_daemon_that_exits_over_the_vote_is_stopped(self, host):
+        host.schedule(4, "put device stopped")
+
+        assert "Leave the arbitrator off" in take_over(host, ALONE)
+        assert host.get_calls("corosync-cmapctl -s quorum.expected_votes")
+
     @pytest.mark.parametrize("arguments", [[], [ALONE]], ids=str)
     def test_second_takeover_only_renews_the_follow_up(self, host, arguments):
         """Setting the expected votes again would make corosync-qdevice exit."""
