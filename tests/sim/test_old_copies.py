@@ -151,6 +151,26 @@ class TestSecondPowerCut:
         faults = [*self.RETURN, *cut(123.0, 1), KillArbitrator(140.0, restart_s=5.0)]
         assert play(setup, faults)[0] == {2}
 
+    def test_node_that_has_kept_running_needs_no_person(self, setup):
+        faults = [*self.RETURN, *cut(125.0, ARBITRATOR), Shutdown(700.0, 1)]
+        assert play(setup, [*faults, *start(800.0, ARBITRATOR)])[0] == {2}
+
+    def test_node_that_never_got_the_copy_stays_stale(self, setup):
+        """Node 1 returns to an unflushed node 2, just before a blackout."""
+        faults = [*self.RETURN, *cut(123.0, 1), *start(140.0, 1), *cut(143.0, *HOSTS)]
+        faults += [*start(300.0, 1, 2), *start(305.0, ARBITRATOR), *cut(310.0, 2)]
+        assert not play(setup, faults)[0]
+
+    def test_half_of_four_nodes_waits_too(self, setup):
+        faults = [
+            Shutdown(20.0, 3),
+            Shutdown(25.0, 4),
+            *start(100.0, 3, 4),
+            *cut(140.0, *HOSTS, 3, 4),
+        ]
+        faults += [*start(300.0, 3, 4), *start(320.0, ARBITRATOR)]
+        assert not play(replace(setup, nodes=4), faults)[0]
+
     def test_node_without_a_connection_waits_too(self, setup):
         unconnected = Split(90.0, ((2,), (ARBITRATOR,)))
         faults = [*self.RETURN, unconnected, *cut(140.0, 1, 2), Split(200.0), *start(300.0, 2)]

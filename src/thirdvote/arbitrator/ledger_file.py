@@ -742,6 +742,7 @@ def _has_same_holders(stored: ClusterRecord | None, current: ClusterRecord | Non
     return (
         stored.partition == current.partition
         and stored.unsynced >= current.unsynced
+        and stored.unsynced | stored.unflushed >= current.unflushed
         and stored.algorithm is current.algorithm
         and stored_policy == longest_policy
         and len(stored.holders) == len(current.holders)

@@ -35,6 +35,7 @@ times
     may_run_twice                  True if a node rejoined recently without that mark.
     stale                          True if the record may lack its cluster's latest grants.
     unsynced                       The IDs of the nodes that rejoined, but may still lack /etc/pve.
+    unflushed                      The IDs of the nodes that have it, but perhaps not yet on disk.
 """
 
 from __future__ import annotations
@@ -135,6 +136,7 @@ def _build_times_field(record: ClusterRecord) -> dict[str, Any] | None:
         "may_run_twice": record.may_run_twice,
         "stale": record.is_stale,
         "unsynced": sorted(record.unsynced),
+        "unflushed": sorted(record.unflushed),
     }
     set_fields = {key: value for key, value in optional_fields.items() if value}
     if record.has_replication is not None:
@@ -194,6 +196,7 @@ def _record_from_dict(fields: Mapping[str, Any]) -> ClusterRecord:
             may_run_twice=times.get("may_run_twice") is True,
             is_stale=times.get("stale") is True,
             unsynced=_parse_node_ids(times.get("unsynced", ())),
+            unflushed=_parse_node_ids(times.get("unflushed", ())),
         )
     except (KeyError, TypeError, AttributeError) as error:
         raise ValueError(f"{type(error).__name__}: {error}") from None

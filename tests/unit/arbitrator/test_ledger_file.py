@@ -734,10 +734,11 @@ def test_deleted_record_does_not_cover_a_later_grant(path):
     assert load(path).is_stale
 
 
-def test_record_does_not_cover_a_node_that_became_unsynced(path):
+@pytest.mark.parametrize("field", ["unsynced", "unflushed"])
+def test_record_does_not_cover_a_node_that_has_returned(path, field):
     create_ledger_file(path)
     with open_ledger(path) as (ledger, _):
-        assert ledger.defer({WEB: replace(make_record(1, 2), unsynced=frozenset({2}))})
+        assert ledger.defer({WEB: replace(make_record(1, 2), **{field: frozenset({2})})})
 
     assert load(path).is_stale
 

@@ -46,6 +46,7 @@ RECORD_CHANGES = [
     ("may_run_twice", True),
     ("is_stale", True),
     ("unsynced", frozenset({2})),
+    ("unflushed", frozenset({2})),
     *(("holders", (replace(HOLDER, **{name: value}),)) for name, value in HOLDER_CHANGES),
     *(("policy", RecordedPolicy(**{name: value})) for name, value in POLICY_CHANGES),
 ]

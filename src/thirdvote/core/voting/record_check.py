@@ -6,10 +6,10 @@ things that the arbitrator has not seen:
 * **The ledger may be old.** A snapshot, a disk image or a read-only disk leaves no sign in its
   files, but the nodes have gone on counting. A long outage of the arbitrator looks the same. A
   recent snapshot looks like a blackout, which must need no person, and so goes unnoticed.
-* **The last up-to-date node may have lost its copy of /etc/pve**, which had not reached its disk
-  (see `reunion`). Only an unchanged ring proves that the node has kept running.
+* **A node may have booted** before its new copy of /etc/pve reached the disk (see `reunion`).
 
-In both cases, any node may have the newest copy, as after a lost ledger (see `ha_guests`).
+If that leaves no node that is known to be up to date, any node may have the newest copy, as after a
+lost ledger (see `ha_guests`).
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from thirdvote.core.voting.handover import ClusterContext
 from thirdvote.core.voting.holder_registry import HolderRegistry
 from thirdvote.core.voting.node import Node
 from thirdvote.core.voting.view import RING_SEQUENCE_STEP
-from thirdvote.types import LogLevel
+from thirdvote.types import LogLevel, NodeId
 
 # How many rings two nodes may have formed while the arbitrator was down. A boot adds 5 to the
 # number, and meeting or losing a node adds 4, so this allows for three power cuts in a row.
@@ -33,24 +33,44 @@ UNRECORDED_RINGS_PER_NODE = 2
 def check_record(context: ClusterContext, holders: HolderRegistry, node: Node) -> None:
     """Stop trusting the recorded partition if the ring that the node has reported casts doubt."""
     is_first_since_restart = holders.take_unreported(node.node_id)
-    members = node.view.membership_list or frozenset()
-    configured = node.view.config_list
-    # A complete cluster gets the vote whatever the record says.
-    if node.had_previous_membership or configured is None or configured <= members:
+    if not holders.has_ha_guests or node.config_list is None:
         return
 
+    members = node.view.membership_list or frozenset()
     ring = node.ring_id.sequence
     recorded_ring = holders.ring_sequence
-    if is_first_since_restart and _is_far_ahead(ring, recorded_ring, len(configured)):
+    is_outdated = is_first_since_restart and _is_far_ahead(
+        ring, recorded_ring, len(holders.configured)
+    )
+    booted = _find_possibly_booted(context, holders, node)
+    # A partition that has quorum by itself cannot be kept from using its copy.
+    needs_vote = holders.needs_vote(members)
+
+    if is_outdated and needs_vote:
         reason = make_reason(ReasonCode.RECORD_OUTDATED, figures=(ring, recorded_ring))
-        holders.on_record_outdated()
-    elif node.node_id in holders.unflushed and ring != recorded_ring:
+        holders.on_record_outdated(node.session.heartbeat_ms)
+    elif booted and holders.up_to_date - booted:
+        holders.on_copies_lost(booted)
+        return
+    elif booted and needs_vote:
         reason = make_reason(ReasonCode.COPY_NOT_FLUSHED)
-        holders.forget_partition()
+        holders.forget_partition(node.session.heartbeat_ms)
     else:
         return
-    holders.presume_all(node.session.heartbeat_ms)
     context.emit(LogLevel.WARNING, EventKind.LEDGER, reason, node.node_id)
+
+
+def _find_possibly_booted(
+    context: ClusterContext, holders: HolderRegistry, reporter: Node
+) -> frozenset[NodeId]:
+    """Return the unflushed members of the reported ring that may have booted unseen."""
+    # A boot adds more than one step.
+    if reporter.ring_id.sequence - holders.ring_sequence in (0, RING_SEQUENCE_STEP):
+        return frozenset()
+    watched = {node_id for node_id, node in context.nodes.items() if node.membership_list}
+    if not reporter.had_previous_membership:
+        watched.discard(reporter.node_id)
+    return holders.unflushed.intersection(reporter.view.membership_list or ()) - watched
 
 
 def _is_far_ahead(ring: int, recorded_ring: int, node_count: int) -> bool:

@@ -11,13 +11,13 @@ their ring only some seconds after they have lost contact. With a token timeout 
     7        Both nodes have the newer copy, if they are still in contact.
     16.75    If they were not, they have reported that by now. A node that answers a probe in the
              same ring therefore proves that the copy has arrived.
-    51.75    The copy has reached the disk, so it survives a power cut.
+    51.75    Another answer proves that the copy has reached the disk, and survives a power cut.
 
-Until the proof, the node is in `HolderRegistry.unsynced`, and `ha_guests` treats it as stale. No
-vote waits for the proof, unless the nodes that do have the copy are lost. The node is then
-*unflushed* until the last step: it is up to date only while it stays connected.
+Until the first proof, the node is in `HolderRegistry.unsynced`, and `ha_guests` treats it as stale.
+No vote waits for the proof, unless the nodes that do have the copy are lost. Until the second, it
+is *unflushed*: up to date only while it keeps running, which `record_check` verifies.
 
-If the nodes that have the copy shut down first, we do without the proof
+If the nodes that have the copy shut down first, we do without the first proof
 (`HolderRegistry.up_to_date`). That is a rolling reboot, which must not end with a node that waits
 for a person. A broken link, followed within seconds by a stopped daemon, looks the same:
 docs/recovery.md lists that limit.
@@ -28,8 +28,9 @@ from __future__ import annotations
 from math import inf
 
 from thirdvote.core.voting.handover import ClusterContext
-from thirdvote.core.voting.holder_registry import WRITEBACK_S, HolderRegistry
+from thirdvote.core.voting.holder_registry import HolderRegistry
 from thirdvote.core.voting.liveness import LivenessProber
+from thirdvote.core.voting.node import Node
 from thirdvote.core.voting.release_rules import ReleaseRules
 from thirdvote.core.voting.timing import MAX_DETECTION_TOKENS
 
@@ -54,11 +55,8 @@ class ReunionWatch:
 
     def update(self) -> float:
         """Record a proof or ask for one. Return when to call again without a message, or inf."""
-        return min(self._watch_ring(), self._watch_writeback())
-
-    def _watch_ring(self) -> float:
         holders = self._holders
-        if not holders.rejoining:
+        if not holders.rejoining and not holders.unflushed:
             return inf
         evidence = holders.evidence
         if any(evidence.get(member).ring != holders.ring_sequence for member in holders.partition):
@@ -72,6 +70,24 @@ class ReunionWatch:
         if not witnesses:
             return inf
 
+        proof_at = (
+            self._find_sync_proof_time(witnesses) if holders.rejoining else holders.flushed_at
+        )
+        if self._context.now < proof_at:
+            return proof_at
+        if not any(node.answered_vote_info_sent_at >= proof_at for node in witnesses):
+            self._prober.probe_partition(holders.partition)
+        elif holders.rejoining:
+            holders.on_synced(self._context.now)
+            return holders.flushed_at
+        else:
+            holders.on_flushed()
+        return inf
+
+    def _find_sync_proof_time(self, witnesses: list[Node]) -> float:
+        """Return from when an answer in the current ring proves that the copy has arrived."""
+        holders = self._holders
+        evidence = holders.evidence
         now = self._context.now
         timings = [self._rules.get_timing(node_id) for node_id in holders.partition]
         if self._ring != holders.ring_sequence:
@@ -86,35 +102,4 @@ class ReunionWatch:
         report_delay = max(
             (MAX_DETECTION_TOKENS + 1) * timing.token + timing.heuristics for timing in timings
         )
-        proof_at = self._finished_at + PMXCFS_SYNC_S + report_delay
-        flushed_at = proof_at + WRITEBACK_S
-        connected = {node.node_id for node in witnesses}
-        last_answered_at = max(node.answered_vote_info_sent_at for node in witnesses)
-        wake_at = inf
-        for node_id in sorted(holders.rejoining):
-            # We would not notice the power cut of a node that is not connected.
-            due_at = proof_at if node_id in connected else flushed_at
-            if now < due_at:
-                wake_at = min(wake_at, due_at)
-            elif last_answered_at < due_at:
-                self._prober.probe_partition(holders.partition)
-            else:
-                holders.on_synced(node_id, flushed_at)
-                if node_id not in connected:
-                    holders.on_flushed(node_id)
-        return wake_at
-
-    def _watch_writeback(self) -> float:
-        wake_at = inf
-        for node_id, flushed_at in sorted(self._holders.unflushed.items()):
-            node = self._context.nodes.get(node_id)
-            if node is None or node.membership_list is None:
-                continue
-            if self._context.now < flushed_at:
-                wake_at = min(wake_at, flushed_at)
-            elif node.session.last_message_at < flushed_at:
-                # A connection outlasts a power cut, so the node has to answer.
-                self._prober.probe(node)
-            else:
-                self._holders.on_flushed(node_id)
-        return wake_at
+        return self._finished_at + PMXCFS_SYNC_S + report_delay

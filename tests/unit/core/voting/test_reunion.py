@@ -69,15 +69,11 @@ def restart(world):
     return restarted
 
 
-def get_unsynced(world):
-    return world.state_machine.get_holders(CLUSTER).unsynced
-
-
 def assert_synced_after(world, seconds, *nodes):
     world.pass_time(seconds - 0.05, *nodes)
-    assert get_unsynced(world) == {2}
+    assert world.ledger[CLUSTER].unsynced == {2}
     world.pass_time(0.1)
-    assert not get_unsynced(world)
+    assert not world.ledger[CLUSTER].unsynced
 
 
 def does_node_2_go_on_alone(world, node2):
@@ -105,7 +101,7 @@ class TestProof:
         world, node1, node2 = make_split_pair()
         node2.leave(ConnectionEnd.CLOSED)
         node1.membership(ring(1, 18), 1, 2)
-        assert_synced_after(world, 30.0 + 16.75 + 35.0, node1)
+        assert_synced_after(world, 30.0 + 16.75, node1)
 
     def test_does_not_wait_for_a_stopped_daemon(self):
         world, node1, node2 = make_split_pair()
@@ -142,18 +138,18 @@ class TestProof:
         world, node1, node2 = make_reunion()
         node1.auto_reply = node2.auto_reply = False
         world.pass_time(20.0, node1, node2)
-        assert get_unsynced(world) == {2}
+        assert world.ledger[CLUSTER].unsynced == {2}
 
     def test_ignores_another_ring_with_the_same_number(self):
         world, *nodes = make_reunion_of_four()
         world.pass_time(7.0 + 3.25 * 4.3, *nodes)  # Four nodes have a token timeout of 4.3 s.
-        assert not get_unsynced(world)
+        assert not world.ledger[CLUSTER].unsynced
 
     def test_needs_all_nodes_to_be_in_the_ring(self):
         world, node1, node2 = make_reunion()
         node1.membership(ring(1, 22), 1)
         world.pass_time(20.0, node1, node2)
-        assert get_unsynced(world) == {2}
+        assert world.ledger[CLUSTER].unsynced == {2}
 
     def test_is_not_needed_without_ha_guests(self):
         world, _, _ = make_reunion(settings_with_ha_guests(False))
@@ -167,39 +163,30 @@ class TestWriteback:
     def reunion(self):
         world, node1, node2 = make_reunion()
         world.pass_time(20.0, node1, node2)
-        assert not get_unsynced(world)
+        assert world.ledger[CLUSTER].unflushed == {2}
         return world, node1, node2
 
-    def test_ledger_waits_for_the_disk(self, reunion):
+    def test_copy_reaches_the_disk_after_35_s(self, reunion):
         world, node1, node2 = reunion
         world.pass_time(31.7, node1, node2)
-        assert world.ledger[CLUSTER].unsynced == {2}
+        assert world.ledger[CLUSTER].unflushed == {2}
         world.pass_time(0.1)
-        assert not world.ledger[CLUSTER].unsynced
+        assert not world.ledger[CLUSTER].unflushed
 
-    def test_node_has_to_answer(self, reunion):
+    def test_needs_an_answer(self, reunion):
         world, node1, node2 = reunion
         world.pass_time(30.0, node1, node2)
-        node2.auto_reply = False
-        world.pass_time(3.0, node1)
-        assert world.ledger[CLUSTER].unsynced == {2}
+        node1.auto_reply = node2.auto_reply = False
+        world.pass_time(3.0)
+        assert world.ledger[CLUSTER].unflushed == {2}
 
-    def test_lost_node_is_not_named_as_up_to_date(self, reunion):
+    @pytest.mark.parametrize("ending", [ConnectionEnd.LOST, ConnectionEnd.GOODBYE])
+    def test_offline_cluster_names_the_other_node(self, reunion, ending):
         world, node1, node2 = reunion
-        node1.leave(ConnectionEnd.LOST)
+        node1.leave(ending)
         node2.leave(ConnectionEnd.LOST)
         assert world.state_machine.snapshot_offline(CLUSTER, world.now).last == (1,)
-
-    def test_reconnect_in_the_same_ring_costs_no_time(self, reunion):
-        world, node1, node2 = reunion
-        node2.leave(ConnectionEnd.LOST)
-        node2 = world.join(2, 1, 2)
-        assert get_unsynced(world) == {2}
-
-        node2.membership(ring(1, 18), 1, 2)
-        assert not get_unsynced(world)
-        world.pass_time(32.0, node1, node2)
-        assert not world.ledger[CLUSTER].unsynced
+        assert len(world.ledger[CLUSTER].holders) == 2
 
     def test_shutdown_flushes_the_copy(self, reunion):
         world, node1, node2 = reunion
@@ -208,22 +195,27 @@ class TestWriteback:
         assert world.ledger[CLUSTER] is None
 
     @pytest.mark.parametrize("does_restart", [False, True])
-    def test_lone_node_that_has_booted_is_told_why_it_waits(self, reunion, does_restart):
+    @pytest.mark.parametrize(("sequence", "has_booted"), [(22, False), (23, True), (14, True)])
+    def test_ring_number_shows_a_boot(self, reunion, does_restart, sequence, has_booted):
+        """A power cut can also lose the last ring numbers."""
         world, node1, node2 = reunion
-        node1.leave()
-        node2.membership(ring(2, 22), 2)
-        world.pass_time(5.0, node2)
-        assert world.ledger[CLUSTER].partition == {2}
+        node1.leave(ConnectionEnd.LOST)
         node2.leave(ConnectionEnd.LOST)
         if does_restart:
             world = restart(world)
 
         node2 = world.join(2, 1, 2)
-        node2.membership(ring(2, 27), 2)
+        node2.membership(ring(2, sequence), 2)
         world.pass_time(LONG_WAIT_S, node2)
 
-        assert world.votes().get(2) is not Vote.ACK
-        assert "node 2 was back too briefly" in world.snapshot().waiting
+        assert ("node 2 was back too briefly" in world.snapshot().waiting) is has_booted
+        assert (world.votes().get(2) is Vote.ACK) is not has_booted
+
+    def test_node_that_has_booted_needs_a_new_proof(self, reunion):
+        world, node1, node2 = reunion
+        node2.leave(ConnectionEnd.LOST)
+        node1.membership(ring(1, 27), 1, 2)
+        assert world.ledger[CLUSTER].unsynced == {2}
 
 
 class TestBriefReunion:
