@@ -11,13 +11,13 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from datetime import datetime
+from itertools import count
 from pathlib import Path
 
 from cryptography import x509
 
 from thirdvote.backup.archive import HISTORY_FILES
 from thirdvote.certificates import (
-    files,
     inventory,
     paths,
     revocation,
@@ -27,14 +27,23 @@ from thirdvote.certificates import (
     x509_utils,
 )
 from thirdvote.certificates.paths import PkiLayout
-from thirdvote.common.storage.database import open_sqlite, quarantine, sqlite_uri
+from thirdvote.common.storage.database import BROKEN_SUFFIX, open_sqlite, quarantine, sqlite_uri
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.errors import UserError
 
 _PRINT_CA_COMMAND = format_command(
     "certutil", "-L", "-a", "-d", paths.NODE_DATABASE, "-n", paths.AUTHORITY_NICKNAME
 )
-_CA_CERTIFICATE_HINT = f"replace it with the output of `{_PRINT_CA_COMMAND}` on a node"
+# The nodes' copy of an imported CA may lack the basic constraints that the import has added.
+_CA_CERTIFICATE_HINT = (
+    "copy it from another backup. Unless the CA was imported from corosync-qnetd, you can also "
+    f"use the output of `{_PRINT_CA_COMMAND}` on a node that uses the current CA"
+)
+_FINGERPRINTS_HINT = (
+    "copy it from another backup, or run `thirdvote ca renew --finish --force` and reconnect the "
+    "clusters that still use an earlier CA"
+)
+_SERVER_HINT = "copy it from another backup, together with the other ca.* and server.* files"
 
 # A header line, and one SHA-256 fingerprint on each further line.
 _FINGERPRINTS_RE = re.compile(rb"#[ -~]*\n(?:[0-9A-F:]{95}\n)*")
@@ -42,16 +51,38 @@ _FINGERPRINTS_RE = re.compile(rb"#[ -~]*\n(?:[0-9A-F:]{95}\n)*")
 
 def check_restorable(data_dir: Path) -> None:
     """Raise `UserError` if no arbitrator could start from a backup of this directory."""
-    pki = paths.pki_layout(data_dir)
-    if files.exists(pki.ca_certificate):
-        hint = f"{_CA_CERTIFICATE_HINT}, and make the backup again"
-        read_ca_certificate(pki, hint)
+    for path, hint in _find_fatal_damage(paths.pki_layout(data_dir)):
+        raise UserError(
+            f"no arbitrator can start from this backup, because {path} is damaged or missing. "
+            "The other files were saved",
+            f"{hint}. Then make another backup",
+        )
 
 
-def read_ca_certificate(pki: PkiLayout, hint: str = "") -> x509.Certificate:
+def _find_fatal_damage(pki: PkiLayout) -> Iterator[tuple[Path, str]]:
+    """Yield the files that keep the arbitrator from starting and cannot be repaired, with hints."""
+    if not server_certificates.list_existing_files(pki):
+        return
+    if not succeeds(read_ca_certificate, pki):
+        yield pki.ca_certificate, _CA_CERTIFICATE_HINT
+    elif not succeeds(rollover.read_authority, pki) and (damaged := _find_damaged_server(pki)):
+        yield damaged, _SERVER_HINT
+    if not succeeds(rollover.read_accepted_fingerprints, pki):
+        yield pki.accepted_fingerprints, _FINGERPRINTS_HINT
+
+
+def _find_damaged_server(pki: PkiLayout) -> Path | None:
+    """Return the server's key or certificate if it is unusable."""
+    if succeeds(server_certificates.read_server, pki):
+        return None
+    is_key_intact = succeeds(x509_utils.read_key, pki.server_key, rollover.SERVER_KEY_LABEL)
+    return pki.server_certificate if is_key_intact else pki.server_key
+
+
+def read_ca_certificate(pki: PkiLayout) -> x509.Certificate:
     """Read the CA certificate, or raise `UserError` if it is damaged, even in a single byte."""
     label = rollover.CA_CERTIFICATE_LABEL
-    ca = x509_utils.read_certificate(pki.ca_certificate, label, hint)
+    ca = x509_utils.read_certificate(pki.ca_certificate, label)
     is_proven = x509_utils.is_issued_by(ca, ca)
     # An imported CA need not be self-signed, and a damaged signature of its own does no harm.
     if not is_proven:
@@ -61,7 +92,7 @@ def read_ca_certificate(pki: PkiLayout, hint: str = "") -> x509.Certificate:
         except UserError:
             is_proven = True
     if not is_proven or not x509_utils.is_authority(ca):
-        raise UserError(f"the {label}, {pki.ca_certificate}, is damaged", hint)
+        raise UserError(f"the {label}, {pki.ca_certificate}, is damaged", _CA_CERTIFICATE_HINT)
     return ca
 
 
@@ -75,6 +106,8 @@ def repair(staging: Path, now: datetime) -> dict[str, str]:
         damage.update(_repair_revocations(pki, now))
         damage.update(_repair_keys(pki))
         damage.update(_repair_rollover(pki))
+        for path, hint in _find_fatal_damage(pki):
+            damage[path] = f"the arbitrator cannot start until you {hint}"
     return {str(path.relative_to(staging)): effect for path, effect in damage.items()}
 
 
@@ -140,8 +173,7 @@ def _is_valid_list(content: bytes) -> bool:
 
 
 def _repair_keys(pki: PkiLayout) -> Iterator[tuple[Path, str]]:
-    if pki.ca_certificate.exists() and not succeeds(read_ca_certificate, pki):
-        yield pki.ca_certificate, f"the arbitrator cannot start until you {_CA_CERTIFICATE_HINT}"
+    if not succeeds(read_ca_certificate, pki):
         return
 
     can_sign = succeeds(rollover.read_authority, pki)
@@ -151,34 +183,40 @@ def _repair_keys(pki: PkiLayout) -> Iterator[tuple[Path, str]]:
             "no cluster can be connected until you copy it from another backup, "
             "or replace the CA: thirdvote ca renew --authority",
         )
-    if not pki.server_certificate.exists() or succeeds(server_certificates.read_server, pki):
-        return
-
-    is_key_intact = succeeds(x509_utils.read_key, pki.server_key, rollover.SERVER_KEY_LABEL)
-    damaged = pki.server_certificate if is_key_intact else pki.server_key
-    if can_sign:
+    if can_sign and pki.server_certificate.exists() and (damaged := _find_damaged_server(pki)):
         damaged.unlink(missing_ok=True)
         pki.server_certificate.unlink(missing_ok=True)
         yield damaged, "the next start makes another one, which the nodes accept as well"
-    else:
-        yield damaged, "the arbitrator cannot start, and needs the CA key to make another one"
 
 
 def _repair_rollover(pki: PkiLayout) -> Iterator[tuple[Path, str]]:
-    effect = "clusters that still use an earlier CA may have to be reconnected"
     accepted = pki.accepted_fingerprints
     if accepted.exists() and not _FINGERPRINTS_RE.fullmatch(accepted.read_bytes()):
-        yield accepted, effect
+        yield accepted, "clusters that still use an earlier CA may have to be reconnected"
 
-    damaged = []
-    for number in rollover.list_previous_ca_numbers(pki):
+    effect = (
+        f"the files of this earlier CA now end in {BROKEN_SUFFIX}. "
+        "Clusters that still use this CA cannot get the vote until you reconnect them"
+    )
+    intact_count = 0
+    for number in count(1):
+        ca = pki.previous_ca(number)
         server = pki.previous_server(number)
-        for path in (pki.previous_ca(number), server):
-            if not succeeds(x509_utils.read_certificate, path, ""):
-                damaged.append(path)
+        existing = [path for path in (ca, server) if path.exists()]
+        if not existing:
+            return
+        damaged = [
+            path for path in (ca, server) if not succeeds(x509_utils.read_certificate, path, "")
+        ]
         if not succeeds(x509_utils.read_key, server, ""):
             damaged.append(server)
-    if damaged:
-        # The arbitrator would not start otherwise, even for the clusters of the current CA.
-        rollover.finish(pki)
-        yield from ((path, effect) for path in damaged)
+        if damaged:
+            # The arbitrator would not start otherwise, even for the clusters of the other CAs.
+            for path in existing:
+                quarantine(path)
+            yield from ((path, effect) for path in damaged)
+        else:
+            # The arbitrator ignores the CAs after a gap in the numbers.
+            intact_count += 1
+            ca.rename(pki.previous_ca(intact_count))
+            server.rename(pki.previous_server(intact_count))
