@@ -28,7 +28,7 @@ from thirdvote.core.portable.quorum_device import (
     DEFAULT_TIMEOUT_MS,
     DEFAULT_TOKEN_MS,
     MIN_DEVICE_TIMEOUT_MS,
-    RECOMMENDED_TIMEOUT_MS,
+    TIMEOUT_TO_TOKEN_RATIO,
     TOKEN_TIMEOUT_KEY,
     effective_token_ms,
     recommend_timeout_ms,
@@ -83,13 +83,14 @@ def choose_timeouts(
     """Choose the timeouts and explain them to the user, without changing the cluster.
 
     If `timeout_ms` is None, it is derived from the round trip time to the arbitrator. A timeout
-    that the user chose earlier stays instead, unless it has become unsafe.
+    that the user chose earlier stays instead, unless SBD or the token timeout makes it unsafe.
 
     Raises:
         UserError: If SBD's watchdog timeout is too short for the vote to arrive.
     """
     timeouts = _choose_vote_timeouts(cluster, services, arbitrator, port, timeout_ms, print_line)
-    is_chosen = timeout_ms is not None or _continues_choice(cluster, timeouts.timeout_ms)
+    chosen_ms = timeout_ms or find_chosen_timeout_ms(cluster.conf_text)
+    is_chosen = chosen_ms is not None and timeouts.timeout_ms == chosen_ms
     timeouts = replace(timeouts, is_chosen=is_chosen)
     if _IP_ADDRESS_RE.fullmatch(arbitrator):
         return timeouts
@@ -108,17 +109,6 @@ def choose_timeouts(
         "if the first DNS server is down, the node asks the next server only after 5 s"
     )
     return replace(timeouts, connect_ms=CONNECT_TIMEOUT_MS)
-
-
-def _continues_choice(cluster: RunningCluster, timeout_ms: int | None) -> bool:
-    """Return whether `timeout_ms` stands for an earlier choice of the user.
-
-    A long choice that had to be raised remains one, or the next run could go below it.
-    """
-    chosen_ms = find_chosen_timeout_ms(cluster.conf_text)
-    if chosen_ms is None or timeout_ms is None:
-        return False
-    return timeout_ms == chosen_ms or timeout_ms > chosen_ms > RECOMMENDED_TIMEOUT_MS
 
 
 def _needs_connect_timeout(cluster: RunningCluster, name: str, timeouts: Timeouts) -> bool:
@@ -351,14 +341,18 @@ def _recommend_timeout(
 
     chosen_ms = find_chosen_timeout_ms(cluster.conf_text)
     if chosen_ms and chosen_ms != timeout_ms:
+        override = f"the chosen timeout of {chosen_ms} ms is replaced, because"
         if chosen_ms > timeout_ms and longest_wait_ms(chosen_ms, token_ms) > fence_after_ms:
-            return timeout_ms, f"with a timeout of {chosen_ms} ms, SBD could fence a surviving node"
-        if chosen_ms >= min(timeout_ms, recommend_timeout_ms(token_ms, round_trip_ms, 0)):
-            print_line(
-                f"quorum.device.timeout stays at {chosen_ms} ms. "
-                f"For the usual value, add --timeout {timeout_ms}"
-            )
-            return chosen_ms, ""
+            return timeout_ms, f"{override} SBD could fence a surviving node"
+        if chosen_ms < min(timeout_ms, TIMEOUT_TO_TOKEN_RATIO * token_ms):
+            return timeout_ms, f"{override} it is too short for a token timeout of {token_ms} ms"
+        advice = "For the usual value"
+        if timeout_ms > max(chosen_ms, recommend_timeout_ms(token_ms)):
+            advice = "The link to the arbitrator was slow or lost packets. To allow for that"
+        print_line(
+            f"quorum.device.timeout stays at {chosen_ms} ms. {advice}, add --timeout {timeout_ms}"
+        )
+        return chosen_ms, ""
 
     if recommend_timeout_ms(token_ms) == DEFAULT_TIMEOUT_MS == timeout_ms:
         return timeout_ms, f"failover is slow, because of a token timeout of {token_ms} ms"

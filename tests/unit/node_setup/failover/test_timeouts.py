@@ -151,15 +151,21 @@ def test_calculated_timeout_follows_the_token_timeout(fake_cluster):
     assert "calculated" not in fake_cluster.loaded_conf
 
 
-@pytest.mark.parametrize(("chosen_ms", "stays_raised"), [(1250, False), (3000, True)])
-def test_choice_is_raised_if_the_link_needs_more(connected, chosen_ms, stays_raised):
+@pytest.mark.parametrize("chosen_ms", [1250, 3000])
+def test_choice_stays_if_the_link_is_slow(connected, chosen_ms):
     run_tune(connected, timeout_ms=chosen_ms)
     set_round_trips(connected, "600000000\n" * 20)
-    raised_ms = tune_and_read_timeout(connected)
-    set_round_trips(connected, "1000000\n" * 20)
 
-    assert raised_ms > 3000
-    assert tune_and_read_timeout(connected) == (raised_ms if stays_raised else 2500)
+    assert "slow or lost packets. To allow for that, add --timeout" in run_tune(connected)[0]
+    assert tune_and_read_timeout(connected) == chosen_ms
+
+
+def test_choice_yields_to_a_longer_token_timeout(connected):
+    run_tune(connected, timeout_ms=3000)
+    set_token(connected.hosts[0], 10_000)
+
+    assert "3000 ms is replaced, because it is too short for a token" in run_tune(connected)[0]
+    assert "thirdvote calculated 4000 ms" in connected.loaded_conf
 
 
 @pytest.mark.parametrize(
