@@ -68,12 +68,17 @@ _UNKNOWN_HOST_KEY_TEXT = "Host key verification failed"
 # A password with a slash or a space is printed as part of the path, or as the next word.
 _LOGIN_RE = re.compile(
     r"""
-    (?<=://) (?: (?! \s\s | \s< | \s\S*:// ) . )* (?=@)  # Up to a reason, an email or another URL.
-    | (?<=://) [^\s/:@[]* : (?!\d+\b) [^\s@]+  # The output was cut off within the password.
+    (?<=://) \S* (?=@)
+    | (?<=://) [^\s/:@[]* : (?!\d+\b) [^\s@]+  # The password was cut off, or has a space.
+      (?: (?: (?! \s\s | \s< | \s\S*:// ) [^@] )* \S* (?=@) )?  # Not past a reason or another URL.
     | (?<!\S) [^\s/:]+ : (?!//) \S+ (?=@)  # The scheme is missing or mistyped.
     """,
     re.VERBOSE,
 )
+
+# A query may contain a token, which apt also repeats in the names of its files. A question mark in
+# a login does not start a query.
+_QUERY_RE = re.compile(r"""(/[^\s/?]*\?)(?![^\s=]*@)[^\s'"]+""")
 
 _NONPORTABLE_CHARS_RE = re.compile(r"[\n\\!]")
 
@@ -150,7 +155,8 @@ class CommandResult:
 
 
 def hide_logins(line: str) -> str:
-    """Replace the user names and passwords in the URLs in a line of a program's output."""
+    """Replace the logins and queries of the URLs in a line of a program's output."""
+    line = _QUERY_RE.sub(r"\1***", line)
     # If a login has a slash, apt takes a part of it for the host, and quotes that.
     parts = re.findall(r"[^\s/:@]+", " ".join(_LOGIN_RE.findall(line)))
     line = _LOGIN_RE.sub("***", line)

@@ -452,7 +452,17 @@ def test_unknown_host_key_is_an_error(tmp_path):
 
 @pytest.mark.parametrize(
     "login",
-    ["me:secret", "token", "me:a@b", "me:a/b", "me:a:b c", "me:a%40b", "me/b", "me:" + "x" * 400],
+    [
+        "me:secret",
+        "token",
+        "me:a@b",
+        "me:a/b",
+        "me:a:b c",
+        "me:a%40b",
+        "me/b",
+        "me:a?b",
+        "me:" + "x" * 400,
+    ],
     ids=lambda login: login[:12],
 )
 def test_output_is_shown_without_logins(login):
@@ -465,11 +475,15 @@ def test_output_is_shown_without_logins(login):
     ("line", "expected"),
     [
         ("Failed to fetch http://me:sec", "Failed to fetch http://***"),
+        ("http://me:pw@a/x 404, mail me@a.example", "http://***@a/x 404, mail me@a.example"),
+        ("'http://a/x?to=me@a&token=secret' failed", "'http://a/x?***' failed"),
+        ("http://me:pw@a/x?secret 404", "http://***@a/x?*** 404"),
+        ("file '/lists/a_x?token%3dsecret_InRelease'", "file '/lists/a_x?***'"),
         ("Bad proxy me:secret@proxy:3128", "Bad proxy ***@proxy:3128"),
         ("http://to/ken@a/x  Cannot resolve 'to'", "http://***@a/x  Cannot resolve '***'"),
     ],
 )
-def test_malformed_login_is_hidden(line, expected):
+def test_secret_in_a_url_is_hidden(line, expected):
     assert host.hide_logins(line) == expected
 
 
@@ -478,6 +492,8 @@ def test_malformed_login_is_hidden(line, expected):
     [
         "GPG error: http://a.example:3142 stable InRelease: EXPKEYSIG 1F Team <team@a.example>",
         "Failed to fetch http://[2001:db8::1]/x  403  Ask admin@a.example",
+        "Failed to fetch http://deb.example/x.deb 404 Not Found, mail admin@example.org",
+        "curl: (7) https://nas:5443/join failed for root@pve1",
         "root@192.0.2.1: Permission denied (publickey)",
     ],
 )
