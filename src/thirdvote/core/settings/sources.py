@@ -452,9 +452,7 @@ class _FileReader:
 
             text = _to_option_text(key, value)
             if text is None:
-                message = f"{label} must be a text, a number, true or false"
-                error = UserError(message, 'for example: tls = "required"')
-                raw_values[key] = RawValue("", label, origin, error)
+                raw_values[key] = RawValue("", label, origin, _wrong_type_error(key, label))
             else:
                 raw_values[key] = RawValue(text, label, origin)
         return raw_values
@@ -476,6 +474,15 @@ class _FileReader:
             cluster = _normalize_key(table).removeprefix("clusters.")
             return f'a name with dots needs quotes: [clusters."{cluster}.{key}"]'
         return None
+
+
+def _wrong_type_error(key: str, label: str) -> UserError:
+    option = CLUSTER_OPTIONS_BY_NAME.get(key)
+    if option and option.is_table:
+        hint = f'for example: {key} = {{1 = "pve1", 2 = "pve2"}}'
+        return UserError(f"{label} must be a table of node ids and names", hint)
+    message = f"{label} must be a text, a number, true or false"
+    return UserError(message, 'for example: tls = "required"')
 
 
 def _to_option_text(key: str, value: Any) -> str | None:
