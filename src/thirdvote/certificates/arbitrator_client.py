@@ -199,6 +199,12 @@ def format_quorum_warning(cluster: str, nodes: Sequence[str]) -> str:
     return f"{opening} quorum only with the arbitrator's vote now, and would lose it"
 
 
+def check_keeps_quorum(need: VoteNeed | None, cluster: str, outcome: str, hint: str) -> None:
+    """Raise `UserError`, starting with `outcome`, if nodes would lose quorum without the vote."""
+    if need and need.dependent_nodes:
+        raise UserError(f"{outcome}: {format_quorum_warning(cluster, need.dependent_nodes)}", hint)
+
+
 def fetch_and_record_certificates(
     data_dir: Path, control_socket: Path
 ) -> list[PeerCertificateJson] | None:

@@ -127,10 +127,8 @@ def check_can_revoke(
         force_text: How to revoke them anyway, such as "add --force".
     """
     name = format_cluster_name(ClusterName(cluster.encode()))
-    if need.dependent_nodes:
-        warning = arbitrator_client.format_quorum_warning(name, need.dependent_nodes)
-        hint = f"wait until its nodes are together again, or {force_text}"
-        raise UserError(f"nothing was revoked: {warning}", hint)
+    hint = f"wait until its nodes are together again, or {force_text}"
+    arbitrator_client.check_keeps_quorum(need, name, "nothing was revoked", hint)
     # Such a node could neither reconnect, which needs all nodes, nor take over, which needs a
     # certificate. A cluster that was retired or renamed one node at a time looks the same.
     if need.is_short_of_nodes and _removes_all_access(data_dir, cluster, serial_numbers):

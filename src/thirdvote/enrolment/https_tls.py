@@ -9,12 +9,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from thirdvote.certificates import paths, revocation_list, rollover, x509_utils
-from thirdvote.common.net.tls import (
-    X509_V_FLAG_NO_CHECK_TIME,
-    PeerCertificate,
-    get_peer_certificate,
-)
-from thirdvote.core.portable.bootstrap_command import derive_server_name
+from thirdvote.common.net.tls import PeerCertificate, get_peer_certificate
+from thirdvote.core.portable.bootstrap_command import X509_V_FLAG_NO_CHECK_TIME, derive_server_name
 from thirdvote.errors import UserError, describe_error
 
 

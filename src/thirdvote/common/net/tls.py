@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from thirdvote.core.model.reasons import Reason, ReasonCode
+from thirdvote.core.portable.bootstrap_command import X509_V_FLAG_NO_CHECK_TIME
 from thirdvote.errors import UserError
 
 # The common name that nodes expect of every arbitrator. Stock nodes also send it as the server name
@@ -28,7 +29,6 @@ SERVER_CERTIFICATE_NAME = "Qnetd Server"
 _MONTHS = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
 
 # OpenSSL constants for which the ssl module has no names.
-X509_V_FLAG_NO_CHECK_TIME = 0x200000
 X509_V_ERR_CERT_NOT_YET_VALID = 9
 X509_V_ERR_CERT_HAS_EXPIRED = 10
 

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Any
 
-from thirdvote.core.portable.bootstrap_command import derive_server_name
+from thirdvote.core.portable.bootstrap_command import X509_V_FLAG_NO_CHECK_TIME, derive_server_name
 from thirdvote.core.portable.join_url import format_url_host
 from thirdvote.errors import UserError
 from thirdvote.node_setup.enrol.https_request import UntrustedServerError, send_request
@@ -27,9 +27,6 @@ from thirdvote.node_setup.nodes.certificates import AUTHORITY_NICKNAME, DATABASE
 
 _SETTING_RE = re.compile(r"[a-z-]{1,20} = [a-z0-9]{1,10}")
 _PEM_RE = re.compile(r"-----BEGIN ([A-Z ]+)-----([A-Za-z0-9+/=\s]+)-----END")
-
-# The ssl module has no name for OpenSSL's X509_V_FLAG_NO_CHECK_TIME.
-_NO_CHECK_TIME = 0x200000
 
 # The DER encodings of an extension's identifier, and of a certificate's version field.
 _BASIC_CONSTRAINTS = b"\x06\x03\x55\x1d\x13"
@@ -113,7 +110,7 @@ def _create_context(credentials: Credentials) -> ssl.SSLContext:
     # The certificate has no host name. `send_request` checks its common name instead.
     context.check_hostname = False
     # A connected daemon keeps voting after a date has passed, or the node's clock has jumped.
-    context.verify_flags |= _NO_CHECK_TIME
+    context.verify_flags |= X509_V_FLAG_NO_CHECK_TIME
     ca_certificate = credentials.ca_certificate
     if _BASIC_CONSTRAINTS not in ca_certificate:
         # NSS accepts such a CA, but OpenSSL does so only for X.509 version 1. The edit breaks the
