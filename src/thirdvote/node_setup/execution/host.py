@@ -68,7 +68,8 @@ _UNKNOWN_HOST_KEY_TEXT = "Host key verification failed"
 # A password with a slash or a space is printed as part of the path, or as the next word.
 _LOGIN_RE = re.compile(
     r"""
-    (?<=://) \S* (?=@)
+    (?<=://) (?: (?! \s\s | :// ) . )* (?= @ [^\s/@]+ / )  # Anything before "@host/".
+    | (?<=://) \S* (?=@)
     | (?<=://) [^\s/:@[]* : (?!\d+\b) [^\s@]+  # The password was cut off, or has a space.
       (?: (?: (?! \s\s | \s< | \s\S*:// ) [^@] )* \S* (?=@) )?  # Not past a reason or another URL.
     | (?<!\S) [^\s/:]+ : (?!//) \S+ (?=@)  # The scheme is missing or mistyped.

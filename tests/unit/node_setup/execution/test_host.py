@@ -479,6 +479,7 @@ def test_output_is_shown_without_logins(login):
         ("'http://a/x?to=me@a&token=secret' failed", "'http://a/x?***' failed"),
         ("http://me:pw@a/x?secret 404", "http://***@a/x?*** 404"),
         ("file '/lists/a_x?token%3dsecret_InRelease'", "file '/lists/a_x?***'"),
+        ("Err https://me:12 secret@a/x stable", "Err https://***@a/x stable"),
         ("Bad proxy me:secret@proxy:3128", "Bad proxy ***@proxy:3128"),
         ("http://to/ken@a/x  Cannot resolve 'to'", "http://***@a/x  Cannot resolve '***'"),
     ],
