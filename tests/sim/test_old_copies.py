@@ -151,8 +151,14 @@ class TestSecondPowerCut:
         faults = [*self.RETURN, *cut(123.0, 1), KillArbitrator(140.0, restart_s=5.0)]
         assert play(setup, faults)[0] == {2}
 
+    @pytest.mark.parametrize("hosts", [(ARBITRATOR, 2), (2,)], ids=["blackout", "NAS on a UPS"])
+    def test_node_that_fails_as_its_peer_shuts_down_waits(self, setup, hosts):
+        faults = [*self.RETURN, Shutdown(108.0, 1), *cut(108.3, *hosts)]
+        assert not play(setup, [*faults, *start(300.0, ARBITRATOR, 2)])[0]
+
     def test_node_that_has_kept_running_needs_no_person(self, setup):
         faults = [*self.RETURN, *cut(125.0, ARBITRATOR), Shutdown(700.0, 1)]
+        faults += [Split(300.0, ((1,), (2,))), Split(330.0)]
         assert play(setup, [*faults, *start(800.0, ARBITRATOR)])[0] == {2}
 
     def test_node_that_never_got_the_copy_stays_stale(self, setup):

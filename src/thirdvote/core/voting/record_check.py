@@ -26,8 +26,12 @@ from thirdvote.types import LogLevel, NodeId
 # number, and meeting or losing a node adds 4, so this allows for three power cuts in a row.
 MAX_UNRECORDED_RINGS = 6
 
-# Each further node may also have left and rejoined once.
-UNRECORDED_RINGS_PER_NODE = 2
+# Each further node adds a ring when it joins after each of these power cuts.
+UNRECORDED_RINGS_PER_NODE = 3
+
+# A boot adds one to the ring number as well as a step, so whole steps show that there was none.
+# Four boots would add five whole steps.
+_ADVANCES_WITHOUT_BOOT = range(0, 5 * RING_SEQUENCE_STEP, RING_SEQUENCE_STEP)
 
 
 def check_record(context: ClusterContext, holders: HolderRegistry, node: Node) -> None:
@@ -64,8 +68,7 @@ def _find_possibly_booted(
     context: ClusterContext, holders: HolderRegistry, reporter: Node
 ) -> frozenset[NodeId]:
     """Return the unflushed members of the reported ring that may have booted unseen."""
-    # A boot adds more than one step.
-    if reporter.ring_id.sequence - holders.ring_sequence in (0, RING_SEQUENCE_STEP):
+    if reporter.ring_id.sequence - holders.ring_sequence in _ADVANCES_WITHOUT_BOOT:
         return frozenset()
     watched = {node_id for node_id, node in context.nodes.items() if node.membership_list}
     if not reporter.had_previous_membership:
