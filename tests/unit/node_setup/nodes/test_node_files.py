@@ -58,6 +58,8 @@ REMOVE_ARGUMENTS = (False, 5443)  # Keep the certificates, and use this enrolmen
 def reports(monkeypatch):
     """Return a list that collects the times that `join` and `tune` report."""
     collected = []
+    monkeypatch.setattr(authenticated_requests, "read_credentials", lambda hosts: None)
+    monkeypatch.setattr(authenticated_requests, "send_departure", lambda *_: None)
     monkeypatch.setattr(
         authenticated_requests,
         "send_timeout_report",
