@@ -190,7 +190,7 @@ def test_daemon_does_not_start_without_device(cluster):
     assert restarted.wait() == EXIT_NOT_CONFIGURED
     output = (node.logs / "again.log").read_text(encoding="utf-8")
     assert "error: Corosync on this node has no quorum device\n" in output
-    assert "corosync-cfgtool -R" in output
+    assert "`thirdvote doctor` shows how to load it" in output
 
 
 def test_only_one_daemon_runs(cluster):
