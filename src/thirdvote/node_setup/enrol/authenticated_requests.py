@@ -122,7 +122,8 @@ def _create_context(credentials: Credentials) -> ssl.SSLContext:
         file.flush()
         try:
             context.load_cert_chain(file.name)
-            context.load_verify_locations(cadata=ca_certificate)
+            # Python 3.6 with OpenSSL 3 cannot load DER.
+            context.load_verify_locations(cadata=ssl.DER_cert_to_PEM_cert(ca_certificate))
         except (OSError, ValueError) as error:
             raise UserError(f"the cluster's certificate cannot be loaded: {error}") from None
     return context
