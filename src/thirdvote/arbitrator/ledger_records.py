@@ -27,6 +27,7 @@ times
     timeout, sync_timeout, token   The longest that were configured for any holder, in ms.
     wait_for_all                   Whether that option was configured for any holder.
     told_token                     The token timeout that the cluster reported, in ms.
+    told_timeout                   The device timeout that its nodes reported, in ms.
     algorithms                     By node ID, the holders' algorithms that differ from `algorithm`.
     old_copies                     The IDs of the nodes with a stale copy of /etc/pve.
     marked                         True if the current copy is marked as the newest.
@@ -152,6 +153,8 @@ def _build_times_field(record: ClusterRecord) -> dict[str, Any] | None:
     }
     if policy.told_token_ms is not None:
         times["told_token"] = policy.told_token_ms
+    if policy.told_timeout_ms:
+        times["told_timeout"] = policy.told_timeout_ms
     times["algorithms"] = algorithms
     return times | set_fields
 
@@ -207,6 +210,7 @@ def _parse_policy(times: Mapping[str, Any]) -> RecordedPolicy:
         timeout_ms=_parse_optional_uint(times.get("timeout")),
         token_ms=_parse_optional_uint(times.get("token")),
         told_token_ms=_parse_optional_uint(times.get("told_token")),
+        told_timeout_ms=_parse_uint(times.get("told_timeout", 0)),
         sync_timeout_ms=_parse_uint(times["sync_timeout"]),
         wait_for_all=_parse_bool(times["wait_for_all"]),
     )

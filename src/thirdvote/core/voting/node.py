@@ -29,6 +29,7 @@ from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.core.protocol.client_rules import ARBITRATOR_SILENCE_TIMEOUT_S
 from thirdvote.core.protocol.messages import EchoRequest
 from thirdvote.core.protocol.server_session import ServerSession
+from thirdvote.core.voting.node_reports import MAX_REPORT_AGE_S, NodeReport
 from thirdvote.core.voting.view import NodeView, Verdict
 from thirdvote.types import Heuristics, Lease, NodeId, NodeInfo, RingId, Vote
 
@@ -92,6 +93,9 @@ class Node:
     # The node's reports. The lists are kept as sent, for display; `view` has them as sets of IDs.
     config_list: tuple[NodeInfo, ...] | None = None
     config_version: int | None = None
+    # The node's latest report during this connection, and when it arrived.
+    report: NodeReport | None = None
+    reported_at: float = 0.0
     membership_list: tuple[NodeInfo, ...] | None = None
     # Since when the node has reported the same members on this connection. No vote reads this.
     members_since: float = 0.0
@@ -191,6 +195,20 @@ class Node:
             assert self.was_sent(Vote.NACK), "it has answered a NACK, and has another vote"
         if self.session.lease is None:
             assert not self.has_lone_lease, "it has the lease of a lone node, and offers none"
+
+    def on_report(self, report: NodeReport, now: float) -> None:
+        """Keep a report, unless it was overtaken. Its ring may not have reached us yet."""
+        if report.ring.sequence < self.ring_id.sequence:
+            return
+        if self.report is None or report.order >= self.report.order:
+            self.report = report
+            self.reported_at = now
+
+    def get_current_report(self, now: float) -> NodeReport | None:
+        """Return the report of this connection, if it names the present ring and is recent."""
+        if self.report is None or self.report.ring != self.ring_id:
+            return None
+        return self.report if now - self.reported_at < MAX_REPORT_AGE_S else None
 
     @property
     def ring_id(self) -> RingId:

@@ -73,6 +73,11 @@ class FileSynchronizer:
             await run_in_thread(partial(self._refresh_manifest_revision, consistent=True))
             await self._sync_if_changed(await run_in_thread(self._change_marker))
 
+    async def upload_pending(self) -> None:
+        """Upload what `run` has not noticed yet. Without a change, this does not contact etcd."""
+        async with self._lock:
+            await self._sync_if_changed(await run_in_thread(self._change_marker))
+
     async def sync_while(self, may_send: Callable[[], bool]) -> bool:
         """Synchronize before a new leader votes, and retry after each `EtcdError`.
 

@@ -1,0 +1,167 @@
+"""Merge the reports that nodes send by themselves into their cluster's `ReportedTimeouts`.
+
+Reports may arrive late, twice, out of order or never. These rules keep the waits long enough:
+
+1. Each node has its own values, which start from the setup's report. The highest counts for the
+   cluster, so a node that is off or silent keeps the waits as they are.
+2. A higher value is always accepted.
+3. A node can lower only its own `token`, `consensus` and `timeout`, and only with a report that is
+   provably later than the stored values.
+4. Only the setup lowers `sync_timeout` or clears `wait_for_all`, because a daemon keeps both after
+   a reload. Only the setup sets `direct` and `proxmox`, which shorten waits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Set
+from dataclasses import dataclass, replace
+
+from thirdvote.core.settings import HelperFiles, NodeValues, ReportedTimeouts
+from thirdvote.types import RingId
+
+# Nodes report once a day. The rest allows for a failed attempt, which is repeated within an hour.
+MAX_REPORT_AGE_S = 26 * 3_600.0
+
+# After its daemon has connected, a node's timer has this long to report before the node is doubted.
+REPORT_GRACE_S = 300.0
+
+
+@dataclass(frozen=True, slots=True)
+class NodeReport:
+    """One report of a node. `received_at` is a Unix time."""
+
+    values: NodeValues
+    ring: RingId
+    sync_timeout_ms: int
+    wait_for_all: bool = False
+    votes: int = 1
+    expected_votes: int | None = None
+    links: tuple[int, ...] = ()
+    links_down: tuple[tuple[int, int], ...] = ()
+    uses_watchdog: bool = False
+    received_at: float = 0.0
+
+    @property
+    def order(self) -> tuple[int, int]:
+        """A key that sorts one node's reports by age, as far as they show it."""
+        return self.ring.sequence, self.values.config_version or 0
+
+
+def list_node_values(stored: ReportedTimeouts, configured: Iterable[int]) -> dict[int, NodeValues]:
+    """Return the values of all stored and all configured nodes, by node ID.
+
+    A node that was added after the setup starts with the cluster's timeouts, and without files.
+    """
+    by_node = {values.node: values for values in stored.nodes}
+    seen_by_setup = (
+        set() if by_node else {node for node, _ in stored.votes if node} or {*configured}
+    )
+    setup_files = HelperFiles(stored.boot_guard_version, stored.files_checksum, stored.has_timer)
+    for node in seen_by_setup.union(configured) - by_node.keys():
+        by_node[node] = NodeValues(
+            node,
+            stored.token_ms,
+            stored.consensus_ms or 0,
+            stored.timeout_ms,
+            stored.config_version,
+            setup_files if node in seen_by_setup else HelperFiles(),
+        )
+    return dict(sorted(by_node.items()))
+
+
+def merge_node_report(
+    stored: ReportedTimeouts | None, report: NodeReport, configured: Set[int], ring: RingId | None
+) -> ReportedTimeouts:
+    """Return the cluster's values after a report.
+
+    `ring` is the present ring of the node's daemon, or None if that is not connected.
+    """
+    new = report.values
+    if stored is None:
+        stored = ReportedTimeouts(new.token_ms, new.timeout_ms, report.sync_timeout_ms, False)
+    by_node = list_node_values(stored, configured | {new.node})
+    old = by_node[new.node]
+    is_present = report.ring == ring and not _is_older(new, old)
+    # The ring's number is unknown after the setup and after a restart, and then proves nothing.
+    ring_change = 0 if old.ring is None else report.ring.sequence - old.ring
+    is_later = ring_change > 0 or (ring_change == 0 and _is_older(old, new))
+
+    if not (is_present and is_later):
+        new = replace(
+            new,
+            token_ms=max(old.token_ms, new.token_ms),
+            consensus_ms=max(old.consensus_ms, new.consensus_ms),
+            timeout_ms=max(old.timeout_ms, new.timeout_ms),
+        )
+    by_node[new.node] = replace(
+        new,
+        config_version=max(new.config_version or 0, old.config_version or 0) or None,
+        files=new.files if is_present else old.files,
+        ring=max(report.ring.sequence, ring.sequence if ring else 0, old.ring or 0),
+    )
+    nodes = tuple(by_node.values())
+    if is_present:
+        # A node with an older corosync.conf may merely not know of the other node yet.
+        nodes = tuple(
+            other
+            for other in nodes
+            if other.node in configured | {new.node} or _is_older(new, other)
+        )
+        remaining = {0, *(values.node for values in nodes)}
+        votes = dict(stored.votes) | {new.node: report.votes} if stored.votes else {}
+        stored = replace(
+            stored,
+            votes=tuple(pair for pair in votes.items() if pair[0] in remaining),
+            expected_votes=report.expected_votes,
+        )
+    return replace(
+        stored,
+        nodes=nodes,
+        token_ms=max(values.token_ms for values in nodes),
+        consensus_ms=max(values.consensus_ms for values in nodes) or None,
+        timeout_ms=max(values.timeout_ms for values in nodes),
+        sync_timeout_ms=max(stored.sync_timeout_ms, report.sync_timeout_ms),
+        wait_for_all=stored.wait_for_all or report.wait_for_all,
+        has_no_ha=stored.has_no_ha and not report.uses_watchdog,
+        last_node_report_at=report.received_at,
+    )
+
+
+def _is_older(values: NodeValues, other: NodeValues) -> bool:
+    return (values.config_version or 0) < (other.config_version or 0)
+
+
+def keep_current_reports(
+    setup: ReportedTimeouts, configured: Set[int], reports: Collection[NodeReport]
+) -> ReportedTimeouts:
+    """Add to a new report of the setup what the nodes' current reports still prove.
+
+    The nodes will not repeat these reports soon, and the setup cannot see the files of a node that
+    it does not reach by SSH. All timeouts are the setup's.
+    """
+    if not reports:
+        return setup
+    by_node = list_node_values(setup, configured | {report.values.node for report in reports})
+    for report in reports:
+        values = by_node[report.values.node]
+        files = values.files if values.files.has_timer else report.values.files
+        by_node[values.node] = replace(values, files=files, ring=report.ring.sequence)
+    return replace(setup, nodes=tuple(by_node.values()))
+
+
+def list_helper_files(stored: ReportedTimeouts, configured: Collection[int]) -> list[HelperFiles]:
+    """Return the files of each configured node, or only the setup's summary if that is all."""
+    if not stored.has_node_reports or not (configured or stored.nodes):
+        return [HelperFiles(stored.boot_guard_version, stored.files_checksum, stored.has_timer)]
+    by_node = list_node_values(stored, configured)
+    return [by_node[node].files for node in configured or by_node]
+
+
+def is_without_ha(stored: ReportedTimeouts | None, configured: Collection[int], now: float) -> bool:
+    """Return whether the cluster is known to have no HA resources at this Unix time."""
+    if stored is None or not stored.has_no_ha:
+        return False
+    is_recent = 0 <= now - stored.last_node_report_at < MAX_REPORT_AGE_S
+    # The ledger may name only some of the nodes of an offline cluster.
+    nodes = {*configured, *(values.node for values in stored.nodes)}
+    return is_recent and all(files.has_timer for files in list_helper_files(stored, nodes))
