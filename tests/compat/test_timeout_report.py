@@ -52,3 +52,26 @@ def test_report_survives_a_rollback(tmp_path, monkeypatch):
 
     monkeypatch.setenv("PYTHONPATH", str(export_source(LAST_RELEASE, tmp_path / "last")))
     assert_report_intact(tmp_path, new_name="rolled-back")
+
+
+def test_rollback_keeps_a_raise_until_tune(tmp_path, monkeypatch):
+    def run_arbitrator(*requests):
+        with arbitrator_process(tmp_path, "--tls", "off") as arbitrator, arbitrator.node() as node:
+            node.join(b"office", 1)
+            node.send_node_lists(ring(1, 1), configured=(1, 2), members=(1,))
+            poll_until(arbitrator.clusters, "the node has joined")
+            with ControlClient(arbitrator.control_path) as client:
+                for request in requests:
+                    client.request({"cluster": "office", **request})
+            return arbitrator.clusters()["office"]["times"]["token_ms"]
+
+    tune = {"command": "tell-times", "times": TIMEOUT_REPORT}
+    report = TIMEOUT_REPORT | {"node": 1, "ring": "1.1", "consensus": 4_800, "votes": 1}
+    report |= {"expected_votes": 3, "links": [], "links_down": [], "watchdog": False, "files": {}}
+    run_arbitrator(tune, {"command": "node-report", "report": report | {"consensus": 12_000}})
+
+    with monkeypatch.context() as rollback:
+        rollback.setenv("PYTHONPATH", str(export_source(LAST_RELEASE, tmp_path / "old")))
+        assert run_arbitrator() == 10_000
+        run_arbitrator(tune)
+    assert run_arbitrator({"command": "node-report", "report": report}) == 4_000

@@ -123,6 +123,21 @@ def test_timeouts_and_switches_survive_a_leader_change(start, etcd, tmp_path):
         assert second.clusters()["pair"]["may_be_off"] == [2]
 
 
+def test_stopping_leader_shares_its_last_report(start, etcd, tmp_path):
+    first = wait_until_leader(start("a", etcd.url("last")))
+    copy_group_key(first, tmp_path / "b")
+    second = start("b", etcd.url("last"))
+    wait_for_group(lambda: (second.data / "group.files").exists())
+    with ControlClient(first.control_path) as client:
+        times = {"token": 5000, "timeout": 2000, "sync_timeout": 30_000}
+        client.request({"command": "tell-times", "cluster": "pair", "times": times})
+        client.request({"command": "shutdown"})
+
+    wait_until_leader(second)
+
+    assert '"token": 5000' in (second.data / "names.jsonl").read_text()
+
+
 def test_arbitrator_with_another_ca_is_rejected(start, etcd, tmp_path):
     first = wait_until_leader(start("a", etcd.url("other")))
     wait_for_group(lambda: (first.data / "group.files").exists())

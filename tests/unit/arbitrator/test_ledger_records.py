@@ -29,6 +29,7 @@ POLICY_CHANGES = [
     ("sync_timeout_ms", 12),
     ("token_ms", 13),
     ("told_token_ms", 14),
+    ("told_timeout_ms", 15),
     ("wait_for_all", not RecordedPolicy().wait_for_all),
 ]
 (HOLDER,) = NODE_1_RECORD.holders

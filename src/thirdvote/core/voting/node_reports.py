@@ -85,6 +85,8 @@ def merge_node_report(
     # The ring's number is unknown after the setup and after a restart, and then proves nothing.
     ring_change = 0 if old.ring is None else report.ring.sequence - old.ring
     is_later = ring_change > 0 or (ring_change == 0 and _is_older(old, new))
+    # The report can be faster than the daemon's news of the same ring.
+    is_ahead = ring is not None and report.ring.sequence > ring.sequence
 
     if not (is_present and is_later):
         new = replace(
@@ -96,7 +98,7 @@ def merge_node_report(
     by_node[new.node] = replace(
         new,
         config_version=max(new.config_version or 0, old.config_version or 0) or None,
-        files=new.files if is_present else old.files,
+        files=new.files if is_present or is_ahead else old.files,
         ring=max(report.ring.sequence, ring.sequence if ring else 0, old.ring or 0),
     )
     nodes = tuple(by_node.values())

@@ -168,6 +168,7 @@ class TestToken:
         ("token_ms", 5_000, None, 5_000),
         ("told_token_ms", 5_000, 10_000, 10_000),
         ("told_token_ms", 5_000, None, 5_000),
+        ("told_timeout_ms", 2_500, 10_000, 10_000),
         ("wait_for_all", False, True, True),
     ],
 )

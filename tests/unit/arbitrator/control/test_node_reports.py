@@ -1,0 +1,198 @@
+"""Tests for the `node-report` command, and for what snapshots show of the reports."""
+
+import json
+import time
+from hashlib import sha256
+
+import pytest
+
+from tests.unit.arbitrator.control.helpers import TIMES, encode_join, left_event, run_control_server
+from thirdvote.arbitrator.metadata_file import MetadataPersister
+from thirdvote.core.protocol.codec import encode
+from thirdvote.core.protocol.messages import NodeList
+from thirdvote.core.protocol.options import NodeListType
+from thirdvote.core.voting.interface import Connected, Received
+from thirdvote.core.voting.node_reports import MAX_REPORT_AGE_S, REPORT_GRACE_S
+from thirdvote.node_setup.nodes import node_files
+from thirdvote.types import NodeInfo, RingId
+
+FILES = {file.path: sha256(file.content).hexdigest() for file in node_files.ALL_FILES}
+TIMER_PATH = "/etc/systemd/system/thirdvote-report.timer"
+WITH_TIMER = {TIMER_PATH: ""} | FILES
+SETUP = TIMES | {
+    "timeout": 10_000,
+    "config_version": 4,
+    "votes": [[0, 1], [1, 1], [2, 1]],
+    "boot_guard": True,
+    "boot_guard_version": 2,
+    "timer": True,
+    "has_ha": False,
+}
+REPORT = {
+    "node": 1,
+    "ring": "1.1",
+    "config_version": 4,
+    "token": 5_000,
+    "consensus": 6_000,
+    "timeout": 10_000,
+    "sync_timeout": 30_000,
+    "wait_for_all": False,
+    "votes": 1,
+    "expected_votes": 3,
+    "links": [0, 1],
+    "links_down": [[1, 2]],
+    "watchdog": False,
+    "files": WITH_TIMER,
+}
+
+
+def connect(server, nodes=(1, 2), version=4):
+    """Connect node 1, in ring 1.1."""
+    server.feed(Connected(1_000, "192.0.2.1:1"))
+    config = NodeList(
+        3, NodeListType.INITIAL_CONFIG, nodes=tuple(map(NodeInfo, nodes)), config_version=version
+    )
+    server.feed(Received(1_000, encode_join(b"c") + encode(config)))
+
+
+async def report(client, cluster="c", **changes):
+    return await client.call(command="node-report", cluster=cluster, report=REPORT | changes)
+
+
+async def get_cluster(client):
+    (cluster,) = (await client.get_snapshot())["clusters"]
+    return cluster
+
+
+def advance(server, seconds):
+    now = server.now
+    server.now = lambda: now() + seconds
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"node": 3},
+        {"cluster": "other"},
+        {"ring": "1"},
+        {"consensus": 10**9},
+        {"config_version": -1},
+        {"votes": 2**32},
+        {"links": [8]},
+        {"links_down": [[1]]},
+        {"links_down": [[2, 2]]},
+        {"links_down": [[1, 2]] * 2_000},
+        {"files": []},
+        {"files": {"a": 1}},
+        {"watchdog": None},
+    ],
+)
+async def test_invalid_report_changes_nothing(harness, client, changes):
+    connect(harness.server)
+    assert "error" in await report(client, **changes)
+    assert harness.server.voting.get_reported_timeouts() == {}
+    assert (await get_cluster(client))["links"] == []
+
+
+async def test_links_show_only_while_the_report_is_current(harness, client):
+    connect(harness.server)
+    await report(client)
+    await report(client, ring="1.0", links_down=[])
+    assert (await get_cluster(client))["links"] == [{"node": 1, "links": [0, 1], "down": [[1, 2]]}]
+
+    ring = NodeList(4, NodeListType.MEMBERSHIP, nodes=(NodeInfo(1),), ring_id=RingId(1, 26))
+    harness.server.feed(Received(1_000, encode(ring)))
+    assert (await get_cluster(client))["links"] == []
+    await report(client, ring="1.1a")
+    assert (await get_cluster(client))["links"]
+    advance(harness.server, MAX_REPORT_AGE_S)
+    assert (await get_cluster(client))["links"] == []
+
+
+async def test_edit_is_doubted_only_if_no_report_follows(harness, client):
+    await client.report_timeouts(SETUP)
+    connect(harness.server, version=5)
+    assert not (await get_cluster(client))["times"]["outdated"]
+    advance(harness.server, REPORT_GRACE_S)
+    assert (await get_cluster(client))["times"]["outdated"]
+
+    await report(client, config_version=5)
+    times = (await get_cluster(client))["times"]
+    assert (times["outdated"], times["boot_guard"]) == (False, True)
+
+
+async def test_added_node_counts_as_unguarded(harness, client):
+    await client.report_timeouts(SETUP)
+    connect(harness.server, nodes=(1, 2, 3), version=5)
+    await report(client, config_version=5)
+    cluster = await get_cluster(client)
+    assert not any(cluster["times"][key] for key in ("boot_guard", "take_over", "has_timer"))
+    assert not cluster["is_without_ha"]
+
+
+@pytest.mark.parametrize(
+    ("files", "expected"),
+    [
+        (FILES, (True, True, False)),
+        (FILES | {node_files.TAKE_OVER.path: "old"}, (True, True, True)),
+        (FILES | {node_files.BOOT_GUARDS[1].path: "old"}, (False, True, True)),
+        ({file.path: FILES[file.path] for file in node_files.GUARD_FILES}, (True, True, True)),
+        ({file.path: FILES[file.path] for file in node_files.UPGRADE_HOOK}, (False, False, False)),
+    ],
+)
+async def test_helper_files_follow_the_report(harness, client, files, expected):
+    connect(harness.server, nodes=(1,))
+    await report(client, files=files)
+    times = (await get_cluster(client))["times"]
+    assert (times["boot_guard"], times["take_over"], times["files_outdated"]) == expected
+
+
+async def test_watchdog_clears_no_ha_until_the_next_tune(harness, client, monkeypatch):
+    connect(harness.server)
+    await client.report_timeouts(SETUP)
+    assert not (await get_cluster(client))["is_without_ha"]
+    await report(client)
+    assert (await get_cluster(client))["is_without_ha"]
+    await report(client, watchdog=True)
+    await report(client)
+    assert not (await get_cluster(client))["is_without_ha"]
+    await client.report_timeouts(SETUP)
+    assert (await get_cluster(client))["is_without_ha"]
+
+    expired_at = time.time() + MAX_REPORT_AGE_S
+    monkeypatch.setattr(time, "time", lambda: expired_at)
+    assert not (await get_cluster(client))["is_without_ha"]
+
+
+async def test_tune_resets_values_and_repeats_write_nothing(harness, client):
+    connect(harness.server)
+    await report(client, token=9_000, wait_for_all=True)
+    await client.report_timeouts(TIMES)
+    times = (await get_cluster(client))["times"]
+    assert (times["token_ms"], times["wait_for_all"]) == (5_000, False)
+
+    await report(client)
+    writes = []
+    harness.server.names.on_changed = lambda: writes.append(1)
+    await report(client, ring="1.5", links_down=[])
+    assert writes == []
+
+
+async def test_reports_survive_a_restart(tmp_path, harness, client):
+    path = tmp_path / "names.jsonl"
+    persister = MetadataPersister(path, harness.server)
+    connect(harness.server)
+    await client.report_timeouts(SETUP)
+    await report(client, consensus=12_000)
+    await persister.stop()
+    # Version 0.10.12 reads only this key.
+    assert json.loads(path.read_text().splitlines()[1])["times"]["token"] == 10_000
+
+    (tmp_path / "second").mkdir()
+    async with run_control_server(tmp_path / "second") as second:
+        await MetadataPersister(path, second.server).stop()
+        voting = second.server.voting
+        assert voting.get_reported_timeouts() == harness.server.voting.get_reported_timeouts()
+        second.server.rejections.known_clusters.on_event(left_event("c"), 0.0)
+        (offline,) = (await (await second.connect()).get_snapshot())["absent"]
+        assert offline["is_without_ha"]
