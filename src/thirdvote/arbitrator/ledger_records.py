@@ -28,6 +28,7 @@ times
     wait_for_all                   Whether that option was configured for any holder.
     told_token                     The token timeout that the cluster reported, in ms.
     told_timeout                   The device timeout that its nodes reported, in ms.
+    consensus_token                The token timeout that a raised `consensus` amounts to, in ms.
     algorithms                     By node ID, the holders' algorithms that differ from `algorithm`.
     old_copies                     The IDs of the nodes with a stale copy of /etc/pve.
     marked                         True if the current copy is marked as the newest.
@@ -138,6 +139,8 @@ def _build_times_field(record: ClusterRecord) -> dict[str, Any] | None:
         "stale": record.is_stale,
         "unsynced": sorted(record.unsynced),
         "unflushed": sorted(record.unflushed),
+        "told_timeout": policy.told_timeout_ms,
+        "consensus_token": policy.consensus_token_ms,
     }
     set_fields = {key: value for key, value in optional_fields.items() if value}
     if record.has_replication is not None:
@@ -153,8 +156,6 @@ def _build_times_field(record: ClusterRecord) -> dict[str, Any] | None:
     }
     if policy.told_token_ms is not None:
         times["told_token"] = policy.told_token_ms
-    if policy.told_timeout_ms:
-        times["told_timeout"] = policy.told_timeout_ms
     times["algorithms"] = algorithms
     return times | set_fields
 
@@ -211,6 +212,7 @@ def _parse_policy(times: Mapping[str, Any]) -> RecordedPolicy:
         token_ms=_parse_optional_uint(times.get("token")),
         told_token_ms=_parse_optional_uint(times.get("told_token")),
         told_timeout_ms=_parse_uint(times.get("told_timeout", 0)),
+        consensus_token_ms=_parse_uint(times.get("consensus_token", 0)),
         sync_timeout_ms=_parse_uint(times["sync_timeout"]),
         wait_for_all=_parse_bool(times["wait_for_all"]),
     )

@@ -30,6 +30,7 @@ POLICY_CHANGES = [
     ("token_ms", 13),
     ("told_token_ms", 14),
     ("told_timeout_ms", 15),
+    ("consensus_token_ms", 16),
     ("wait_for_all", not RecordedPolicy().wait_for_all),
 ]
 (HOLDER,) = NODE_1_RECORD.holders

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from thirdvote.core.settings import NodeValues, ReportedTimeouts, Settings
@@ -69,6 +69,7 @@ TIMEOUTS = st.integers(1, 9).map(lambda seconds: seconds * 1_000)
 CHANGES = st.tuples(st.sampled_from([1, 2]), TIMEOUTS, TIMEOUTS, TIMEOUTS, *[st.booleans()] * 3)
 
 
+@settings(max_examples=100)
 @given(st.lists(CHANGES, min_size=1, max_size=10), st.data())
 def test_values_cover_the_latest_report_in_any_order(changes, data):
     stored = SETUP

@@ -67,6 +67,8 @@ class TestCorosyncQdevice:
         default = make_timing()
         assert make_timing(told_token_ms=1_000) == default
         assert make_timing(told_token_ms=10_000) == replace(default, token=10.0)
+        lease = replace(LEASE, token_ms=1_000)
+        assert make_timing(lease=lease, consensus_token_ms=9_000).token == 9.0
 
     def test_lease_overrides_reported_token_timeout(self):
         timing = make_timing(lease=replace(LEASE, token_ms=1_000), told_token_ms=10_000)
