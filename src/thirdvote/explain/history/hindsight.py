@@ -36,6 +36,7 @@ from thirdvote.explain.history.states import (
     SETTLE_TIME_S,
     UNDATED_ABSENCES,
     Arbitrator,
+    Bound,
     NodeState,
     Presence,
     Quorum,
@@ -110,7 +111,7 @@ def postpone_quorum_losses(states: Sequence[State]) -> Iterator[State]:
         silent = [state for state in run.states if state.at < lost_at]
         for state in silent:
             yield replace(state, quorum=Quorum.YES, quorate=run.before.quorate, is_in_doubt=False)
-        yield replace(silent[-1], at=lost_at, noticed_at=lost_at)
+        yield replace(silent[-1], at=lost_at, noticed_at=lost_at, bound=Bound.EXACT)
         yield from run.states[len(silent) :]
 
 

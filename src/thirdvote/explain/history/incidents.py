@@ -24,6 +24,7 @@ from thirdvote.explain.history.states import (
     SETTLE_TIME_S,
     UNDATED_ABSENCES,
     Arbitrator,
+    Bound,
     NodeState,
     Presence,
     Quorum,
@@ -128,6 +129,8 @@ class TimelineEntry(NamedTuple):
     occurrences: int = 1
     # For `QUORATE` and `SPLIT`: whether an earlier entry reports the loss of quorum or contact.
     follows_loss: bool = False
+    # For a loss of quorum and its end: how well the failure that began it is dated.
+    bound: Bound = Bound.EXACT
 
     @property
     def is_planned(self) -> bool:
@@ -262,6 +265,8 @@ def _describe_quorum_loss(run: Run[bool], record: Record) -> Iterator[TimelineEn
     first = run.states[0]
     seconds = run.length_s(record.now)
     is_exact = all(state.quorum is Quorum.NO for state in run.states)
+    # Longer durations are shown in minutes, which hides a few seconds of doubt.
+    bound = first.bound if seconds < MAX_FAILOVER_S else Bound.EXACT
     was_seen = all(state.reports for state in run.states)
     had_quorum = frozenset() if run.before is None else run.before.quorate
 
@@ -289,7 +294,9 @@ def _describe_quorum_loss(run: Run[bool], record: Record) -> Iterator[TimelineEn
         # A node that needs the vote loses quorum with its connection. Others may lose it later.
         needed_vote = run.before is not None and run.before.needs_vote
         is_dated = bool(first.reports) or (needed_vote and first.arbitrator not in UNDATED_ABSENCES)
-        yield TimelineEntry(run.since, kind, (), seconds, run.until, is_exact, is_dated)
+        yield TimelineEntry(
+            run.since, kind, (), seconds, run.until, is_exact, is_dated, bound=bound
+        )
     elif kind is IncidentKind.WAITING and seconds >= SETTLE_TIME_S:
         yield TimelineEntry(run.since, IncidentKind.WAITED, tuple(sorted(first.reports)), seconds)
 
@@ -301,7 +308,7 @@ def _describe_quorum_loss(run: Run[bool], record: Record) -> Iterator[TimelineEn
             seconds = 0.0
         nodes = tuple(sorted(quorate))
         regained = TimelineEntry(run.until, IncidentKind.QUORATE, nodes, seconds, is_exact=is_exact)
-        yield regained._replace(follows_loss=is_reported)
+        yield regained._replace(follows_loss=is_reported, bound=bound)
 
 
 def _is_dropout(run: Run[bool]) -> bool:

@@ -21,6 +21,7 @@ from operator import itemgetter
 from thirdvote.core.model.event_details import DisconnectKind, OperatorAction
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.explain.cluster_state import (
+    MAX_DETECTION_S,
     LastKnownCluster,
     OutageCause,
     find_cause,
@@ -30,6 +31,7 @@ from thirdvote.explain.history import hindsight
 from thirdvote.explain.history.states import (
     SETTLE_TIME_S,
     Arbitrator,
+    Bound,
     LastSeen,
     NodeState,
     Presence,
@@ -60,6 +62,9 @@ MAX_CLOCK_LEAD_S = 3_600.0
 
 # Times are stored in milliseconds. A silence begins this long after the last message.
 RESOLUTION_S = 0.001
+
+# Durations are shown in whole seconds, so a failure that is dated this closely counts as exact.
+MAX_DATING_ERROR_S = 1.0
 
 # What arrived during a pause is read within this time after it, and is no new sign of life.
 CATCH_UP_S = 2.0
@@ -377,7 +382,8 @@ class _Replay:
             self._cluster.on_event(event, node, at + event.details.silent_s, host=None)
             del self._reports[node]
             self._split = self._find_split()
-            self._add_state(at)
+            is_exact = event.details.silent_s <= MAX_DATING_ERROR_S
+            self._add_state(at, Bound.EXACT if is_exact else Bound.UPPER)
             if event.details.likely_ending is not DisconnectKind.STOPPED:
                 self._states[-1].noticed_at = event.at
 
@@ -400,12 +406,12 @@ class _Replay:
 
         if departed:
             self._break_ring(node, at)
-            at = self._date_departure(departed, at, details.detection_s)
+        began_at, bound = self._date_departure(departed, at, details.detection_s)
         # Nodes report a new ring one after the other. After a restart, one side connects first.
         if all(self._reports[other].members == members for other in members & self._reports.keys()):
             has_reunited = self._split <= members and len(members) > 1
             self._split = self._find_split() or (frozenset() if has_reunited else self._split)
-        self._add_state(at)
+        self._add_state(began_at, bound)
 
     def _break_ring(self, node: int, at: float) -> None:
         """End a node's previous ring for its other members too, which report that a bit later."""
@@ -419,16 +425,28 @@ class _Replay:
                     report.members, report.ring_id, None, is_outdated=True
                 )
 
-    def _date_departure(self, departed: frozenset[int], at: float, detection_s: float) -> float:
+    def _date_departure(
+        self, departed: frozenset[int], at: float, detection_s: float
+    ) -> tuple[float, Bound]:
         """Return when nodes left a ring. After a failure, it is stuck until Corosync notices."""
         nodes = [self._cluster.nodes[node] for node in departed]
         if any(node.is_connected for node in nodes) or all(node.stopped_cleanly for node in nodes):
-            return at
-        last_heard_at = min(at, *(node.ended_at for node in nodes))
-        # Old events lack the detection time.
-        if not detection_s and at - last_heard_at < SETTLE_TIME_S:
-            return last_heard_at
-        return at - detection_s
+            return at, Bound.EXACT
+        # This is too late if `token` was raised without a report, or an old event lacks the value.
+        estimated_at = at - detection_s
+        signs_of_life = []
+        for node in nodes:
+            # A node that has outlived its connection for longer has failed separately.
+            not_before = estimated_at - SETTLE_TIME_S
+            if node.ending is DisconnectKind.SILENT:
+                not_before = min(not_before, at - MAX_DETECTION_S)
+            if not node.stopped_cleanly and not_before < node.ended_at < inf:
+                signs_of_life.append(node.ended_at)
+        if not signs_of_life:
+            return estimated_at, Bound.LOWER
+        last_heard_at = min(signs_of_life)
+        is_exact = abs(estimated_at - last_heard_at) <= MAX_DATING_ERROR_S
+        return last_heard_at, Bound.EXACT if is_exact else Bound.UPPER
 
     def _find_split(self) -> frozenset[int]:
         rings = {report.members for report in self._reports.values() if not report.is_outdated}
@@ -438,7 +456,7 @@ class _Replay:
         lone_sides = [side for side in sides if len(side) == 1]
         return lone_sides[0] if len(lone_sides) == 1 else frozenset[int]().union(*sides)
 
-    def _add_state(self, at: float) -> None:
+    def _add_state(self, at: float, bound: Bound = Bound.EXACT) -> None:
         self._at = max(self._at, at)
         reports = dict(self._reports)
         if not reports and not self._states:
@@ -455,9 +473,9 @@ class _Replay:
             *[report.members for report in reports.values() if report.is_quorate]
         )
         quorum = Quorum.YES if quorate else Quorum.NO
-        self._states.append(
-            State(self._at, nodes, quorum, self._arbitrator, reports, quorate, self._split)
-        )
+        state = State(self._at, nodes, quorum, self._arbitrator, reports, quorate, self._split)
+        state.bound = bound
+        self._states.append(state)
 
     def _explain_absence(self, node_id: int) -> NodeState:
         node = self._cluster.nodes[node_id].to_known_node(node_id, self._at)

@@ -81,6 +81,14 @@ class Arbitrator(StrEnum):
 UNDATED_ABSENCES = frozenset({Arbitrator.CRASHED, Arbitrator.PAUSED})
 
 
+class Bound(StrEnum):
+    """How a measured duration relates to the true one, in the words that precede it."""
+
+    EXACT = ""
+    UPPER = "up to "
+    LOWER = "at least "
+
+
 class Report(NamedTuple):
     """What a witness has last reported."""
 
@@ -121,6 +129,8 @@ class State:
     is_in_doubt: bool = False
     # If the state begins with the failure of a connection: when the arbitrator noticed that.
     noticed_at: float | None = None
+    # If the state begins with a failure: how exact a duration is that is measured from `at`.
+    bound: Bound = Bound.EXACT
 
     @property
     def reachable(self) -> frozenset[int]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from thirdvote.core.model.node_names import NodeNames, format_node, join_words
 from thirdvote.explain.history.incidents import IncidentKind, TimelineEntry
+from thirdvote.explain.history.states import Bound
 
 _SINGULAR_WORDS = {"its": "its", "is": "is", "was": "was", "daemon": "daemon"}
 _PLURAL_WORDS = {"its": "their", "is": "are", "was": "were", "daemon": "daemons"}
@@ -39,7 +40,7 @@ def format_entry(entry: TimelineEntry, names: NodeNames) -> str:
 
 def format_length(entry: TimelineEntry) -> str:
     """Format an entry's duration, such as "9 s" or "up to 2 h 5 min"."""
-    return ("" if entry.is_exact else "up to ") + format_seconds(entry.seconds)
+    return (entry.bound if entry.is_exact else Bound.UPPER) + format_seconds(entry.seconds)
 
 
 def format_seconds(seconds: float) -> str:

@@ -246,7 +246,7 @@ class ClusterHistory:
             return outcome
         failover = incident.failover
         if failover is not None and failover.seconds >= IMMEDIATE_THRESHOLD_S:
-            return f"failover in {failover.seconds:.0f} s"
+            return f"failover in {format_length(failover)}"
         quorate = by_kind.get(IncidentKind.QUORATE)
         return "" if quorate is None else format_entry(quorate, self.names)
 

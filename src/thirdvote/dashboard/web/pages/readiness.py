@@ -52,6 +52,7 @@ def check_last_failover(
     if not history.is_readable:
         yield check(Mark.NOTE, "Unknown")
     elif failover := history.last_failover:
-        yield check(Mark.MET, f"Took {duration(failover.seconds)},", at=format_iso(failover.at))
+        length = failover.bound + duration(failover.seconds)
+        yield check(Mark.MET, f"Took {length},", at=format_iso(failover.at))
     elif is_safe_to_disturb(view.condition, status) and view.condition.may_fail == 1:
         yield check(Mark.NOTE, note="none on record. Consider a test", link=TEST_LINK)

@@ -37,6 +37,7 @@ from thirdvote.dashboard.web.pages.charts import (
     draw_plot,
 )
 from thirdvote.dashboard.web.pages.history import HistoryLoader
+from thirdvote.dashboard.web.pages.readiness import check_last_failover
 from thirdvote.dashboard.web.pages.timeline import LaneState, Span
 from thirdvote.dashboard.web.pages.window import TimeWindow, parse_window
 from thirdvote.errors import UserError
@@ -97,7 +98,7 @@ async def test_nightly_shutdowns_hide_no_incident(load):
     history = await load(build_week(NOW, days=90), hours="2160")
 
     assert [(row.title, row.outcome, row.length) for row in history.build_rows(9)] == [
-        ("Node 2 lost power or its network", "Failover in 8 s", "40 min"),
+        ("Node 2 lost power or its network", "Failover in up to 8 s", "40 min"),
         ("The nodes lost contact", "Node 1 kept quorum", "4 min"),
     ]
     assert len(history.shutdowns) == 90
@@ -205,6 +206,14 @@ async def test_outage_lasts_while_returned_node_has_no_quorum(load):
     history = await load(script.start(ago(2.4), 1, quorate=False).events, NODE_2_AWAY)
     assert len(history.incidents) == 1
     assert history.days[4:] == (Health.BAD,) * 3
+
+
+async def test_last_failover_is_worded_as_an_upper_limit(load):
+    history = await load(build_week(NOW))
+
+    (check,) = check_last_failover(history.view, None, history)
+
+    assert check.value.startswith("Took up to 8.3")
 
 
 async def test_outage_does_not_count_as_the_last_failover(load):
@@ -373,7 +382,7 @@ async def test_failover_after_quiet_months_is_measured(load, store, is_state_kep
 
     history = await load(script.cut_power(ago(2), 2).start(ago(1), 2).events)
 
-    assert [row.outcome for row in history.build_rows(9)] == ["Failover in 8 s"]
+    assert [row.outcome for row in history.build_rows(9)] == ["Failover in up to 8 s"]
     assert len(history.timeline.incidents) == 1
     assert history.timeline.known_since == pytest.approx(ago(149 if is_state_kept else 2), abs=10)
 
