@@ -308,7 +308,9 @@ OUTCOMES = {
     "^no quorum for": has_no_quorum,
     "^possibly no quorum for": is_disconnected,
     "after the arbitrator (was stopped|failed)": lambda truth, _: not truth.is_arbitrator_running,
-    "^failover in T": lambda truth, _: truth.has_quorum and not truth.have_contact,
+    "^failover in (up to |at least )?T": lambda truth, _: (
+        truth.has_quorum and not truth.have_contact
+    ),
     "N (kept|regained) quorum": is_quorate,
     "^takeover on N": is_taking_over,
     "N was released": is_released,
@@ -316,7 +318,7 @@ OUTCOMES = {
 
 # The endings of the clauses above. Durations and "or later" have their own checks.
 PAST_REMARKS = (
-    "(for|(It was back )?after) (up to )?T",
+    "(for|(It was back )?after) (up to |at least )?T",
     # The history command has the same words at their own time, where they are checked.
     "Then N waited T for quorum",
     "at this time or later",

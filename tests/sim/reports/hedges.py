@@ -37,6 +37,10 @@ HEDGE_RE = re.compile(
 # A change is reported and stored within this time.
 STORE_S = 3
 
+# A failover counts from the lost node's last heartbeat. Until Corosync notices the loss, at most
+# this much later, the other node still reports quorum.
+UNNOTICED_LOSS_S = 17
+
 # An idle arbitrator leaves a sign of life this often.
 SIGN_OF_LIFE_S = 3_600
 
@@ -122,9 +126,22 @@ def _find_node_doubts(recording, read_at, node, text):
     return doubts
 
 
+def _is_failover_limit(recording, since, until, text):
+    """Return whether a text limits a failover as closely as the heartbeat allows."""
+    match = re.search(r"(?:quorum(?: after| for|:)|failover in) up to (\d+) s", text, re.IGNORECASE)
+    if match is None:
+        return False
+    gaps = find_periods(recording, lambda truth: not truth.has_quorum, RECONNECT_S)
+    limit_s = measure_longest_s(select_near(gaps, since, until)) + UNNOTICED_LOSS_S
+    losses = find_periods(recording, lambda truth: not truth.have_contact, RECONNECT_S)
+    return bool(select_near(losses, since, until)) and int(match[1]) <= limit_s
+
+
 def check_past_hedges(recording):
     """A hedge is about a time of doubt, and its limit is no wider than that doubt makes it."""
     for read_at, since, until, text in _list_hedges(recording):
+        if _is_failover_limit(recording, since, until, text):
+            continue
         example = f"{since:.0f}, read at {read_at}: {text}"
         if "quorum" in text:
             subject = "quorum"
