@@ -208,6 +208,7 @@ def _advise_on_proxmox_split(cluster: Cluster, problems: Sequence[ClusterProblem
         return ()
     cut_off = others.union(_find_lost_nodes(problems))
     return node_advice.advise_on_proxmox_split(
+        cluster,
         quorate=format_nodes_of(cluster, voting),
         cut_off=format_nodes_of(cluster, cut_off),
         survivor=format_nodes_of(cluster, [min(voting)]),
@@ -223,6 +224,7 @@ def _advise_on_proxmox_failover(cluster: Cluster, problems: Sequence[ClusterProb
     if not failed or cluster.ha_guests == "none":
         return ()
     return node_advice.advise_on_failover(
+        cluster,
         cause=causes[failed[0]] if len(failed) == 1 else OutageCause.LOST,
         failed=format_nodes_of(cluster, failed),
         survivor=pmxcfs_divergence.format_surviving_node(cluster, lost),
@@ -247,7 +249,7 @@ def _advise_on_problem(problem: ClusterProblem, cluster: Cluster) -> Steps:
     cause = find_cause_in_cluster(cluster, node_id, is_reachable=False)
     if cause is OutageCause.SHUT_DOWN and cluster.ha_guests != "none":
         survivor = pmxcfs_divergence.format_surviving_node(cluster, [node_id])
-        return node_advice.advise_on_stopped_proxmox_node(node_name, survivor)
+        return node_advice.advise_on_stopped_proxmox_node(cluster, node_name, survivor)
     return node_advice.advise_on_unreachable_node(cause, node_name)
 
 

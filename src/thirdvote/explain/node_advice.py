@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from thirdvote.api.shapes import Refused, Step
+from thirdvote.api.shapes import Absent, Cluster, Refused, Step
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.explain import manual, migration_rule
 from thirdvote.explain.cluster_state import OutageCause
@@ -47,7 +47,7 @@ def advise_on_unreachable_node(cause: OutageCause, node: str) -> Steps:
     return _first_check_step(cause, node), _corosync_step(cause, node)
 
 
-def advise_on_stopped_proxmox_node(node: str, survivor: str) -> Steps:
+def advise_on_stopped_proxmox_node(cluster: Cluster, node: str, survivor: str) -> Steps:
     """Return the steps for a Proxmox VE node that was shut down, while `survivor` has quorum.
 
     We cannot tell a shutdown from a reboot. By default, the guests of a node that reboots do not
@@ -56,10 +56,10 @@ def advise_on_stopped_proxmox_node(node: str, survivor: str) -> Steps:
     title = "after a fault or reboot, check the guests"
     check_guests = Step(title=title, host=survivor, command="ha-manager status")
     start, check_corosync = advise_on_unreachable_node(OutageCause.SHUT_DOWN, node)
-    return _with_rejoin_warnings(start, node), check_guests, check_corosync
+    return _with_rejoin_warnings(start, cluster, node), check_guests, check_corosync
 
 
-def advise_on_failover(cause: OutageCause, failed: str, survivor: str) -> Steps:
+def advise_on_failover(cluster: Cluster, cause: OutageCause, failed: str, survivor: str) -> Steps:
     """Return the steps for failed Proxmox VE nodes, while `survivor` has quorum."""
     start = Step(title=f"start {failed}, or repair the network")
     if cause is OutageCause.NO_COROSYNC:
@@ -67,11 +67,13 @@ def advise_on_failover(cause: OutageCause, failed: str, survivor: str) -> Steps:
     return (
         replace(_first_check_step(cause, failed), manual=manual.FAILED_NODE),
         _check_guests_step(failed, survivor),
-        _with_rejoin_warnings(start, failed),
+        _with_rejoin_warnings(start, cluster, failed),
     )
 
 
-def advise_on_proxmox_split(quorate: str, cut_off: str, survivor: str, *, is_plural: bool) -> Steps:
+def advise_on_proxmox_split(
+    cluster: Cluster, quorate: str, cut_off: str, survivor: str, *, is_plural: bool
+) -> Steps:
     """Return the steps for a split Proxmox VE cluster.
 
     `survivor` is one of the `quorate` nodes, and `is_plural` says whether several are `cut_off`.
@@ -84,7 +86,7 @@ def advise_on_proxmox_split(quorate: str, cut_off: str, survivor: str, *, is_plu
         host=survivor,
         command="corosync-cfgtool -s",
     )
-    repair = _with_rejoin_warnings(REPAIR_NETWORK_STEP, cut_off)
+    repair = _with_rejoin_warnings(REPAIR_NETWORK_STEP, cluster, cut_off)
     return check_network, _check_guests_step(cut_off, survivor), repair
 
 
@@ -99,7 +101,7 @@ def _check_guests_step(absent: str, survivor: str) -> Step:
     )
 
 
-def _with_rejoin_warnings(step: Step, absent: str) -> Step:
+def _with_rejoin_warnings(step: Step, cluster: Cluster, absent: str) -> Step:
     """Add the warnings for a step that brings back a node whose guests may have failed over.
 
     Usually only minutes of data are at stake, so the step does not say to disable replication.
@@ -108,11 +110,13 @@ def _with_rejoin_warnings(step: Step, absent: str) -> Step:
         f"if guests failed over, this erases their last unreplicated changes on {absent}. "
         "To keep those, read the manual first"
     )
-    return replace(with_return_rule(step), caution=caution, manual=manual.BEFORE_REJOIN)
+    return replace(with_return_rule(step, cluster), caution=caution, manual=manual.BEFORE_REJOIN)
 
 
-def with_return_rule(step: Step) -> Step:
+def with_return_rule(step: Step, cluster: Cluster | Absent) -> Step:
     """Add the rule for the return of a Proxmox VE node, whose watchdog may start late."""
+    if not migration_rule.needs_reminder(cluster):
+        return step
     rule = migration_rule.BEFORE_RETURN_TEXT
     return replace(step, text=f"{step.text}. {capitalize(rule)}" if step.text else rule)
 

@@ -83,7 +83,7 @@ def _describe_state(cluster: Absent, state: OfflineState) -> Description:
         case OfflineState.AWAY:
             start = Step(title="if the nodes are down, start them", manual=manual.NOT_CONNECTED)
             if cluster.ha_guests != "none":
-                start = node_advice.with_return_rule(start)
+                start = node_advice.with_return_rule(start, cluster)
             return Description(NO_NODES_TEXT, (start, *_advise_on_connection(cluster)))
 
 
@@ -139,7 +139,7 @@ def _describe_running_cluster(cluster: Absent) -> Description:
 def _describe_stopped_cluster(cluster: Absent) -> Description:
     start = Step(title="start the cluster's nodes when you need them")
     if cluster.ha_guests != "none":
-        start = node_advice.with_return_rule(start)
+        start = node_advice.with_return_rule(start, cluster)
     if not cluster.needed_vote:
         # No node was seen to leave, so perhaps only the daemons have stopped, as in an upgrade.
         return Description(STOPPED_TEXT, (RESTART_DAEMONS_STEP, start))

@@ -181,7 +181,7 @@ def advise_next_step(cluster: Cluster, *, is_split: bool) -> Steps:
     if lost:
         # A lost node is often only restarting, so the takeover comes last.
         *first_steps, start = _advise_starting(cluster, lost)
-        return *first_steps, with_return_rule(start), *_advise_taking_over(cluster, lost)
+        return *first_steps, with_return_rule(start, cluster), *_advise_taking_over(cluster, lost)
     if confirmed := _find_confirmed_nodes(cluster):
         leave_off = Step(
             title=f"leave {format_nodes_of(cluster, confirmed)} off",
@@ -204,7 +204,7 @@ def _advise_choosing(cluster: Cluster) -> Steps:
         loss=LOST_CHANGES_WARNING.format(old="the released node"),
     )
     return (
-        with_return_rule(REPAIR_NETWORK_STEP),
+        with_return_rule(REPAIR_NETWORK_STEP, cluster),
         Step(
             title="choose the node to give up, and make sure that no HA guest is running on it",
             caution="such a guest would run on two nodes and corrupt its disk",
@@ -238,7 +238,7 @@ def _advise_after_takeover(cluster: Cluster) -> Steps:
         "still need it",
         manual=manual.SAVE_CONFIGURATION,
     )
-    return *protect_disks, with_return_rule(start_step)
+    return *protect_disks, with_return_rule(start_step, cluster)
 
 
 def advise_on_newer_disks(cluster: Cluster | Absent) -> Steps:
@@ -270,10 +270,10 @@ def advise_on_resuming_replication(cluster: Cluster, returned: Collection[int]) 
     """Return the last step of a takeover, unless the cluster has no replication jobs."""
     if cluster.has_replication is False:
         return ()
+    # HA may migrate VMs back at once, but is slow to start a returned node's watchdog.
+    wait = f"{migration_rule.WAIT_TEXT}, " if migration_rule.needs_reminder(cluster) else ""
     step = Step(
-        # HA may migrate VMs back at once, but is slow to start a returned node's watchdog.
-        title=f"save any needed disks, {migration_rule.WAIT_TEXT}, "
-        "then restore replication and HA states",
+        title=f"save any needed disks, {wait}then restore replication and HA states",
         caution="replication or a migration overwrites the disks",
     )
     return (_add_replication_details(step, cluster, returned),)
@@ -320,7 +320,7 @@ def advise_start_order(cluster: Absent) -> Steps:
         second_step = _mark_step(cluster, stale)
     else:
         second_step = Step(title=f"start {others} when {newest} {has_or_have(cluster.last)} quorum")
-        second_step = with_return_rule(second_step)
+        second_step = with_return_rule(second_step, cluster)
     return first_step, *advise_on_newer_disks(cluster), second_step, fallback_step(newest, others)
 
 

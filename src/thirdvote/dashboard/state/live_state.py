@@ -223,6 +223,7 @@ class LiveState:
                 names=previous.names,
                 may_be_off=previous.may_be_off,
                 ha_guests=previous.cluster.ha_guests,
+                is_without_ha=previous.cluster.is_without_ha,
             )
             view = build_view(offline, taken_at)
         self.clusters[name] = view
