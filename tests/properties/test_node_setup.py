@@ -13,6 +13,7 @@ from tests.support.samples.clusters import (
     BOOT_GUARD_TIMEOUTS,
     build_cluster,
     build_degraded_cluster,
+    build_reporting_cluster,
 )
 from tests.support.samples.doctor_facts import make_arbitrator_facts
 from tests.support.samples.problems import HEALTHY_STATUS, STATUS_BY_FINDING
@@ -22,10 +23,12 @@ from thirdvote.dashboard.web.app import make_app
 from thirdvote.doctor import check_clusters
 from thirdvote.explain.findings import FindingKind, Severity
 from thirdvote.explain.node_commands import build_tune_command, stock_setup_commands
+from thirdvote.explain.problems import build_view, classify_problem
 
 COMMAND = build_tune_command("", 5443, "KEY")
 STATUS = HEALTHY_STATUS | {"tune_command": COMMAND}
 ASSUMED_BOUNDS = replace(build_cluster().bounds, assumed_token_ms=3_000)
+TUNED_BOUNDS = replace(build_cluster().bounds, advice="")
 AFTER_PVECM = build_cluster(ha_guests="possible", bounds=ASSUMED_BOUNDS)
 STORY = ("cluster ffsplit of nodes 1 2, tie-breaker lowest", "nodes 1 2 start together in ring 1.a")
 
@@ -40,6 +43,10 @@ CLUSTERS_BY_RISK = {
     "outdated boot guard": with_report(boot_guard=False, take_over=True),
     "helper files of another version": with_report(files_outdated=True),
     "corosync.conf was changed": with_report(outdated=True),
+    "lack the timer": replace(with_report(), bounds=TUNED_BOUNDS),
+    "lack the timer that reports": build_cluster(bounds=TUNED_BOUNDS),
+    "lacks the current boot guard": with_report(has_timer=True, boot_guard=False),
+    "outdated helper file": with_report(has_timer=True, files_outdated=True, proxmox=False),
 }
 
 
@@ -84,6 +91,32 @@ def test_command_is_withheld_if_it_could_cost_quorum(cluster, status, tmp_path):
         assert not re.search(r"pinnedpubkey.* tune\b", text)
 
 
+@pytest.mark.parametrize(
+    ("cluster", "status"),
+    [
+        (build_reporting_cluster(), STATUS),
+        (build_reporting_cluster(reporters=(1,)), STATUS),
+        (build_reporting_cluster(reporters=(), age_s=290.0), STATUS),
+        (build_reporting_cluster(reporters=()), HEALTHY_STATUS),
+        (with_report(), HEALTHY_STATUS),
+        (with_report(consensus_ms=3_600), STATUS),
+    ],
+    ids=["reports", "one report", "just connected", "HTTPS off", "no timer or HTTPS", "no systemd"],
+)
+def test_setup_is_complete_if_nothing_can_be_done(cluster, status, tmp_path):
+    assert not run_doctor(cluster, status)
+    assert re.search(
+        r"Node setup</span>\s*<[^>]*>\s*Complete", render_page(tmp_path, cluster, status)
+    )
+
+
+def test_missing_reports_name_the_port_instead_of_tune(tmp_path):
+    cluster = build_reporting_cluster(reporters=())
+    for text in (render_page(tmp_path, cluster, STATUS), repr(run_doctor(cluster, STATUS))):
+        assert text.count("port 5443") == 1
+        assert not re.search(r"pinnedpubkey.* tune\b", text)
+
+
 def test_installed_command_is_advised_without_https():
     (finding,) = run_doctor(AFTER_PVECM, HEALTHY_STATUS)
     assert finding.remedy[-1] == "thirdvote tune"
@@ -109,3 +142,14 @@ def test_command_downloads_from_the_nodes_arbitrator(url_host, is_configured):
     output = subprocess.check_output(["bash", "-c", fakes + command], text=True)
 
     assert output == f"https://{url_host}:5443/join\n"
+
+
+def test_every_output_warns_of_a_dead_link(tmp_path, capsys):
+    cluster = build_reporting_cluster([(1, 1), (2, 1)])
+    text = "link 1 between pve1 and pve2 is down"
+    with fake_control_socket(tmp_path / "c", STORY, STATUS | {"each_cluster": to_json(cluster)}):
+        for command in ("status", "clusters"):
+            run_thirdvote(command, "--control", tmp_path / "c")
+            assert text in " ".join(capsys.readouterr().out.split())
+    assert text in render_page(tmp_path, cluster, STATUS)
+    assert classify_problem(build_view(cluster)) is FindingKind.LINK_DOWN

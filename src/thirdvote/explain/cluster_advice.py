@@ -15,7 +15,7 @@ from thirdvote.core.model.reasons import HA_GUEST_REASONS, ReasonCode
 from thirdvote.core.portable.bootstrap_command import TUNE_HINT
 from thirdvote.core.portable.fault_tolerance import recommend_device
 from thirdvote.core.portable.quoting import format_command
-from thirdvote.explain import node_advice, pmxcfs_divergence
+from thirdvote.explain import links, node_advice, pmxcfs_divergence
 from thirdvote.explain.cluster_state import (
     JOIN_GRACE_S,
     OutageCause,
@@ -126,6 +126,8 @@ def _offer_switch(cluster: Cluster, problems: Sequence[ClusterProblem]) -> Steps
 def _advise_on_warnings(cluster: Cluster) -> Steps:
     if cluster.refused:
         return node_advice.advise_on_rejection(cluster.refused[0])
+    if links.find_dead_links(cluster):
+        return (links.REPAIR_LINK_STEP,)
     if cluster.dependencies:
         return (
             Step(title="make the arbitrator independent", text=cluster.dependencies[0].remedy),

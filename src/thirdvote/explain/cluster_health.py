@@ -55,6 +55,7 @@ from thirdvote.explain.cluster_state import (
     find_shut_down_nodes,
     find_stopping_nodes,
 )
+from thirdvote.explain.links import summarize_dead_links
 from thirdvote.explain.offline_texts import describe_offline_cluster, was_or_were
 from thirdvote.explain.plan.failures import (
     count_tolerated_failures,
@@ -73,7 +74,7 @@ from thirdvote.explain.plan.quorum import (
     validate_setup,
 )
 from thirdvote.explain.rejections import summarize_rejected_nodes
-from thirdvote.explain.steps import format_paragraph
+from thirdvote.explain.steps import capitalize, format_paragraph
 from thirdvote.types import NodeId
 
 # For larger clusters, it takes too long to compute how many nodes may fail.
@@ -228,12 +229,17 @@ def _is_as_planned(
 
 
 def _append_warnings(cluster: Cluster, health: Health, sentence: str) -> tuple[Health, str]:
-    """Add rejected nodes to a summary, and the arbitrator's dependency if all else is well."""
+    """Add dead links and rejected nodes to a summary, and a dependency if all else is well."""
     if health is Health.GOOD and cluster.dependencies:
         dependency = cluster.dependencies[0]
         node_name = format_node(dependency.node or 0, names_by_id(cluster.names))
         health = Health.ODD
         sentence += f", but {dependency.sentence(node_name)}"
+    if dead_links := summarize_dead_links(cluster):
+        sentence += (
+            f", but {dead_links}" if health is Health.GOOD else f". {capitalize(dead_links)}"
+        )
+        health = Health.ODD if health is Health.GOOD else health
     if cluster.refused:
         if health is Health.GOOD:
             health = Health.ODD

@@ -267,7 +267,7 @@ class FindingKind(Enum):
     NODES_MISSING = ("nodes-missing", _WARNING)
     """Corosync does not see a configured node."""
     LINK_DOWN = ("link-down", _WARNING)
-    """One of Corosync's links to another node is down. The arbitrator cannot see this."""
+    """One of Corosync's links to another node is down."""
     UNIT_NOT_ENABLED = ("unit-not-enabled", _WARNING)
     """A daemon is running, but will not start at the next boot."""
     TWO_DAEMONS_ENABLED = ("two-daemons-enabled", _WARNING)

@@ -16,6 +16,7 @@ from thirdvote.explain import ProblemText
 from thirdvote.explain.arbitrator_health import find_problems
 from thirdvote.explain.cluster_health import assess_cluster, assess_offline_cluster
 from thirdvote.explain.findings import FindingKind, Severity
+from thirdvote.explain.links import find_dead_links
 from thirdvote.explain.rejections import describe_rejection
 from thirdvote.explain.status_response import StatusResponse
 
@@ -92,6 +93,9 @@ def classify_problem(view: ClusterView) -> FindingKind | None:
         return None
     if condition.hazard is not None:
         return FINDINGS_BY_CAUSE[condition.hazard]
+    is_as_planned = all(problem.planned for problem in condition.problems)
+    if is_as_planned and view.cluster is not None and find_dead_links(view.cluster):
+        return FindingKind.LINK_DOWN
     if condition.problems:
         return FINDINGS_BY_CAUSE[condition.problems[0].kind]
     if view.cluster is not None and view.cluster.dependencies:

@@ -10,6 +10,7 @@ from thirdvote.explain.cluster_health import (
     describe_survivors,
     is_failing_over,
 )
+from thirdvote.explain.links import summarize_dead_links
 from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.pmxcfs_divergence import is_newest_copy_unknown
 from thirdvote.explain.readiness import has_quorum
@@ -81,4 +82,4 @@ def _describe_weakness(view: ClusterView, cluster: Cluster) -> str:
         return f"{format_nodes_of(view, denied)} {has_or_have(denied)} no vote from the arbitrator"
     if cluster.refused:
         return "a node is refused"
-    return "a single failure can stop the cluster"
+    return summarize_dead_links(cluster) or "a single failure can stop the cluster"

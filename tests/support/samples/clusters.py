@@ -12,6 +12,7 @@ from thirdvote.api.shapes import (
     ClusterView,
     Holder,
     Node,
+    NodeLinks,
     NodeName,
     Peer,
     Refused,
@@ -200,3 +201,23 @@ UNAUTHENTICATED_PEERS = Strangers(
     since="2026-01-31T11:50:00.000+00:00",
     latest=Refused(address="198.51.100.7", text="TLS failed: peer did not return a certificate"),
 )
+
+
+def build_reporting_cluster(down=(), *, reporters=(1, 2), links=(0, 1), age_s=900.0, **overrides):
+    """Return a Proxmox VE cluster with the timer. `down` has pairs of a reporter and its link."""
+    reports = tuple(
+        NodeLinks(
+            node=node,
+            links=links,
+            down=tuple((link, 3 - node) for reporter, link in down if reporter == node),
+        )
+        for node in reporters
+    )
+    defaults = {
+        "names": build_node_names("pve1", "pve2"),
+        "ha_guests": "possible",
+        "times": replace(BOOT_GUARD_TIMEOUTS, has_timer=True, consensus_ms=3_600),
+        "links": reports,
+    }
+    nodes = [build_node(node, membership_for_s=age_s) for node in (1, 2)]
+    return build_cluster(*nodes, **(defaults | overrides))

@@ -4,13 +4,17 @@ import asyncio
 import time
 from contextlib import asynccontextmanager
 
+from tests.support.servers.dashboard import NOW, create_dashboard
 from thirdvote.dashboard.notify import service
-from thirdvote.dashboard.notify.messages import TITLE_PREFIX
+from thirdvote.dashboard.notify.messages import TITLE_PREFIX, render
 from thirdvote.dashboard.notify.outbox import Outbox
-from thirdvote.dashboard.notify.targets import parse_targets
+from thirdvote.dashboard.notify.targets import load_targets, parse_targets
 
 # For tests that need notifications to be enabled, but never deliver one.
 UNREACHABLE_URL = "json://127.0.0.1:1"
+
+# How far the fake clock advances between two evaluations.
+STEP_S = 5
 
 
 @asynccontextmanager
@@ -40,3 +44,37 @@ def enqueue(outbox, urls, *items):
 def received_titles(webhook):
     """Return the titles that a fake webhook has received, without their common prefix."""
     return [message["title"].removeprefix(TITLE_PREFIX) for message in webhook.messages]
+
+
+class Inbox:
+    """The real notification service with a fake clock."""
+
+    def __init__(self, directory):
+        self.directory = directory
+        self.now = 1_000_000.0
+        # The unrendered messages of the last `run_with`.
+        self.queued_messages = []
+
+    async def start(self, **settings):
+        """Start the service, or restart it with the state that it has saved."""
+        dashboard = create_dashboard(self.directory, notify="json://127.0.0.1", **settings)
+        self.context = dashboard.context
+        self.context.live_state.clusters.clear()
+        self.service = service.NotificationService(self.context, lambda: self.now)
+        await self.service.restore()
+        self.context.live_state.subscribe(self.service.on_change)
+
+    async def run_with(self, *clusters, seconds, absent=()):
+        """Keep the clusters in this state for `seconds`, and return the new messages, rendered."""
+        self.context.live_state.set_clusters(clusters, NOW, absent)
+        await self.service.queue_due_messages()
+        for _ in range(int(seconds // STEP_S)):
+            self.now += STEP_S
+            await self.service.queue_due_messages()
+
+        outbox = Outbox(self.context.data)
+        (target,) = load_targets(self.context.settings)
+        self.queued_messages = outbox.get_due_messages(target, self.now)
+        for message in self.queued_messages:
+            outbox.record_sent(target, message.id, self.now)
+        return [render(message.items, "") for message in self.queued_messages]

@@ -1,0 +1,107 @@
+"""A dead link causes one alert and one recovery, whatever happens to the reports in between."""
+
+import asyncio
+import sqlite3
+from contextlib import closing
+from dataclasses import replace
+
+import pytest
+
+from tests.support.samples.clusters import (
+    build_cluster,
+    build_degraded_cluster,
+    build_node,
+    build_reporting_cluster,
+    build_split_cluster,
+)
+from tests.support.servers.notification_service import Inbox
+from thirdvote.core.settings import NOTIFY_DELAY_S
+from thirdvote.dashboard.notify.messages import TITLE_PREFIX
+from thirdvote.dashboard.notify.outbox import Outbox
+
+DUE_S = NOTIFY_DELAY_S + 30
+ALERT = "office: link 1 between pve1 and pve2 is down"
+RECOVERY = "office: link 1 is back"
+
+HEALTHY = build_reporting_cluster()
+DEAD = build_reporting_cluster([(1, 1), (2, 1)])
+UNKNOWN = build_reporting_cluster(reporters=())
+# Nodes report a link as down only after three samples.
+JUST_BACK = build_reporting_cluster(age_s=120.0)
+KNOWN_FACTS = {"names": DEAD.names, "times": DEAD.times, "ha_guests": DEAD.ha_guests}
+LOST = build_degraded_cluster(links=DEAD.links[:1], **KNOWN_FACTS)
+SPLIT = build_split_cluster(links=DEAD.links, **KNOWN_FACTS)
+NO_LAN = build_cluster(build_node(1, membership_for_s=900.0), links=DEAD.links[:1], **KNOWN_FACTS)
+
+
+@pytest.fixture
+def inbox(tmp_path):
+    inbox = Inbox(tmp_path)
+    asyncio.run(inbox.start())
+    return inbox
+
+
+async def collect_titles(inbox, *clusters, seconds=DUE_S):
+    messages = []
+    for cluster in clusters:
+        messages += await inbox.run_with(cluster, seconds=seconds)
+    return [message.title.removeprefix(TITLE_PREFIX) for message in messages]
+
+
+async def test_reports_at_different_times_cause_one_alert(inbox):
+    (alert,) = await inbox.run_with(build_reporting_cluster([(1, 1)]), seconds=DUE_S)
+    assert alert.title.endswith(ALERT)
+    assert "What to do: Check the link's cables" in alert.body
+
+    assert not await collect_titles(inbox, DEAD, build_reporting_cluster([(2, 1)]))
+    assert await collect_titles(inbox, HEALTHY) == [RECOVERY]
+
+
+async def test_unknown_link_stays_down_across_a_restart(inbox):
+    assert await collect_titles(inbox, DEAD, UNKNOWN) == [ALERT]
+    await inbox.start()
+    assert not await collect_titles(inbox, build_reporting_cluster(reporters=(1,)), DEAD, UNKNOWN)
+    assert await collect_titles(inbox, HEALTHY) == [RECOVERY]
+
+
+@pytest.mark.parametrize(
+    "afterwards", [DEAD, UNKNOWN, JUST_BACK], ids=["dead", "unknown", "no samples"]
+)
+async def test_reboot_neither_repeats_nor_ends_the_alert(inbox, afterwards):
+    await collect_titles(inbox, DEAD, LOST)
+
+    (back,) = await inbox.run_with(afterwards, seconds=DUE_S)
+
+    assert back.title.endswith("office: both nodes are online")
+    assert "five minutes" in back.body
+    assert not await collect_titles(inbox, DEAD)
+
+
+@pytest.mark.parametrize("cluster", [LOST, SPLIT, NO_LAN], ids=["lost", "split", "no LAN"])
+async def test_worse_problem_is_not_announced_as_a_link(inbox, cluster):
+    # Node 1 has not yet reported that it reaches node 2 again.
+    returned = build_reporting_cluster([(1, 1)], age_s=60.0)
+
+    problem, recovery = await collect_titles(inbox, cluster, returned, HEALTHY)
+
+    assert "link" not in problem
+    assert recovery == "office is healthy again"
+
+
+async def test_removed_link_is_not_called_back(inbox):
+    titles = await collect_titles(inbox, DEAD, build_reporting_cluster(links=(0,)))
+    assert titles == [ALERT, "office: link 1 was removed"]
+
+
+async def test_alert_is_stored_where_older_versions_do_not_read(inbox):
+    await collect_titles(inbox, DEAD)
+    with closing(sqlite3.connect(Outbox(inbox.directory).path)) as database:
+        assert not database.execute(
+            "SELECT * FROM troubles UNION SELECT * FROM warnings"
+        ).fetchall()
+
+
+async def test_recovery_has_no_migration_wait_without_ha(inbox):
+    await collect_titles(inbox, LOST)
+    (back,) = await inbox.run_with(replace(HEALTHY, is_without_ha=True), seconds=DUE_S)
+    assert "five minutes" not in back.body
