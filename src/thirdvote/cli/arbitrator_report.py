@@ -122,7 +122,9 @@ class ArbitratorReport:
             # Advice with a hint removes the "all well" that scripts look for. Among the risks, only
             # that to failover is serious enough for this.
             risks = [
-                risk if kind is FindingKind.FAILOVER_AT_RISK else ProblemText(risk.sentence)
+                ProblemText(risk.sentence, risk.remedy)
+                if kind is FindingKind.FAILOVER_AT_RISK and not risk.is_note
+                else ProblemText(risk.sentence)
                 for kind, risk in find_risks(view.cluster).items()
             ]
             for advice in (*risks, ProblemText(advise_on_bounds(view.cluster)), setup):

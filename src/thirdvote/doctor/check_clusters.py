@@ -144,7 +144,7 @@ def _check_connected_cluster(cluster: Cluster) -> Iterator[Finding]:
         yield replace(finding, assessed_level=SEVERITIES[Health.ODD])
 
     for kind, risk in find_risks(cluster).items():
-        remedy = hint_to_remedy(risk.hint)
+        remedy = hint_to_remedy(risk.remedy)
         yield Finding(kind, where, risk.sentence, remedy=remedy, assessed_level=ADVICE_SEVERITY)
 
 

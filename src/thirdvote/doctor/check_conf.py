@@ -25,6 +25,7 @@ from thirdvote.core.portable.fault_tolerance import (
     cap_at_one_vote,
     recommend_device,
 )
+from thirdvote.core.portable.outlook import Facts, assess
 from thirdvote.core.portable.quorum_device import (
     DEFAULT_SYNC_TIMEOUT_MS,
     DEFAULT_TIMEOUT_MS,
@@ -42,6 +43,7 @@ from thirdvote.doctor.remedies import (
     RECONNECT_STEP,
     RELOAD_STEP,
     RESTART_COROSYNC_STEP,
+    hint_to_remedy,
 )
 from thirdvote.errors import UserError
 from thirdvote.explain.findings import Finding, FindingKind
@@ -54,7 +56,7 @@ from thirdvote.node_setup.conf.cluster import (
 )
 from thirdvote.node_setup.conf.corosync_conf import ConfigDocument
 from thirdvote.node_setup.execution.host import NODE_DAEMON_UNIT, QDEVICE_UNIT
-from thirdvote.node_setup.failover.timeouts import longest_wait_ms
+from thirdvote.node_setup.failover.timeouts import HEURISTICS_MODE_KEY, longest_wait_ms
 from thirdvote.node_setup.nodes import sbd
 from thirdvote.node_setup.nodes.running_cluster import (
     FIX_CONF_HINT,
@@ -143,7 +145,40 @@ def check(node: NodeFacts) -> Iterator[Finding]:
         yield from _check_added_votes(cluster_wide, cluster)
         yield from _check_device_timeout(cluster_wide, document, cluster)
         yield from _check_sbd(node, document)
+        yield from _check_outlook(cluster_wide, cluster)
     yield from _check_expected_votes(node, cluster)
+
+
+def collect_facts(node: NodeFacts) -> Facts | None:
+    """Return the facts for the outlook of a node's cluster, or None if its file is unusable."""
+    try:
+        document = ConfigDocument(node.conf_text or "")
+        votes = conf_cluster.build_cluster(document).votes
+    except UserError:
+        return None
+    quorum = node.quorum
+    if quorum is not None and quorum.expected_votes > max(quorum.total_votes, votes.total):
+        votes = replace(votes, expected=quorum.expected_votes)
+    is_in_effect = quorum is not None and quorum.has_wait_for_all
+    return Facts(
+        votes,
+        wait_for_all=is_in_effect or bool(document.number("quorum.wait_for_all")),
+        token_ms=_longest_token_ms(node, document),
+        consensus_ms=document.number("totem.consensus"),
+        may_have_ha=node.conf_path == PROXMOX_CONF_PATH,
+        uses_heuristics=document.value(HEURISTICS_MODE_KEY) in ("on", "sync"),
+        uses_leases=any(unit.name == NODE_DAEMON_UNIT and unit.is_active for unit in node.units),
+    )
+
+
+def _check_outlook(node: NodeFacts, cluster: ConfiguredCluster) -> Iterator[Finding]:
+    risk = assess(collect_facts(node)).obstacle
+    # `_check_expected_votes` reports a wrong number in the file.
+    if risk is not None and not cluster.votes.expects_too_many:
+        remedy = hint_to_remedy(risk.remedy)
+        # If the arbitrator has the same finding, it is reported once.
+        kind = FindingKind.FAILOVER_AT_RISK
+        yield Finding(kind, node.where, risk.sentence, remedy=remedy, assessed_level=kind.level)
 
 
 def has_lease(node: NodeFacts) -> bool:

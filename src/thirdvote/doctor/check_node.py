@@ -17,6 +17,7 @@ from thirdvote.doctor.check_device import (
 )
 from thirdvote.doctor.observations import NodeFacts
 from thirdvote.doctor.remedies import RECONNECT_STEP, START_COROSYNC_STEP
+from thirdvote.explain.cluster_advice import CANCEL_WAIT_FOR_ALL_COMMAND
 from thirdvote.explain.findings import Finding, FindingKind
 from thirdvote.node_setup.execution.host import NODE_DAEMON_UNIT, QDEVICE_UNIT
 
@@ -38,7 +39,7 @@ WAIT_FOR_ALL_TEXT = (
 )
 FORCE_QUORUM_HINT = (
     "# start the missing nodes. Only if they are certainly powered off, to continue without them:",
-    "corosync-cmapctl -s quorum.cancel_wait_for_all u8 1",
+    CANCEL_WAIT_FOR_ALL_COMMAND,
 )
 
 

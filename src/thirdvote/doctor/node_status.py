@@ -20,7 +20,8 @@ from dataclasses import dataclass
 from enum import Enum
 
 from thirdvote.core.model.node_names import format_node
-from thirdvote.doctor import check_device, check_node
+from thirdvote.core.portable.outlook import Outlook, assess
+from thirdvote.doctor import check_conf, check_device, check_node
 from thirdvote.doctor.check_device import DeviceState, parse_flags
 from thirdvote.doctor.observations import NodeFacts
 from thirdvote.explain.findings import FindingKind, Severity
@@ -93,12 +94,15 @@ def build_status(node: NodeFacts) -> NodeStatus:
 
     rows = _build_rows(node, quorum)
     status = _classify(node, quorum, rows)
-    details = [("votes", _describe_votes(node, status, quorum, rows))]
+    outlook = assess(check_conf.collect_facts(node) if check_device.has_device(node) else None)
+    details = [("votes", _describe_votes(node, status, quorum, rows, outlook))]
     remedy: tuple[str, ...] = ()
     if status not in (VoteStatus.HEALTHY, VoteStatus.NO_DEVICE):
         reason, remedy = _diagnose(node, quorum, rows)
         if reason:
             details.append(("why", reason))
+    elif outlook.obstacle:
+        details.append(("advice", outlook.obstacle.remedy))
     details += _describe_daemon(node)
     headline = _headline(node, status, quorum, rows)
     return NodeStatus(status, headline, rows, tuple(details), remedy)
@@ -202,19 +206,25 @@ def _headline(
 
 
 def _describe_votes(
-    node: NodeFacts, status: VoteStatus, quorum: QuorumStatus, rows: tuple[NodeRow, ...]
+    node: NodeFacts,
+    status: VoteStatus,
+    quorum: QuorumStatus,
+    rows: tuple[NodeRow, ...],
+    outlook: Outlook,
 ) -> str:
     """Describe the vote count, and what it means for the next failure."""
     verb = "is" if quorum.quorum == 1 else "are"
     count = f"{quorum.total_votes} of {quorum.expected_votes}, {quorum.quorum} {verb} needed"
     if status in (VoteStatus.NOT_EVERYWHERE, VoteStatus.NO_QUORUM):
         return count
+    if outlook.obstacle:
+        return f"{count}, but {outlook.obstacle.summary}"
     scope = " on this side" if _non_members(rows) else ""
-    return f"{count}, so {_describe_fault_tolerance(node, quorum, rows)}{scope}"
+    return f"{count}, so {_describe_fault_tolerance(node, quorum, rows, outlook)}{scope}"
 
 
 def _describe_fault_tolerance(
-    node: NodeFacts, quorum: QuorumStatus, rows: tuple[NodeRow, ...]
+    node: NodeFacts, quorum: QuorumStatus, rows: tuple[NodeRow, ...], outlook: Outlook
 ) -> str:
     """Describe which further failures the current members would survive.
 
@@ -233,7 +243,7 @@ def _describe_fault_tolerance(
     if max_failures > 0:
         nodes = "one node" if max_failures == 1 else f"any {max_failures} nodes"
         exception = ", but not of the arbitrator" if needs_arbitrator else ""
-        return f"the cluster survives the loss of {nodes}{or_arbitrator}{exception}"
+        return outlook.promise_survival(f"{nodes}{or_arbitrator}{exception}")
 
     # Some members are essential for quorum, but others may still be expendable.
     essential_ids = votes.critical_nodes(has_vote, member_ids)
@@ -242,10 +252,8 @@ def _describe_fault_tolerance(
         essential = _join_names((row for row in rows if row.node in essential_ids), "or")
         if needs_arbitrator:
             essential += " or the arbitrator"
-        return (
-            f"the cluster survives the loss of {_join_names(expendable, 'or')}{or_arbitrator}, "
-            f"but not of {essential}"
-        )
+        nodes = _join_names(expendable, "or")
+        return outlook.promise_survival(f"{nodes}{or_arbitrator}, but not of {essential}")
     if can_lose_arbitrator:
         return "the cluster survives only the loss of the arbitrator"
     return "the cluster survives no further loss"

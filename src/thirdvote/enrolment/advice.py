@@ -14,7 +14,7 @@ from thirdvote.control_client import ControlClient
 from thirdvote.core.model.cluster import Cluster
 from thirdvote.core.portable.bootstrap_command import format_outdated_settings
 from thirdvote.errors import UserError
-from thirdvote.explain.proxies import advise_on_proxy
+from thirdvote.explain.risks import advise_on_proxy
 
 
 def get_join_advice(control: Path, cluster: str) -> str:

@@ -26,6 +26,7 @@ from thirdvote.explain.cluster_state import (
 from thirdvote.explain.may_be_off import describe_switch
 from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.plan.quorum import QuorumSetup
+from thirdvote.explain.risks import find_blocked_nodes, is_waiting_for_all
 from thirdvote.explain.steps import StepAction, Steps
 from thirdvote.types import Algorithm, NodeId
 
@@ -54,6 +55,8 @@ REPAIR_LEDGER_STEP = Step(
     command="thirdvote status",
     action=StepAction.SHOW_PROBLEMS,
 )
+
+CANCEL_WAIT_FOR_ALL_COMMAND = "corosync-cmapctl -s quorum.cancel_wait_for_all u8 1"
 
 SELF_RECOVERY_STEP = Step(title="wait until the cluster recovers by itself")
 
@@ -175,6 +178,8 @@ def _advise_without_quorum(
     cluster: Cluster, setup: QuorumSetup, problems: Sequence[ClusterProblem]
 ) -> Steps:
     """Return the advice for an inquorate cluster whose vote is not waiting for a lost node."""
+    if is_waiting_for_all(cluster):
+        return _advise_on_wait_for_all(cluster, setup)
     lost = _find_lost_nodes(problems)
     if not lost:
         # The first problem is the missing quorum itself, so look for its cause in the next one.
@@ -184,12 +189,34 @@ def _advise_without_quorum(
 
     survivors = setup.all_nodes.difference(lost)
     if setup.vote_count.can_survive(survivors):
-        return (_start_step(format_nodes_of(cluster, lost)),)
+        may_wait = cluster.times is None and find_blocked_nodes(cluster)
+        reason = "if the votes suffice but quorum does not return, check for `wait_for_all`"
+        return (_start_step(format_nodes_of(cluster, lost), reason if may_wait else ""),)
     # If starting a single node would restore quorum, offer the choice.
     sufficient = [node for node in lost if setup.vote_count.can_survive(survivors | {node})]
     nodes = format_nodes_of(cluster, sufficient or lost, "or" if sufficient else "and")
     reason = "the remaining nodes have too few votes, even with the arbitrator's vote"
     return (_start_step(nodes, reason),)
+
+
+def _advise_on_wait_for_all(cluster: Cluster, setup: QuorumSetup) -> Steps:
+    blocked = find_blocked_nodes(cluster)
+    missing = format_nodes_of(cluster, setup.all_nodes.difference(blocked))
+    last_resort = LastResort(
+        case=f"only if {missing} cannot start",
+        warning=f"{missing} must stay off until the network works",
+        loss="if both sides run, they may write to shared storage, and data is lost",
+    )
+    return (
+        _start_step(missing, "with `wait_for_all`, Corosync waits until all nodes are back"),
+        Step(title=f"disconnect {missing} from power", last_resort=last_resort),
+        Step(
+            title="cancel the wait",
+            host=format_nodes_of(cluster, blocked[:1]),
+            command=CANCEL_WAIT_FOR_ALL_COMMAND,
+            last_resort=last_resort,
+        ),
+    )
 
 
 def _start_step(nodes: str, reason: str = "") -> Step:
@@ -198,6 +225,8 @@ def _start_step(nodes: str, reason: str = "") -> Step:
 
 def advise_on_device_votes(setup: QuorumSetup) -> Steps:
     """Return the advice for a healthy cluster that would lose quorum without the arbitrator."""
+    if setup.vote_count.expects_too_many and (obstacle := setup.outlook.obstacle):
+        return (Step(title="lower `expected_votes`", text=obstacle.remedy),)
     if recommend_device(setup.vote_count.nodes) is None:
         return (REMOVE_DEVICE_STEP,)
     return REDUCE_VOTES_STEPS

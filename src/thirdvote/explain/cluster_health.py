@@ -74,6 +74,7 @@ from thirdvote.explain.plan.quorum import (
     validate_setup,
 )
 from thirdvote.explain.rejections import summarize_rejected_nodes
+from thirdvote.explain.risks import assess_outlook, is_waiting_for_all
 from thirdvote.explain.steps import capitalize, format_paragraph
 from thirdvote.types import NodeId
 
@@ -153,6 +154,8 @@ def _assess_quorum(cluster: Cluster) -> Condition:
     if depends_on_arbitrator:
         health = Health.ODD
         sentence += ", but the cluster loses quorum if the arbitrator fails"
+        if setup.vote_count.expects_too_many and setup.outlook.obstacle:
+            sentence += f". {setup.outlook.obstacle.sentence}"
 
     # The sort is stable, so the worst problem stays first, and planned ones come last.
     found = _find_problems(cluster, partitions, lost, has_quorum=has_quorum)
@@ -174,6 +177,9 @@ def _assess_quorum(cluster: Cluster) -> Condition:
     if not advice and depends_on_arbitrator:
         advice = cluster_advice.advise_on_device_votes(setup)
     is_small = len(setup.votes) <= MAX_NODES_FOR_TOLERANCE and len(partitions) <= 2
+    may_fail = count_tolerated_failures(setup, state) if is_predictable and is_small else None
+    if may_fail and assess_outlook(cluster).obstacle:
+        may_fail = None
     return Condition(
         health=health,
         sentence=sentence,
@@ -181,7 +187,7 @@ def _assess_quorum(cluster: Cluster) -> Condition:
         lost=lost,
         expected_votes=setup.expected_votes,
         quorum=setup.quorum,
-        may_fail=count_tolerated_failures(setup, state) if is_predictable and is_small else None,
+        may_fail=may_fail,
         problems=problems,
         steps=advice,
     )
@@ -318,7 +324,9 @@ def _summarize(
     holders = pmxcfs_divergence.find_awaited_holders(cluster)
     awaited = [holder.node for holder in holders if not holder.connected]
     # A wait for the vote that has a known end needs no further explanation.
-    if cluster.waiting_until is not None:
+    if is_waiting_for_all(cluster):
+        sentence += " because of `wait_for_all`"
+    elif cluster.waiting_until is not None:
         sentence += " for a moment"
     elif awaited:
         sentence += f" until {format_nodes_of(cluster, awaited)} {is_or_are(awaited)} back"

@@ -12,12 +12,12 @@ from thirdvote.api.shapes import Cluster, ClusterTimes, ClusterView
 from thirdvote.core.model.durations import duration
 from thirdvote.core.model.node_names import join_words
 from thirdvote.core.portable.quorum_device import can_lose_several_nodes, format_failover_time
-from thirdvote.core.portable.wait_for_all import WAIT_FOR_ALL_RISK_TEXT
 from thirdvote.explain.cluster_health import (
     configured_nodes,
     describe_fatal_failures,
     list_nodes_by_id,
 )
+from thirdvote.explain.risks import assess_outlook, format_assumption
 
 
 def needs_several_losses(cluster: Cluster) -> bool:
@@ -26,31 +26,6 @@ def needs_several_losses(cluster: Cluster) -> bool:
     In a larger cluster, the remaining nodes rarely need the vote after a single loss.
     """
     return can_lose_several_nodes(len(configured_nodes(cluster)), cluster.algorithm)
-
-
-def uses_leases(cluster: Cluster) -> bool:
-    """Return whether every connected daemon holds a lease."""
-    return all(node.lease_ms is not None for node in cluster.nodes)
-
-
-def describe_wait_for_all_risk(cluster: Cluster) -> str:
-    """Return a warning if the cluster has reported `wait_for_all` and uses `safe`, or else ""."""
-    is_reported = cluster.times is not None and cluster.times.wait_for_all
-    # The other policies do not wait until a lost node has lost quorum.
-    return WAIT_FOR_ALL_RISK_TEXT if is_reported and cluster.handover == "safe" else ""
-
-
-def format_assumption(cluster: Cluster) -> str:
-    """Return the assumption to append to an estimate, such as " with `token: 3000`".
-
-    It is empty if the arbitrator knows the cluster's token timeout.
-    """
-    token_ms = cluster.bounds.assumed_token_ms
-    if token_ms is None:
-        return ""
-    if cluster.times is None:
-        return f" with `token: {token_ms}`"
-    return f" with a token timeout of {token_ms} ms"
 
 
 def failover_time_suffix(cluster: Cluster) -> str:
@@ -106,7 +81,7 @@ def describe_timeout_source(cluster: Cluster) -> str:
     if times is None or not are_timeouts_confirmed(cluster):
         return ""
     # Daemons that hold a lease send their token timeout themselves.
-    if uses_leases(cluster):
+    if all(node.lease_ms is not None for node in cluster.nodes):
         return ""
     return (
         "these times apply to the token timeout that the cluster "
@@ -130,7 +105,16 @@ def describe_next_failure(view: ClusterView) -> str:
     cluster = view.cluster
     # How many more nodes can fail without a loss of quorum. It is -1 if quorum is already lost.
     may_fail = view.condition.may_fail
-    if cluster is None or may_fail is None:
+    if cluster is None:
+        return ""
+    obstacle = assess_outlook(cluster).obstacle
+    if (
+        obstacle
+        and may_fail != 0
+        and [part.quorate for part in view.condition.partitions] == [True]
+    ):
+        return f"if a node fails, {obstacle.summary}"
+    if may_fail is None:
         return ""
     if cluster.bounds.overlap_s:
         overlap = duration(cluster.bounds.overlap_s)
@@ -139,8 +123,6 @@ def describe_next_failure(view: ClusterView) -> str:
         return describe_fatal_failures(cluster)
     if len(view.condition.partitions) > 1 or may_fail < 0:
         return ""
-    if warning := describe_wait_for_all_risk(cluster):
-        return f"if a node fails, {warning}"
     failure = "a node fails" if may_fail == 1 else f"{may_fail} nodes fail"
     others = "the other regains" if len(list_nodes_by_id(view)) == 2 else "the others regain"
     time_suffix = failover_time_suffix(cluster)

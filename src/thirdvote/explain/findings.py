@@ -239,7 +239,7 @@ class FindingKind(Enum):
     OVERLAP_POSSIBLE = ("overlap-possible", _NOTE)
     """The cluster's policy allows quorum on two sides for some time. It needs fencing."""
     FAILOVER_AT_RISK = ("failover-at-risk", _NOTE)
-    """`wait_for_all` or a raised `token` in corosync.conf can prevent failover."""
+    """A setting, such as `wait_for_all` or a raised `token`, can prevent failover."""
     NODES_BEHIND_PROXY = ("nodes-behind-proxy", _NOTE)
     """The nodes connect through a proxy, such as Docker's on a NAS or a load balancer. It hides
     whether a lost node is off. NAT can look the same until the cluster has reported which of the

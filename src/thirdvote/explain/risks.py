@@ -1,56 +1,121 @@
-"""Describe what could delay or prevent a cluster's failover, or give two partitions quorum.
+"""Collect the facts for a cluster's outlook from the arbitrator's snapshot.
 
-These risks are advice, not problems: they never change a cluster's health.
+The risks in an outlook are advice, not problems: they never change a cluster's health.
 """
 
 from __future__ import annotations
 
-from thirdvote.api.shapes import Cluster
-from thirdvote.core.model.durations import duration
+from math import inf
+
+from thirdvote.core.model.cluster import Cluster
 from thirdvote.core.model.node_names import format_nodes, names_by_id
-from thirdvote.core.portable.ha_watchdog import describe_long_token, has_slow_device
-from thirdvote.core.portable.wait_for_all import WAIT_FOR_ALL_HINT
-from thirdvote.explain import ProblemText
-from thirdvote.explain.cluster_health import configured_nodes
-from thirdvote.explain.failover_estimates import (
-    are_timeouts_confirmed,
-    describe_wait_for_all_risk,
-    uses_leases,
-)
+from thirdvote.core.portable.fault_tolerance import VoteCount, count_reported_votes
+from thirdvote.core.portable.outlook import Facts, Outlook, Promise, Risk, assess
 from thirdvote.explain.findings import FindingKind
-from thirdvote.explain.proxies import describe_proxy_risk, get_proxy_remedy
 
 # Far above the latency of any network on which one-second heartbeats work.
 MAX_ROUND_TRIP_S = 0.5
 
 
-def find_risks(cluster: Cluster) -> dict[FindingKind, ProblemText]:
-    """Return a connected cluster's risks, the worst first."""
-    risks = {}
-    # An overlap of None has no limit.
-    if (overlap_s := cluster.bounds.overlap_s) != 0:
-        limit = "indefinitely" if overlap_s is None else f"for up to {duration(overlap_s)}"
-        text = f"after a network split, both sides can have quorum {limit} (an overlap)"
-        risks[FindingKind.OVERLAP_POSSIBLE] = ProblemText(text, cluster.bounds.advice)
-    if text := describe_wait_for_all_risk(cluster):
-        risks[FindingKind.FAILOVER_AT_RISK] = ProblemText(text, WAIT_FOR_ALL_HINT)
-    elif text := describe_fencing_risk(cluster):
-        hint = 'follow "A raised token" in docs/high-availability.md'
-        risks[FindingKind.FAILOVER_AT_RISK] = ProblemText(text, hint)
-    if text := describe_proxy_risk(cluster):
-        risks[FindingKind.NODES_BEHIND_PROXY] = ProblemText(text, get_proxy_remedy(cluster))
-    if slow := [node.node for node in cluster.nodes if (node.round_trip_s or 0) > MAX_ROUND_TRIP_S]:
-        nodes = format_nodes(slow, names_by_id(cluster.names))
-        text = f"the network between {nodes} and the arbitrator is slow, so votes move late"
-        risks[FindingKind.PATH_SLOW] = ProblemText(text, "measure the round trip with `ping`")
+def assess_outlook(cluster: Cluster) -> Outlook:
+    """Return the outlook of a connected cluster."""
+    return assess(collect_facts(cluster))
+
+
+def collect_facts(cluster: Cluster) -> Facts:
+    """Return what the arbitrator knows about a connected cluster."""
+    times = cluster.times
+    bounds = cluster.bounds
+    slow = [node.node for node in cluster.nodes if (node.round_trip_s or 0) > MAX_ROUND_TRIP_S]
+    return Facts(
+        count_cluster_votes(cluster),
+        wait_for_all=times.wait_for_all if times else None,
+        token_ms=times.token_ms if times else None,
+        consensus_ms=times.consensus_ms if times else None,
+        is_outdated=times is not None and times.outdated,
+        may_have_ha=cluster.ha_guests != "none",
+        uses_heuristics=any(node.heuristics != "undefined" for node in cluster.nodes),
+        uses_leases=all(node.lease_ms is not None for node in cluster.nodes),
+        is_handover_safe=cluster.handover == "safe",
+        handover_s=inf if bounds.handover_s is None else bounds.handover_s,
+        failover_s=bounds.after_failure_s,
+        assumption=format_assumption(cluster),
+        overlap_s=inf if bounds.overlap_s is None else bounds.overlap_s,
+        overlap_remedy=bounds.advice,
+        seems_proxied=is_behind_proxy(cluster),
+        is_direct=cluster.direct,
+        slow_nodes=format_nodes(slow, names_by_id(cluster.names)) if slow else "",
+    )
+
+
+def count_cluster_votes(cluster: Cluster) -> VoteCount:
+    """Return a connected cluster's votes. Each node has one unless it has reported otherwise."""
+    configured = {peer.node for node in cluster.nodes for peer in node.config_list}
+    nodes = configured or {node.node for node in cluster.nodes}
+    times = cluster.times
+    if times is None:
+        return count_reported_votes(nodes, cluster.algorithm, ())
+    return count_reported_votes(nodes, cluster.algorithm, times.votes, times.expected_votes)
+
+
+def format_assumption(cluster: Cluster) -> str:
+    """Return the assumption to append to an estimate, such as " with `token: 3000`".
+
+    It is empty if the arbitrator knows the cluster's token timeout.
+    """
+    token_ms = cluster.bounds.assumed_token_ms
+    if token_ms is None:
+        return ""
+    if cluster.times is None:
+        return f" with `token: {token_ms}`"
+    return f" with a token timeout of {token_ms} ms"
+
+
+def is_behind_proxy(cluster: Cluster) -> bool:
+    """Return whether a proxy makes a hung node look like one without power, and this matters.
+
+    A host that still acknowledges TCP data has only a hung daemon, but a proxy sends these
+    acknowledgements itself. Only the `safe` handover policy treats the two cases differently.
+    """
+    proxied_count = sum(node.through_proxy for node in cluster.nodes)
+    # A single node may simply run on the arbitrator's host, which looks the same.
+    return proxied_count > 1 and cluster.handover == "safe"
+
+
+def advise_on_proxy(cluster: Cluster) -> str:
+    """Return the risk of the cluster's proxy together with its remedy, or "" if there is none."""
+    risk = find_risks(cluster).get(FindingKind.NODES_BEHIND_PROXY)
+    return f"{risk.sentence}. What to do: {risk.remedy}" if risk else ""
+
+
+def find_risks(cluster: Cluster) -> dict[FindingKind, Risk]:
+    """Return the worst risk of each kind that `doctor` distinguishes, the worst first."""
+    risks: dict[FindingKind, Risk] = {}
+    for risk in assess_outlook(cluster).risks:
+        overlap = FindingKind.NODES_BEHIND_PROXY if risk.is_note else FindingKind.OVERLAP_POSSIBLE
+        kinds = {
+            Promise.SURVIVAL: FindingKind.FAILOVER_AT_RISK,
+            Promise.TIME: FindingKind.PATH_SLOW,
+            Promise.NO_OVERLAP: overlap,
+        }
+        risks.setdefault(kinds[risk.voids], risk)
     return risks
 
 
-def describe_fencing_risk(cluster: Cluster) -> str:
-    """Return a warning and its remedy if the token timeout is too long for HA, or else ""."""
-    if cluster.ha_guests == "none" or not are_timeouts_confirmed(cluster):
-        return ""
-    token_ms = cluster.times.token_ms if cluster.times else 0
-    uses_heuristics = any(node.heuristics != "undefined" for node in cluster.nodes)
-    is_slow = has_slow_device(cluster.algorithm, uses_heuristics, uses_leases(cluster))
-    return describe_long_token(token_ms, len(configured_nodes(cluster)), is_device_slow=is_slow)
+def find_blocked_nodes(cluster: Cluster) -> list[int]:
+    """Return the members that lack quorum although they have enough votes, while others are away.
+
+    `wait_for_all` causes this. Without it, the state lasts only a moment.
+    """
+    for node in cluster.nodes:
+        if node.has_vote and node.quorate is False:
+            votes = count_cluster_votes(cluster)
+            members = sorted(votes.nodes.keys() & {peer.node for peer in node.membership_list})
+            if len(members) < len(votes.nodes) and votes.can_survive(members):
+                return members
+    return []
+
+
+def is_waiting_for_all(cluster: Cluster) -> bool:
+    """Return whether `wait_for_all` is known to block quorum."""
+    return bool(cluster.times and cluster.times.wait_for_all and find_blocked_nodes(cluster))

@@ -14,6 +14,7 @@ from thirdvote.explain.links import summarize_dead_links
 from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.pmxcfs_divergence import is_newest_copy_unknown
 from thirdvote.explain.readiness import has_quorum
+from thirdvote.explain.risks import is_waiting_for_all
 
 
 def is_taking_over(view: ClusterView) -> bool:
@@ -47,7 +48,9 @@ def describe_situation(view: ClusterView) -> str:
         return f"failing over to {format_nodes_of(view, nodes)}"
     if len(condition.partitions) == 1:
         failures.append(f"and {format_nodes_of(view, nodes)} {is_or_are(nodes)} waiting")
-    if is_newest_copy_unknown(cluster):
+    if is_waiting_for_all(cluster):
+        failures[-1] += " (because of `wait_for_all`)"
+    elif is_newest_copy_unknown(cluster):
         failures[-1] += " (the arbitrator cannot trust its ledger)"
     return f"no quorum: {', '.join(failures)}"
 

@@ -8,9 +8,9 @@ from thirdvote.common.system.deployment import rewrite_settings_for_host
 from thirdvote.explain.failover_estimates import (
     describe_next_failure,
     describe_timeout_source,
-    format_assumption,
 )
 from thirdvote.explain.readiness import check_node_setup
+from thirdvote.explain.risks import format_assumption
 
 
 def test_forecast_names_the_token_timeout_that_is_assumed():

@@ -11,7 +11,7 @@ from tests.support.samples.clusters import (
     build_proxied_cluster,
 )
 from thirdvote.core.portable.bootstrap_command import TUNE_HINT
-from thirdvote.explain.proxies import advise_on_proxy, describe_proxy_risk
+from thirdvote.explain.risks import advise_on_proxy
 from thirdvote.node_setup.enrol.token_enrolment import MAX_TEXT_LENGTH
 
 
@@ -25,10 +25,10 @@ def test_advice_gives_failover_time_and_fix():
 
 def test_wait_for_all_drops_the_time_but_not_the_overlap():
     cluster = replace(WAIT_FOR_ALL_CLUSTER, nodes=build_proxied_cluster().nodes)
-    risk = describe_proxy_risk(cluster)
+    risk = advise_on_proxy(cluster)
     assert "both sides can have quorum" in risk
     assert "failover takes" not in risk
-    assert describe_proxy_risk(replace(cluster, times=None)) == ""
+    assert advise_on_proxy(replace(cluster, times=None)) == ""
 
 
 def test_advice_suggests_tune_if_nothing_was_reported():
@@ -48,5 +48,5 @@ def test_advice_suggests_tune_if_nothing_was_reported():
     ids=["no proxy", "the arbitrator runs on a node", "fast handover"],
 )
 def test_no_advice_when_proxy_has_no_cost(cluster):
-    assert describe_proxy_risk(cluster) == ""
+    assert advise_on_proxy(cluster) == ""
     assert advise_on_proxy(cluster) == ""

@@ -17,7 +17,7 @@ partition; the planner adds the arbitrator's choice between several.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 # Device algorithms, as they are named in corosync.conf.
 FFSPLIT = "ffsplit"
@@ -45,6 +45,13 @@ class VoteCount:
     @property
     def total(self) -> int:
         return self.expected or sum(self.nodes.values()) + self.device
+
+    @property
+    def expects_too_many(self) -> bool:
+        """Whether `expected` is so high that fewer nodes can fail than the votes would allow."""
+        if self.total <= sum(self.nodes.values()) + self.device:
+            return False
+        return self.tolerated_failures() < replace(self, expected=0).tolerated_failures()
 
     def quorum(self, members: int) -> int:
         """Return the votes that a partition with this many nodes needs."""
@@ -111,7 +118,10 @@ def lms_votes(node_votes: int) -> int:
 
 
 def count_reported_votes(
-    nodes: Collection[int], algorithm: str, reported: Iterable[Sequence[int]]
+    nodes: Collection[int],
+    algorithm: str,
+    reported: Iterable[Sequence[int]],
+    expected: int | None = None,
 ) -> VoteCount:
     """Return a cluster's votes as far as the arbitrator knows them.
 
@@ -120,11 +130,15 @@ def count_reported_votes(
     is always so, because corosync-qdevice accepts nothing else.
     """
     votes = {pair[0]: pair[1] for pair in reported}
+    reported_total = sum(votes.values())
     device_votes = votes.pop(0, 0)
-    if algorithm != FFSPLIT and votes.keys() == set(nodes):
-        return VoteCount(votes, device_votes, algorithm)
-    default_device_votes = 1 if algorithm == FFSPLIT else lms_votes(len(nodes))
-    return VoteCount(dict.fromkeys(sorted(nodes), 1), default_device_votes, algorithm)
+    if algorithm == FFSPLIT or votes.keys() != set(nodes):
+        votes = dict.fromkeys(sorted(nodes), 1)
+        device_votes = 1 if algorithm == FFSPLIT else lms_votes(len(nodes))
+    # A number that matched the reported votes is not too high, even if a node was removed since.
+    if expected is None or expected <= max(reported_total, sum(votes.values()) + device_votes):
+        expected = 0
+    return VoteCount(votes, device_votes, algorithm, expected=expected)
 
 
 def recommend_device(nodes: Mapping[int, int]) -> VoteCount | None:

@@ -31,6 +31,7 @@ from thirdvote.dashboard.web.pages.svg import element
 from thirdvote.errors import UserError
 from thirdvote.explain.node_commands import ADDRESS_PLACEHOLDER
 from thirdvote.explain.plan.plans import describe_tolerance
+from thirdvote.explain.risks import assess_outlook
 
 # 128 bits, in hexadecimal.
 KEY_DIGITS = 32
@@ -153,14 +154,16 @@ def draw_cluster(state: LiveState, cluster: str, now: float) -> Markup:
 
 def _summarize(view: ClusterView) -> str:
     condition = view.condition
-    if condition.health is not Health.GOOD or condition.may_fail is None or condition.problems:
+    if condition.health is not Health.GOOD or view.cluster is None or condition.problems:
         return condition.sentence
-    is_redundant_pair = condition.may_fail == 1 and len(condition.partitions[0].nodes) == 2
-    return (
-        "survives the loss of either node"
-        if is_redundant_pair
-        else describe_tolerance(condition.may_fail)
-    )
+    outlook = assess_outlook(view.cluster)
+    if outlook.obstacle:
+        return outlook.obstacle.summary.replace("`", "")
+    if condition.may_fail is None:
+        return condition.sentence
+    if condition.may_fail == 1 and len(condition.partitions[0].nodes) == 2:
+        return outlook.promise_survival("either node", subject="")
+    return describe_tolerance(condition.may_fail, outlook)
 
 
 def svg_response(image: Markup) -> Response:

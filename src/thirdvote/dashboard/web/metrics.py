@@ -210,7 +210,7 @@ CLUSTER_METRICS: tuple[MetricSpec[ClusterView], ...] = (
     ),
     (
         "thirdvote_cluster_handover_limit_seconds",
-        "Calculated limit on the failover time, excluding heuristics and waits of a stale node",
+        "Calculated limit on the failover time, excluding waits of a stale node",
         lambda view: _time_bound(view, "after_failure_s"),
     ),
     (

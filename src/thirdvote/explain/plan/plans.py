@@ -25,7 +25,7 @@ from thirdvote.core.model.node_names import (
 )
 from thirdvote.core.portable.fault_tolerance import VoteCount, cap_at_one_vote, recommend_device
 from thirdvote.core.portable.grammar import has_or_have
-from thirdvote.core.portable.wait_for_all import WAIT_FOR_ALL_HINT, WAIT_FOR_ALL_RISK_TEXT
+from thirdvote.core.portable.outlook import Outlook
 from thirdvote.explain.plan.failures import (
     NO_QUORUM,
     FailureKind,
@@ -49,6 +49,9 @@ from thirdvote.types import Algorithm, NodeId, TieBreakerMode
 
 # Longer lists of nodes are replaced by their count.
 MAX_LISTED_NODES = 4
+
+# For statements about votes that a cluster does not have yet, or that need no failover.
+NO_RISKS = Outlook()
 
 
 def format_nodes(node_ids: Collection[NodeId], names: NodeNames, conjunction: str = "and") -> str:
@@ -210,6 +213,8 @@ def _describe_survival(
     )
     # A new partition that needs the arbitrator's vote has no quorum until that is granted.
     if needs_vote and not is_unchanged:
+        if setup.outlook.obstacle:
+            return "may fail to take over"
         return f"{'regains' if is_singular else 'regain'} quorum{wording.time_suffix}"
     return f"{'keeps' if is_singular else 'keep'} running"
 
@@ -333,6 +338,10 @@ def advise_on_setup(setup: QuorumSetup) -> tuple[str, ...]:
     if node_count == 1:
         return ("a single node does not need an arbitrator. With a second node, it helps",)
 
+    if obstacle := setup.outlook.obstacle:
+        # The advice on votes would promise what this risk prevents.
+        return (f"{obstacle.sentence}: {obstacle.remedy}",)
+
     texts = []
     if setup.two_node:
         texts.append(
@@ -345,18 +354,12 @@ def advise_on_setup(setup: QuorumSetup) -> tuple[str, ...]:
         texts.append(_advise_even_cluster(setup, node_count))
     else:
         texts.append(_advise_odd_cluster(setup, node_count))
-    if setup.wait_for_all:
-        texts.append(_explain_wait_for_all(setup))
+    if setup.wait_for_all and setup.device is None:
+        texts.append(
+            "wait_for_all is enabled. After all nodes were down, there is no quorum until all "
+            "expected votes are there at the same time"
+        )
     return tuple(texts)
-
-
-def _explain_wait_for_all(setup: QuorumSetup) -> str:
-    if setup.algorithm is not None:
-        return f"{WAIT_FOR_ALL_RISK_TEXT}: {WAIT_FOR_ALL_HINT}"
-    return (
-        "wait_for_all is enabled. After all nodes were down, there is no quorum until all expected "
-        "votes are there at the same time"
-    )
 
 
 def _advise_weighted_cluster(setup: QuorumSetup) -> str:
@@ -435,25 +438,24 @@ def _summarize_table(failures: FailureTable) -> str:
     return f"{with_arbitrator}, and of {tolerance or 'none'} while the arbitrator is down"
 
 
-def describe_survivable_losses(vote_count: VoteCount, names: NodeNames) -> str:
+def describe_survivable_losses(
+    vote_count: VoteCount, names: NodeNames, outlook: Outlook = NO_RISKS
+) -> str:
     """Describe which nodes may fail. They are named if only some of them are dispensable."""
     count = vote_count.tolerated_failures()
     needed = [NodeId(node) for node in vote_count.critical_nodes()]
     spare = [NodeId(node) for node in vote_count.nodes if node not in needed]
     if count == 0 and spare:
-        return (
-            f"the cluster survives the loss of {format_nodes(spare, names, 'or')}, but not of "
-            f"{format_nodes(needed, names, 'or')}"
+        return outlook.promise_survival(
+            f"{format_nodes(spare, names, 'or')}, but not of {format_nodes(needed, names, 'or')}"
         )
-    return describe_tolerance(count)
+    return describe_tolerance(count, outlook)
 
 
-def describe_tolerance(count: int) -> str:
+def describe_tolerance(count: int, outlook: Outlook = NO_RISKS) -> str:
     """Describe a tolerance: a number of nodes that may fail, or `NO_QUORUM`."""
     if count == NO_QUORUM:
         return "the cluster has no quorum"
     if count == 0:
         return "the cluster cannot lose a node"
-    if count == 1:
-        return "the cluster survives the loss of one node"
-    return f"the cluster survives the loss of any {count} nodes"
+    return outlook.promise_survival("one node" if count == 1 else f"any {count} nodes")

@@ -23,11 +23,13 @@ from typing import NamedTuple
 
 from thirdvote.api.shapes import Cluster, Node
 from thirdvote.core.model.reasons import Reason, ReasonCode, free_text_reason
-from thirdvote.core.portable.fault_tolerance import VoteCount, count_reported_votes, lms_votes
+from thirdvote.core.portable.fault_tolerance import VoteCount, lms_votes
+from thirdvote.core.portable.outlook import Facts, Outlook, assess
 from thirdvote.core.voting import ffsplit, lms, two_node_lms
 from thirdvote.core.voting.lms import VoteState
 from thirdvote.core.voting.view import RING_SEQUENCE_STEP, NodeView, Verdict, VotingView
 from thirdvote.errors import UserError
+from thirdvote.explain.risks import count_cluster_votes
 from thirdvote.types import (
     ALGORITHM_NAMES,
     Algorithm,
@@ -90,6 +92,15 @@ class QuorumSetup:
     # Whether this is a Proxmox VE cluster, which may have HA guests. A partition that has been
     # without quorum then cannot take over later.
     has_ha_guests: bool = False
+    # What else is known about a real cluster. The fields above take precedence.
+    facts: Facts | None = None
+
+    @cached_property
+    def outlook(self) -> Outlook:
+        if self.device is None:
+            return Outlook()
+        facts = self.facts or Facts(self.vote_count)
+        return assess(replace(facts, votes=self.vote_count, wait_for_all=self.wait_for_all))
 
     @cached_property
     def node_ids(self) -> tuple[NodeId, ...]:
@@ -467,10 +478,8 @@ def model_cluster(cluster: Cluster) -> tuple[QuorumSetup, ClusterState]:
     algorithm = ALGORITHMS.get(cluster.algorithm)
     if algorithm is None:
         raise _test_algorithm_error()
-    configured = {NodeId(peer.node) for node in cluster.nodes for peer in node.config_list}
-    nodes = configured or {NodeId(node.node) for node in cluster.nodes}
-    reported_votes = () if cluster.times is None else cluster.times.votes
-    count = count_reported_votes(nodes, cluster.algorithm, reported_votes)
+    count = count_cluster_votes(cluster)
+    nodes = set(map(NodeId, count.nodes))
     device = Device(
         algorithm,
         count.device,
@@ -481,6 +490,7 @@ def model_cluster(cluster: Cluster) -> tuple[QuorumSetup, ClusterState]:
     setup = QuorumSetup(
         {NodeId(node): votes for node, votes in count.nodes.items()},
         device,
+        configured_expected_votes=count.expected,
         loses_arbitrator=_find_arbitrator_dependencies(cluster, frozenset(nodes)),
         has_ha_guests=cluster.ha_guests != "none",
     )

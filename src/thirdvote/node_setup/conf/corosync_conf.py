@@ -24,7 +24,7 @@ BLANKS = " \t"
 _STRIP_CHARS = f"{BLANKS}\r\n\0"
 
 _NUMERIC_KEY_RE = re.compile(
-    r"totem\.(?:config_version|token|token_coefficient)"
+    r"totem\.(?:config_version|consensus|token|token_coefficient)"
     r"|nodelist\.node\.\d+\.(?:nodeid|quorum_votes)"
     r"|quorum\.(?:expected_votes|two_node|wait_for_all"
     r"|last_man_standing|auto_tie_breaker|allow_downscale)"

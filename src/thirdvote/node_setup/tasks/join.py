@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
+from thirdvote.core.portable.outlook import Outlook, assess
 from thirdvote.core.portable.quorum_device import DEFAULT_TIMEOUT_MS, Dependency
 from thirdvote.errors import UserError
 from thirdvote.node_setup.conf.cluster import (
@@ -21,7 +22,7 @@ from thirdvote.node_setup.conf.cluster import (
     explain_ffsplit_failure,
 )
 from thirdvote.node_setup.conf.corosync_conf import ConfError
-from thirdvote.node_setup.execution.host import filter_hosts
+from thirdvote.node_setup.execution.host import filter_hosts, path_exists
 from thirdvote.node_setup.execution.steps import summarize
 from thirdvote.node_setup.failover import dependencies
 from thirdvote.node_setup.nodes import certificates, journal, node_files
@@ -29,7 +30,11 @@ from thirdvote.node_setup.nodes.packages import PackageInstaller
 from thirdvote.node_setup.nodes.running_cluster import RunningCluster, check_ready, read_cmap_value
 from thirdvote.node_setup.tasks.context import ChangePlan, SetupContext
 from thirdvote.node_setup.tasks.existing_device import ExistingDevice
-from thirdvote.node_setup.tasks.failover_warnings import REMINDER_TEXT, warn_about_failover
+from thirdvote.node_setup.tasks.failover_warnings import (
+    REMINDER_TEXT,
+    collect_facts,
+    warn_about_failover,
+)
 from thirdvote.node_setup.tasks.join_common import (
     CertificateSource,
     JoinContext,
@@ -84,6 +89,7 @@ def plan(context: SetupContext, enrolment: CertificateSource, options: JoinOptio
     config = cluster.config
     join = JoinContext(context, enrolment, options)
     device = _select_device(join)
+    outlook = _check_outlook(join, device)
     packages = PackageInstaller(cluster.hosts)
     packages.check(options.install_packages)
     file_changes = node_files.plan_installation(cluster, options.host)
@@ -95,12 +101,14 @@ def plan(context: SetupContext, enrolment: CertificateSource, options: JoinOptio
     dns_advice = dependencies.get_dns_advice(cluster.hosts, options.host)
     if dns_advice:
         context.print_line(f"note: {dns_advice}")
-    failover_caveat = warn_about_failover(context, device.algorithm)
+    failover_caveat = warn_about_failover(context, outlook)
     reminder = REMINDER_TEXT if failover_caveat else ""
 
     vote = "its third vote" if config.node_votes == 2 else "the arbitrator's vote"
     outcome = f"the cluster {config.name!r} has {vote}"
-    tolerance = _describe_fault_tolerance(config, device, known_dependencies, failover_caveat)
+    tolerance = _describe_fault_tolerance(
+        config, device, known_dependencies, failover_caveat, outlook
+    )
 
     steps = packages.steps() + node_files.build_steps(file_changes)
     device_steps = device.steps()
@@ -117,6 +125,35 @@ def plan(context: SetupContext, enrolment: CertificateSource, options: JoinOptio
         idle_message=f"nothing to change: {outcome} already, {tolerance}{device.advice}",
         file_changes=file_changes,
     )
+
+
+def _check_outlook(join: JoinContext, device: NewDevice | ExistingDevice) -> Outlook:
+    """Return the outlook after the join. Refuse a new cluster that would not fail over."""
+    votes = join.context.cluster.config.votes
+    if isinstance(device, NewDevice):
+        votes = replace(votes, device=device.votes, algorithm=device.algorithm, expected=0)
+    facts = collect_facts(join.context, votes)
+    fatal = [risk for risk in assess(replace(facts, is_new=True)).risks if risk.needs_force]
+    if fatal and not join.options.force and not _is_reconnecting(join):
+        raise UserError(
+            ", and ".join(risk.sentence for risk in fatal),
+            ". Also, ".join(risk.remedy for risk in fatal)
+            + ". Then try again. To connect the cluster anyway, add --force",
+        )
+    return assess(facts)
+
+
+def _is_reconnecting(join: JoinContext) -> bool:
+    """Return whether the device is this arbitrator, at any address, or a node has helper files."""
+    cluster = join.context.cluster
+    device = cluster.config.device
+    if device is not None and (
+        device.host == join.options.host
+        or certificates.trusts_authority(cluster.hosts[0], join.enrolment.fetch_authority())
+    ):
+        return True
+    paths = [file.path for file in node_files.ALL_FILES]
+    return any(path_exists(host, path) for host in cluster.hosts for path in paths)
 
 
 def _select_device(join: JoinContext) -> NewDevice | ExistingDevice:
@@ -183,6 +220,7 @@ def _describe_fault_tolerance(
     device: NewDevice | ExistingDevice,
     known_dependencies: Sequence[Dependency] | None,
     failover_caveat: str,
+    outlook: Outlook,
 ) -> str:
     """Return a clause that says which failures the cluster survives with the device.
 
@@ -206,19 +244,20 @@ def _describe_fault_tolerance(
 
     caveat = ", unless the arbitrator runs on one of them" if known_dependencies is None else ""
     node_count = len(config.nodes)
-    if node_count == 2:
-        return f"and survives the loss of either node{caveat}"
-
     tolerated = votes.tolerated_failures()
     tolerated_without_device = replace(votes, device=0).tolerated_failures()
-    if device.is_late_for_sbd:
-        return (
-            f"and survives the loss of {tolerated_without_device} of its {node_count} nodes, "
+    if node_count == 2:
+        losses = f"either node{caveat}"
+    elif device.is_late_for_sbd:
+        losses = (
+            f"{tolerated_without_device} of its {node_count} nodes, "
             f"but of {tolerated} only with the longer watchdog above"
         )
-    if tolerated == tolerated_without_device:
-        caveat = ", as it would without the arbitrator"
-    return f"and survives the loss of {tolerated} of its {node_count} nodes{caveat}"
+    elif tolerated == tolerated_without_device:
+        losses = f"{tolerated} of its {node_count} nodes, as it would without the arbitrator"
+    else:
+        losses = f"{tolerated} of its {node_count} nodes{caveat}"
+    return outlook.promise_survival(losses, subject="and")
 
 
 def _check_running_cluster_name(cluster: RunningCluster) -> None:

@@ -19,6 +19,7 @@ between depends on the settings that change:
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 
 from thirdvote.core.portable.bootstrap_command import (
@@ -26,6 +27,7 @@ from thirdvote.core.portable.bootstrap_command import (
     ENROLL_HTTPS_PORT,
     format_outdated_settings,
 )
+from thirdvote.core.portable.outlook import assess
 from thirdvote.core.portable.quorum_device import (
     DEFAULT_SYNC_TIMEOUT_MS,
     DEFAULT_TIMEOUT_MS,
@@ -61,7 +63,11 @@ from thirdvote.node_setup.nodes.running_cluster import (
 from thirdvote.node_setup.tasks import manual_steps
 from thirdvote.node_setup.tasks.conf_change import ConfChange
 from thirdvote.node_setup.tasks.context import ChangePlan, SetupContext
-from thirdvote.node_setup.tasks.failover_warnings import REMINDER_TEXT, warn_about_failover
+from thirdvote.node_setup.tasks.failover_warnings import (
+    REMINDER_TEXT,
+    collect_facts,
+    warn_about_failover,
+)
 
 SYNC_TIMEOUT_KEY = f"{conf_edit.DEVICE_KEY}.sync_timeout"
 
@@ -108,7 +114,8 @@ def plan(
     timeouts = choose_timeouts(
         cluster, context.services, device.host, device.port, timeout_ms, context.print_line
     )
-    caveat = warn_about_failover(context, device.algorithm)
+    votes = replace(cluster.config.votes, expected=query_quorum(cluster.hosts[0]).expected_votes)
+    caveat = warn_about_failover(context, assess(collect_facts(context, votes)))
     reminder = REMINDER_TEXT if caveat else ""
     ending = f", {caveat}" if caveat else ""
     old_ms = device.timeout_ms or DEFAULT_TIMEOUT_MS

@@ -263,3 +263,23 @@ def test_recovery_period_outlasts_unrecorded_votes(limits):
             for was_killed in (False, True):
                 wait_s = worst_case_wait_s(slowest, nodes, was_killed=was_killed)
                 assert recovery_period_s(settings) > wait_s
+
+
+def test_consensus_counts_as_a_token():
+    reported = replace(make_policy(), told_token_ms=10_000)
+    expected_s = get_bounds(policy=reported).after_failure_s
+    assert get_bounds(consensus_ms=12_000).after_failure_s == expected_s
+
+
+@pytest.mark.parametrize("handover", Handover)
+def test_forecast_includes_the_survivors_heuristics(handover):
+    policy = make_policy(handover)
+    timing = derive_timing(2000, Algorithm.FFSPLIT, 2, uses_heuristics=True, policy=policy)
+    reported_at = get_bounds(make_timing(2000), make_policy(Handover.STOCK)).after_failure_s + 15
+    assert get_bounds(timing, policy).after_failure_s >= reported_at - 1
+
+
+def test_stock_has_no_limit_without_dead_peer_detection():
+    limits = replace(LIMITS, dead_peer_enabled=False)
+    bounds = compute_bounds(make_timing(), False, make_policy(Handover.STOCK), limits)
+    assert (bounds.handover_s, bounds.after_failure_s) == (None, None)

@@ -451,7 +451,7 @@ def test_join_warns_of_ha_fencing_before_it_asks(tmp_path, create_cluster, token
     for host in fake_cluster.hosts:
         set_token(host, token_ms)
     output = []
-    job = make_join_job(fake_cluster, output)
+    job = make_join_job(fake_cluster, output, force=True)
 
     job.prepare()
 
@@ -507,9 +507,32 @@ def test_join_advises_four_nodes_a_lower_token(tmp_path):
     set_token(fake_cluster.hosts[0], 8_300)
     output = []
 
-    make_join_job(fake_cluster, output).prepare()
+    make_join_job(fake_cluster, output, force=True).prepare()
 
     assert any("lower `token` to 5000" in line for line in output)
+
+
+@pytest.mark.parametrize(("key", "value"), [("token", "20000"), ("consensus", "24000")])
+def test_join_refuses_new_cluster_that_ha_would_fence(tmp_path, key, value):
+    fake_cluster = create_fake_proxmox_cluster(tmp_path, PROXMOX)
+    fake_cluster.hosts[0].run("corosync-cmapctl", "-s", f"runtime.config.totem.{key}", "u32", value)
+
+    with pytest.raises(UserError, match=key) as raised:
+        make_join_job(fake_cluster).prepare()
+
+    assert "--force" in raised.value.hint
+    assert "`tune`" not in raised.value.hint
+
+
+def test_join_only_warns_a_cluster_that_reconnects(tmp_path):
+    fake_cluster = create_fake_proxmox_cluster(tmp_path, PROXMOX)
+    run_join(fake_cluster)
+    set_token(fake_cluster.hosts[0], 20_000)
+    output = []
+
+    make_join_job(fake_cluster, output, replace_device=True).prepare()
+
+    assert any("can be fenced" in line for line in output)
 
 
 def test_tune_warns_of_ha_fencing_if_any_node_has_long_token(tmp_path):

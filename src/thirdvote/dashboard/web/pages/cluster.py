@@ -17,11 +17,11 @@ from thirdvote.explain.cluster_health import (
     list_nodes_by_id,
 )
 from thirdvote.explain.failover_estimates import (
-    describe_wait_for_all_risk,
     failover_time_suffix,
 )
 from thirdvote.explain.plan import plans
 from thirdvote.explain.plan.failures import find_next_failures
+from thirdvote.explain.risks import assess_outlook
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,8 +81,7 @@ def forecast_failures(cluster: Cluster) -> tuple[FailureOutlook, ...]:
     prediction = None
     with suppress(UserError):
         prediction = build_simulation(cluster)
-    # The planner would promise quorum even where `wait_for_all` prevents it.
-    if prediction is None or describe_wait_for_all_risk(cluster):
+    if prediction is None or assess_outlook(cluster).obstacle:
         return ()
     setup, state = prediction
     names = names_by_id(cluster.names)

@@ -39,9 +39,9 @@ from thirdvote.explain.may_be_off import describe_switch
 from thirdvote.explain.pmxcfs_divergence import (
     is_proxmox,
 )
-from thirdvote.explain.proxies import advise_on_proxy
 from thirdvote.explain.readiness import has_quorum
 from thirdvote.explain.rejections import describe_rejection, describe_unauthenticated_peers
+from thirdvote.explain.risks import advise_on_proxy
 from thirdvote.explain.steps import capitalize
 
 PACKAGE_DIRECTORY = Path(__file__).parent

@@ -1,0 +1,273 @@
+"""Decide what may be promised about a cluster's next failure.
+
+Nodes collect the `Facts` from Corosync, the arbitrator from its snapshot, and `plan` from its
+options. `assess` compares them with the table `RISKS`, and every screen lays out the `Outlook`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from enum import Enum
+from math import inf
+
+from thirdvote.core.portable.bootstrap_command import TUNE_HINT
+from thirdvote.core.portable.fault_tolerance import LMS, VoteCount
+from thirdvote.core.portable.quorum_device import (
+    DEFAULT_TOKEN_MS,
+    can_lose_several_nodes,
+    describe_power_cut,
+    effective_token_ms,
+    token_for_consensus_ms,
+)
+
+# HA fences a node 60 s after it last renewed its lock. It renews the lock every 10 s, but cannot do
+# so during a failover, which leaves 50 s. Several survivors have only about 43 s, and can be fenced
+# even within the limits below, so never call a value safe. See bench/README.md.
+#
+# The highest totem.token without a warning, by the number of nodes. More nodes need the default.
+MAX_HA_TOKEN_MS = {2: 15_000, 3: 5_000, 4: 5_000}
+
+# The longest forecasts without a note, for the loss of one node and of several. They exceed the
+# times above because a forecast is an upper bound: 51 s for a failover that takes 41 to 44 s.
+MAX_HA_FORECAST_S = 60
+MAX_HA_MULTI_LOSS_FORECAST_S = 50
+
+HOST_NETWORK_HINT = (
+    "if the arbitrator runs in a container, give it the host's network, so that the nodes connect "
+    "directly: `network_mode: host` in the Compose file, `Network=host` for Podman. Its ports "
+    "must be free on the host"
+)
+DETECT_PROXY_HINT = (
+    f"to let the nodes find out which of the two it is, {TUNE_HINT}. "
+    "If it is NAT, for example on a VPN router, the vote then waits for a hung daemon"
+)
+
+
+class Promise(Enum):
+    """A statement about the next failure, which a risk can void."""
+
+    SURVIVAL = "survival"
+    TIME = "time"
+    NO_OVERLAP = "no overlap"
+
+
+@dataclass(frozen=True, slots=True)
+class Facts:
+    """What is known about a cluster with a device. None means unknown, and excuses no risk."""
+
+    votes: VoteCount
+    wait_for_all: bool | None = None
+    # The effective timeouts, and whether corosync.conf has changed since they were read.
+    token_ms: int | None = None
+    consensus_ms: int | None = None
+    is_outdated: bool = False
+    may_have_ha: bool | None = None
+    uses_heuristics: bool | None = None
+    uses_leases: bool | None = None
+    # Whether the cluster is not connected yet, so that there is nothing to tune.
+    is_new: bool = False
+
+    # Only the arbitrator knows the rest. Here, `inf` stands for a time without a limit.
+    is_handover_safe: bool | None = None
+    handover_s: float | None = None
+    failover_s: float | None = None
+    # The token timeout that `failover_s` assumes, as a suffix for that time.
+    assumption: str = ""
+    overlap_s: float | None = None
+    overlap_remedy: str = ""
+    seems_proxied: bool | None = None
+    is_direct: bool | None = None
+    # The names of the nodes that have a slow path to the arbitrator.
+    slow_nodes: str = ""
+
+    @property
+    def loses_several(self) -> bool:
+        """Whether the forecast is for the loss of several nodes at once."""
+        return can_lose_several_nodes(len(self.votes.nodes), self.votes.algorithm)
+
+
+@dataclass(frozen=True, slots=True)
+class Risk:
+    """A reason not to make a promise."""
+
+    voids: Promise
+    # A clause that fits on the badge.
+    summary: str
+    remedy: str
+    # Replaces the summary where there is room.
+    long_text: str = ""
+    # A note is no fault: the owner may need the setting, or may have corrected it.
+    is_note: bool = False
+    # The manual's page and section for the remedy, if the dashboard links there instead.
+    help_path: str = ""
+    # Whether the setup needs --force to connect a new cluster.
+    needs_force: bool = False
+
+    @property
+    def sentence(self) -> str:
+        return self.long_text or self.summary
+
+
+def _overlap(facts: Facts) -> Risk | None:
+    if not facts.overlap_s:
+        return None
+    limit = (
+        "indefinitely" if facts.overlap_s == inf else f"for up to {round(facts.overlap_s, 1):g} s"
+    )
+    summary = f"after a network split, both sides can have quorum {limit} (an overlap)"
+    return Risk(Promise.NO_OVERLAP, summary, facts.overlap_remedy)
+
+
+def _high_expected_votes(facts: Facts) -> Risk | None:
+    if not facts.votes.expects_too_many:
+        return None
+    total = replace(facts.votes, expected=0).total
+    return Risk(
+        Promise.SURVIVAL,
+        "`expected_votes` is too high, which can prevent failover",
+        f"while all nodes are up, set any `expected_votes` in corosync.conf to {total}, and "
+        f"increase `config_version`. Then run `corosync-quorumtool -e {total}` on a node, "
+        "and the `tune` task",
+    )
+
+
+def _wait_for_all(facts: Facts) -> Risk | None:
+    # If `safe` waits for longer than `sync_timeout`, the survivors lose quorum, and Corosync then
+    # waits for all nodes again. Faults can make any vote that late, and with lms it normally is.
+    if not facts.wait_for_all or facts.is_handover_safe is False:
+        return None
+    return Risk(
+        Promise.SURVIVAL,
+        "`wait_for_all` can prevent failover",
+        'follow "Remove wait_for_all" in docs/faster-failover.md',
+        help_path="faster-failover#remove-wait_for_all",
+        needs_force=facts.votes.algorithm in (LMS, "2nodelms"),
+    )
+
+
+def _no_dead_peer_detection(facts: Facts) -> Risk | None:
+    if facts.handover_s != inf:
+        return None
+    return Risk(
+        Promise.SURVIVAL,
+        "failover has no time limit without dead-peer detection",
+        'set `handover = "safe"`, or turn on `limits.dead-peer-enabled`, in the settings',
+    )
+
+
+def _long_token(facts: Facts) -> Risk | None:
+    nodes = len(facts.votes.nodes)
+    limit_ms = MAX_HA_TOKEN_MS.get(max(2, nodes), DEFAULT_TOKEN_MS)
+    # Heuristics and 2nodelms lengthen the wait for a lost node, unless that node holds a lease.
+    if (facts.uses_heuristics or facts.votes.algorithm == "2nodelms") and not facts.uses_leases:
+        limit_ms = DEFAULT_TOKEN_MS
+    if facts.may_have_ha is False:
+        return None
+    if (facts.token_ms or 0) > effective_token_ms(nodes, limit_ms):
+        option = "token"
+        edit = f"lower `token` to {limit_ms}, remove any `consensus`"
+    elif token_for_consensus_ms(facts.consensus_ms) > effective_token_ms(nodes, limit_ms):
+        option = "consensus"
+        edit = "remove `consensus`"
+    else:
+        return None
+    if facts.is_outdated:
+        summary = f"HA can fence a surviving node unless `{option}` was lowered"
+        return Risk(Promise.SURVIVAL, summary, "run the `tune` task", is_note=True)
+    tune = "" if facts.is_new else ". Then run the `tune` task"
+    return Risk(
+        Promise.SURVIVAL,
+        f"HA can fence a surviving node, because `{option}` is too high",
+        f"while all nodes are up, edit /etc/pve/corosync.conf: {edit}, "
+        f"and increase `config_version`{tune}",
+        long_text="with HA guests, a surviving node can be fenced after "
+        f"{describe_power_cut(nodes > 2)}, because `{option}` makes failover too slow",
+        needs_force=True,
+    )
+
+
+def _long_forecast(facts: Facts) -> Risk | None:
+    limit_s = MAX_HA_MULTI_LOSS_FORECAST_S if facts.loses_several else MAX_HA_FORECAST_S
+    if facts.may_have_ha is False or facts.assumption or (facts.failover_s or 0) <= limit_s:
+        return None
+    return Risk(
+        Promise.SURVIVAL,
+        "HA can fence a surviving node, because failover can be slow",
+        "check whether you need heuristics, `2nodelms`, a long `timeout`, "
+        "or long timeouts in the arbitrator's settings",
+        "with HA guests, a surviving node can be fenced, because failover can be slow",
+        is_note=True,
+    )
+
+
+def _proxy(facts: Facts) -> Risk | None:
+    # Unlike a stale node, `wait_for_all` removes the forecast without keeping the vote in place.
+    if not facts.seems_proxied or (facts.failover_s is None and not facts.wait_for_all):
+        return None
+    summary = f"the nodes connect through a proxy{' or NAT' if facts.is_direct is None else ''}"
+    connector = ", so"
+    if facts.failover_s is not None:
+        connector = (
+            f". After {describe_power_cut(facts.loses_several)}, failover takes up to "
+            f"{facts.failover_s:.1f} s{facts.assumption}, but"
+        )
+    return Risk(
+        Promise.NO_OVERLAP,
+        summary,
+        DETECT_PROXY_HINT if facts.is_direct is None else HOST_NETWORK_HINT,
+        f"{summary}{connector} if a daemon hangs just when the nodes lose contact, "
+        "both sides can have quorum for up to 30 s",
+        is_note=True,
+    )
+
+
+def _slow_path(facts: Facts) -> Risk | None:
+    if not facts.slow_nodes:
+        return None
+    summary = (
+        f"the network between {facts.slow_nodes} and the arbitrator is slow, so votes move late"
+    )
+    remedy = "measure the round trip with `ping`"
+    return Risk(Promise.TIME, summary, remedy, is_note=True)
+
+
+# One row for each risk, the worst first.
+RISKS: tuple[Callable[[Facts], Risk | None], ...] = (
+    _overlap,
+    _high_expected_votes,
+    _wait_for_all,
+    _no_dead_peer_detection,
+    _long_token,
+    _long_forecast,
+    _proxy,
+    _slow_path,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Outlook:
+    """The risks that apply to a cluster, the worst first."""
+
+    risks: tuple[Risk, ...] = ()
+
+    def find(self, promise: Promise) -> Risk | None:
+        """Return the worst risk that voids a promise."""
+        return next((risk for risk in self.risks if risk.voids is promise), None)
+
+    @property
+    def obstacle(self) -> Risk | None:
+        """The worst reason why the nodes that have enough votes may not survive a failure."""
+        return self.find(Promise.SURVIVAL)
+
+    def promise_survival(self, losses: str, subject: str = "the cluster") -> str:
+        """Say that the cluster survives these losses, as its votes allow, or why it may not."""
+        if self.obstacle is not None:
+            return self.obstacle.summary
+        return f"{subject} survives the loss of {losses}".lstrip()
+
+
+def assess(facts: Facts | None) -> Outlook:
+    """Return a cluster's outlook. `facts` is None for a cluster without a device."""
+    risks = () if facts is None else (row(facts) for row in RISKS)
+    return Outlook(tuple(risk for risk in risks if risk is not None))
