@@ -12,6 +12,7 @@ from thirdvote.node_setup.nodes.node_files import (
     ALL_FILES,
     BOOT_GUARDS,
     GUARD_FILES,
+    REPORT_TIMER,
     TAKE_OVER,
     UPGRADE_HOOK,
 )
@@ -30,6 +31,8 @@ def assert_installed(lab):
         for file in ALL_FILES:
             assert node.run("cat", file.path) == file.content.decode()
             assert node.run("stat", "-c", "%a %U", file.path).strip() == f"{file.mode:o} root"
+        assert node.property("ActiveState", REPORT_TIMER.name) == "active"
+        assert node.property("UnitFileState", REPORT_TIMER.name) == "enabled"
         for unit in UNITS_NEEDING_QUORUM:
             assert "wait-for-sync.conf" in node.property("DropInPaths", unit)
             assert node.property("NeedDaemonReload", unit) == "no"
@@ -97,6 +100,8 @@ def test_files_are_installed_updated_and_removed(real_nodes, tmp_path):
         lab.paste("remove")
         for node, original_files in zip(lab.nodes, files_before, strict=True):
             assert node.files() - original_files == set()
+            assert "thirdvote-report" not in node.run("systemctl", "list-units", "--all")
+            assert "thirdvote-report" not in node.run("ls", "/run")
         for unit in UNITS_NEEDING_QUORUM:
             assert "wait-for-sync.conf" not in first.property("DropInPaths", unit)
         assert invocation_ids(lab) == ids_before

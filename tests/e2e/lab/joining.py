@@ -38,6 +38,14 @@ FAKE_SYSTEMCTL_SCRIPT = """\
 # Starts and stops the real daemon. Verbs that are listed in /etc/corosync/systemctl.fails fail.
 echo "$*" >> /var/log/systemctl.log
 case "$*" in is-*thirdvote-node) exit 3 ;; esac
+# The report's timer is only a flag, and never fires.
+case "$*" in
+    enable*thirdvote-report.timer) exec touch /run/report-timer ;;
+    disable*thirdvote-report.timer) exec rm -f /run/report-timer ;;
+    is-*thirdvote-report.timer) exec test -e /run/report-timer ;;
+    "start thirdvote-report.service") exec /usr/local/sbin/thirdvote-report ;;
+    *thirdvote-report*) exit 0 ;;
+esac
 while [ $# -gt 0 ] && [ "$1" != enable ] && [ "$1" != disable ] && [ "$1" != start ] &&
     [ "$1" != restart ] && [ "$1" != try-restart ] && [ "$1" != stop ] &&
     [ "$1" != is-active ] && [ "$1" != is-enabled ] && [ "$1" != show ]; do shift; done

@@ -122,13 +122,20 @@ PYTHONPATH={ROOT}/src exec /usr/bin/python3 -m thirdvote "$@"
 
 # These units, and systemd's generators, do nothing that the lab needs, but run at each boot.
 MASKED_UNITS = (
+    "apt-daily.timer",
+    "apt-daily-upgrade.timer",
+    "dpkg-db-backup.timer",
+    "e2scrub_all.timer",
     "e2scrub_reap.service",
+    "fstrim.timer",
     "getty.target",
     "ldconfig.service",
     "systemd-journal-catalog-update.service",
+    "logrotate.timer",
+    "man-db.timer",
     "systemd-sysusers.service",
+    "systemd-tmpfiles-clean.timer",
     "systemd-update-done.service",
-    "timers.target",
 )
 GENERATORS_DIR = "lib/systemd/system-generators"
 

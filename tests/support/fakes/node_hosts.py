@@ -109,6 +109,16 @@ case $* in *QNet*) grep -v taken $base ;; *) grep -q taken $base && cat $base ;;
     "ss": "exit 0",
     "openssl": "cat; case $* in pkcs12*) echo key ;; esac",
     "systemctl": """
+case "$*" in *thirdvote-report*)
+    echo "$*" >> "$ROOT/report-calls"
+    case $1 in
+        enable) [ ! -e "$ROOT/timer-fails" ] && touch "$ROOT/timer" ;;
+        disable) rm -f "$ROOT/timer" ;;
+        is-*) [ -e "$ROOT/timer" ] ;;
+        stop) [ -e "$ROOT/etc/systemd/system/$2" ] ;;
+    esac
+    exit ;;
+esac
 echo "$*" >> "$ROOT/systemctl"
 own=; case "$*" in *thirdvote-node) own=own- ;; esac
 if [ -e "$ROOT/not-installed" ]; then
@@ -130,7 +140,7 @@ case "$*" in
 esac
 """,
     "timeout": """
-[ "$2" != sh ] || { shift; exec "$@"; }
+case $2 in sh | systemctl) shift; exec "$@" ;; esac
 [ "$6" != 10.0.0.66 ] || exit 1
 cat "$ROOT/connections" 2> /dev/null || seq 1500001 1500020
 """,
@@ -205,6 +215,10 @@ class FakeHost:
     @property
     def is_qdevice_running(self):
         return (self.root / "running").exists()
+
+    @property
+    def is_timer_running(self):
+        return (self.root / "timer").exists()
 
     @property
     def is_enabled(self):

@@ -16,7 +16,7 @@ from thirdvote import node_setup
 
 NODE_FILES = Path(node_setup.__file__).parent / "proxmox_files"
 
-_HOST_PATH_PATTERN = re.compile(r"(?<![\w/])/(?:etc|proc|run|var|usr/sbin)\b")
+_HOST_PATH_PATTERN = re.compile(r"(?<![\w/])/(?:etc|proc|run|var|usr/local|usr/sbin)\b")
 
 _COMMON_SCRIPT = r"""
 get() { local value; read -r value < "$ROOT/state/$1"; echo "$value"; }

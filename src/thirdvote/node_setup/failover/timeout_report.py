@@ -3,11 +3,12 @@
 The report has the cluster's timeouts and votes, whether there is a proxy, the arbitrator's
 dependencies on the cluster, and whether it is a Proxmox VE cluster with the boot guard. These
 determine whether, and how soon, the surviving nodes can continue after a failure. It also has the
-node names, for display.
+node names, for display, and says whether the nodes report later changes by themselves.
 """
 
 from __future__ import annotations
 
+import re
 from dataclasses import asdict
 from typing import Any
 
@@ -32,6 +33,8 @@ from thirdvote.node_setup.nodes.running_cluster import (
 )
 
 WAIT_FOR_ALL_KEY = "quorum.wait_for_all"
+CONSENSUS_KEY = "runtime.config.totem.consensus"
+HA_RESOURCES_PATH = "/etc/pve/ha/resources.cfg"
 
 # The database behind /etc/pve. It identifies a Proxmox VE node even while pve-cluster is stopped
 # and /etc/pve is empty.
@@ -62,20 +65,29 @@ def collect_report(cluster: RunningCluster) -> dict[str, Any]:
     arbitrator = read_cmap_value(first_host, "quorum.device.net.host") or ""
     known_dependencies = dependencies.find_dependencies(cluster, arbitrator, port)
     is_proxmox = has_proxmox(cluster)
+    quorum = query_quorum(first_host)
 
     report: dict[str, Any] = {
         "token": token_ms,
         "timeout": read_highest("quorum.device.timeout", DEFAULT_TIMEOUT_MS),
         "sync_timeout": read_highest("quorum.device.sync_timeout", DEFAULT_SYNC_TIMEOUT_MS),
         "wait_for_all": has_wait_for_all(cluster),
-        "votes": _list_votes(query_quorum(first_host)),
+        "votes": _list_votes(quorum),
+        "expected_votes": quorum.expected_votes,
         "direct": network_path.is_direct(cluster.hosts, port),
         "dependencies": None
         if known_dependencies is None
         else list(map(asdict, known_dependencies)),
         "config_version": read_highest("totem.config_version", 0) or None,
         "proxmox": is_proxmox,
+        "timer": node_files.has_timer(cluster),
     }
+    consensus_ms = read_highest(CONSENSUS_KEY, 0)
+    if consensus_ms:
+        report["consensus"] = consensus_ms
+    resources = first_host.run("cat", HA_RESOURCES_PATH)
+    if resources.status == 0:
+        report["has_ha"] = bool(re.search(r"^\s*[^#\s]", resources.text, re.MULTILINE))
     if is_proxmox and node_files.has_guard_files(cluster):
         report["boot_guard"] = True
         report["boot_guard_version"] = BOOT_GUARD_VERSION

@@ -1,7 +1,7 @@
-"""Install, check and delete the helper files that nodes with Proxmox VE or Debian get.
+"""Install, check and delete the helper files that nodes with systemd get.
 
 Their contents are in the directory `proxmox_files`. Installing a file restarts nothing: systemd
-only reloads its unit files.
+only reloads its unit files, and starts the report's timer.
 """
 
 from __future__ import annotations
@@ -9,11 +9,13 @@ from __future__ import annotations
 import pkgutil
 import posixpath
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import groupby
 
 from thirdvote.core.portable.quoting import format_command
+from thirdvote.errors import UserError
 from thirdvote.node_setup.execution.host import (
     QDEVICE_UNIT,
     SYSTEMD_RUNTIME_DIR,
@@ -22,6 +24,7 @@ from thirdvote.node_setup.execution.host import (
     path_exists,
     read_file,
     run_script,
+    try_script,
     write_file,
 )
 from thirdvote.node_setup.execution.steps import SetupStep
@@ -93,9 +96,31 @@ UPGRADE_HOOK = (
         f"runs the upgrade hook when {QDEVICE_UNIT} stops",
     ),
 )
+REPORT_SCRIPT = NodeFile(
+    "/usr/local/sbin/thirdvote-report",
+    0o755,
+    "reports changes of Corosync's settings and links to the arbitrator",
+)
+REPORT_SERVICE = NodeFile(f"{UNIT_DIRECTORY}/thirdvote-report.service", 0o644, "runs the report")
+REPORT_TIMER = NodeFile(
+    f"{UNIT_DIRECTORY}/thirdvote-report.timer", 0o644, "checks for such changes every minute"
+)
+# The timer is installed last and deleted first, because it runs the other two.
+REPORT_FILES = (REPORT_SCRIPT, REPORT_SERVICE, REPORT_TIMER)
 # The key "boot_guard" in the timeout report means that all nodes have these files.
 GUARD_FILES = (*BOOT_GUARDS, TAKE_OVER)
-ALL_FILES = (SHUTDOWN_ORDER, *GUARD_FILES, *UPGRADE_HOOK)
+ALL_FILES = (SHUTDOWN_ORDER, *GUARD_FILES, *UPGRADE_HOOK, *REPORT_FILES)
+
+# The script's state, with a copy of the cluster's key.
+_REPORT_DIRECTORY = "/run/thirdvote-report"
+# How long the setup waits for a node's report. A slower report continues in the background.
+_REPORT_WAIT_S = 10
+_START_TIMER_COMMAND = f"systemctl enable --quiet --now {REPORT_TIMER.name}"
+# systemctl fails if a unit is not installed.
+_STOP_TIMER_COMMAND = (
+    f"{{ systemctl disable --now {REPORT_TIMER.name}; systemctl stop {REPORT_SERVICE.name}; "
+    f"rm -rf {_REPORT_DIRECTORY}; }} 2> /dev/null"
+)
 
 # `SHUTDOWN_ORDER` is useless if systemd stops the VPN to the arbitrator. The units that need a
 # drop-in differ between nodes. A script finds them, so that it also works on nodes without SSH.
@@ -112,10 +137,11 @@ _FOR_VPN_FILES_SCRIPT = (
 
 @dataclass(frozen=True, slots=True)
 class FileState:
-    """The content and the permissions of a file."""
+    """The content and the permissions of a file, and whether it is a timer that is running."""
 
     content: bytes
     mode: int
+    is_running: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,12 +156,14 @@ class FileChange:
     def apply(self, state: FileState | None) -> None:
         # The reload is part of the same command. If this process were killed between two
         # commands, the next run would find the file up to date, and would not reload.
-        reload = DAEMON_RELOAD if self.file.is_drop_in else "true"
+        reload = DAEMON_RELOAD if self.file.path.startswith(UNIT_DIRECTORY) else "true"
         if state is None:
             script = f"{_delete_command(self.file)} && {reload}"
             run_script(self.host, script, action=f"deleting {self.file.path}")
-        else:
-            write_file(self.host, self.file.path, state.content, state.mode, then=reload)
+            return
+        if self.file == REPORT_TIMER:
+            reload += f" && {_START_TIMER_COMMAND if state.is_running else _STOP_TIMER_COMMAND}"
+        write_file(self.host, self.file.path, state.content, state.mode, then=reload)
 
 
 def read_sources(files: Sequence[NodeFile] = ALL_FILES) -> dict[str, bytes]:
@@ -150,9 +178,9 @@ def select_files(host: Host, *, is_proxmox: bool) -> tuple[NodeFile, ...]:
     """Return the files that a node needs."""
     if is_proxmox:
         return ALL_FILES
-    if path_exists(host, DEBIAN_VERSION_PATH) and path_exists(host, SYSTEMD_RUNTIME_DIR):
-        return UPGRADE_HOOK
-    return ()
+    if not path_exists(host, SYSTEMD_RUNTIME_DIR):
+        return ()
+    return UPGRADE_HOOK + REPORT_FILES if path_exists(host, DEBIAN_VERSION_PATH) else REPORT_FILES
 
 
 def plan_installation(cluster: RunningCluster, arbitrator: str = "") -> list[FileChange]:
@@ -165,7 +193,7 @@ def plan_installation(cluster: RunningCluster, arbitrator: str = "") -> list[Fil
         files = select_files(host, is_proxmox=cluster.is_proxmox)
         if SHUTDOWN_ORDER in files:
             files += _list_vpn_files(host, _read_source(VPN_SCRIPT_NAME).decode(), arbitrator)
-        return find_outdated(host, files)
+        return _find_changes(host, files)
 
     return [change for changes in map_hosts(cluster.hosts, plan) for change in changes]
 
@@ -176,7 +204,7 @@ def plan_removal(hosts: Sequence[Host]) -> list[FileChange]:
     def plan(host: Host) -> list[FileChange]:
         # The route may have changed, or the VPN may be down, so search by name.
         script = _FOR_VPN_FILES_SCRIPT + r'; printf "%s\n" "$file"; done'
-        files = ALL_FILES + _list_vpn_files(host, script)
+        files = ALL_FILES[::-1] + _list_vpn_files(host, script)
         return [FileChange(host, file, _read_state(host, file), None) for file in files]
 
     changes = [change for changes in map_hosts(hosts, plan) for change in changes]
@@ -185,13 +213,39 @@ def plan_removal(hosts: Sequence[Host]) -> list[FileChange]:
 
 def find_outdated(host: Host, files: Sequence[NodeFile] = ALL_FILES) -> list[FileChange]:
     """Return a change for each of `files` that is missing, or has another content or mode."""
+
+    def is_outdated(file: NodeFile, state: FileState | None) -> bool:
+        return state is None or (state.content, state.mode) != (file.content, file.mode)
+
+    changes = _find_changes(host, files)
+    return [change for change in changes if is_outdated(change.file, change.before)]
+
+
+def _find_changes(host: Host, files: Sequence[NodeFile]) -> list[FileChange]:
+    """Like `find_outdated`, but also return a change for a timer that is stopped or disabled."""
     changes = []
     for file in files:
         installed = _read_state(host, file)
-        current = FileState(file.content, file.mode)
+        current = FileState(file.content, file.mode, is_running=file == REPORT_TIMER)
         if installed != current:
             changes.append(FileChange(host, file, installed, current))
     return changes
+
+
+def has_timer(cluster: RunningCluster) -> bool:
+    """Return whether the report's timer is known to run on every node."""
+    return not cluster.manual_nodes and all(map_hosts(cluster.hosts, _is_timer_running))
+
+
+def trigger_reports(hosts: Sequence[Host]) -> None:
+    """Let each node send its report now. If that fails, its timer tries again."""
+    script = (
+        f"systemctl stop {REPORT_SERVICE.name} && umask 077 && mkdir -p {_REPORT_DIRECTORY} && "
+        f"touch {_REPORT_DIRECTORY}/send-now && "
+        f"timeout {_REPORT_WAIT_S} systemctl start {REPORT_SERVICE.name}"
+    )
+    with suppress(UserError):
+        map_hosts(hosts, lambda host: try_script(host, script))
 
 
 def has_guard_files(cluster: RunningCluster) -> bool:
@@ -260,7 +314,8 @@ def install_commands(
         commands.append(format_command("install", "-D", "-m", f"{file.mode:o}", source, file.path))
     if SHUTDOWN_ORDER in files:
         commands.append(vpn_install_command(source_directory, arbitrator))
-    return [*commands, DAEMON_RELOAD] if files else []
+    start = [_START_TIMER_COMMAND] if REPORT_TIMER in files else []
+    return [*commands, DAEMON_RELOAD, *start] if files else []
 
 
 def vpn_install_command(source_directory: str, arbitrator: str = "") -> str:
@@ -281,7 +336,7 @@ def shutdown_order_command() -> str:
 
 def delete_commands(files: Sequence[NodeFile]) -> list[str]:
     """Return shell commands that delete `files`."""
-    commands = [_delete_command(file) for file in files]
+    commands = [_delete_command(file) for file in reversed(files)]
     if SHUTDOWN_ORDER in files:
         # The directory stays if it contains somebody else's drop-ins.
         delete = 'rm -f "$file"; rmdir "${file%/*}" 2> /dev/null || true'
@@ -291,6 +346,8 @@ def delete_commands(files: Sequence[NodeFile]) -> list[str]:
 
 def _delete_command(file: NodeFile) -> str:
     delete = format_command("rm", "-f", file.path)
+    if file == REPORT_TIMER:
+        return f"{_STOP_TIMER_COMMAND} && {delete}"
     if not file.is_drop_in:
         return delete
     # rmdir fails if the directory is missing, or contains somebody else's drop-ins.
@@ -317,4 +374,9 @@ def _read_state(host: Host, file: NodeFile) -> FileState | None:
     if content is None:
         return None
     mode = run_script(host, 'stat -L -c %a "$1"', file.path, action=f"reading {file.path}").text
-    return FileState(content, int(mode, 8))
+    return FileState(content, int(mode, 8), file == REPORT_TIMER and _is_timer_running(host))
+
+
+def _is_timer_running(host: Host) -> bool:
+    script = 'systemctl is-enabled --quiet "$1" && systemctl is-active --quiet "$1"'
+    return try_script(host, script, REPORT_TIMER.name).status == 0

@@ -34,7 +34,7 @@ from thirdvote.node_setup.execution.steps import (
     restart_on_undo_step,
 )
 from thirdvote.node_setup.failover import timeout_report
-from thirdvote.node_setup.nodes import journal
+from thirdvote.node_setup.nodes import journal, node_files
 from thirdvote.node_setup.nodes.device_status import (
     VOTE_TIMEOUT_S,
     describe_vote_wait,
@@ -193,6 +193,7 @@ class JoinContext:
                 report = timeout_report.collect_report(cluster)
                 seconds = self.enrolment.send_timeout_report(name, report, cluster.hosts)
                 timeout_report.print_failover_time(seconds, self.context.print_line)
+                node_files.trigger_reports(cluster.hosts)
 
         return SetupStep("", send_report, is_final=True)
 

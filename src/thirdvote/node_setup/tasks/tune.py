@@ -197,6 +197,7 @@ def _send_report(context: SetupContext, arbitrator: str, port: int) -> None:
             "If thirdvote runs there, it assumes the defaults"
         )
         return
+    node_files.trigger_reports(cluster.hosts)
     context.print_line(
         f"{arbitrator} now knows the cluster's timeouts: token timeout {report['token']} ms"
     )

@@ -29,6 +29,8 @@ from thirdvote.node_setup.nodes import certificates, node_files
 from thirdvote.node_setup.nodes.node_files import (
     ALL_FILES,
     BOOT_GUARDS,
+    REPORT_FILES,
+    REPORT_SCRIPT,
     SHUTDOWN_ORDER,
     TAKE_OVER,
     UPGRADE_HOOK,
@@ -47,6 +49,7 @@ UP_TO_DATE = {
     **{guard: (guard.content, 0o644) for guard in BOOT_GUARDS},
     TAKE_OVER: (TAKE_OVER.content, 0o755),
     **{file: (file.content, 0o644 if file.is_drop_in else 0o755) for file in UPGRADE_HOOK},
+    **{file: (file.content, 0o755 if file == REPORT_SCRIPT else 0o644) for file in REPORT_FILES},
 }
 
 
@@ -152,7 +155,7 @@ def test_join_lists_installs_and_reports_the_files(cluster, reports):
 
     steps = [step.description for step in plan.steps]
     daemon_start = steps.index("n1: start corosync-qdevice, now and at each boot")
-    assert steps[:daemon_start].count("n2: write 7 helper files") == 1
+    assert steps[:daemon_start].count("n2: write 10 helper files") == 1
     assert not any(file.path in line for file in ALL_FILES for line in output)
     assert node_files.describe_changes(plan.file_changes, in_detail=False) == [
         "helper files will be installed, which restarts nothing; --dry-run lists them"
@@ -179,11 +182,13 @@ def test_remove_keeps_only_foreign_drop_ins(cluster):
     foreign.write_text("[Unit]\n")
     plan, output = run_task(cluster.running_cluster, remove.plan, *REMOVE_ARGUMENTS)
 
-    assert "n1: delete 7 helper files" in output
+    assert "n1: delete 10 helper files" in output
     listing = node_files.describe_changes(plan.file_changes, in_detail=True)
     assert "will be deleted" in listing[0]
     assert f"  {TAKE_OVER.path} on n1, n2" in listing
     assert [read_installed(first), read_installed(second)] == [{}, {}]
+    assert not second.is_timer_running
+    assert not second.path("/run/thirdvote-report").exists()
     assert foreign.exists()
     assert list(second.path("/etc/systemd/system").iterdir()) == []
     assert second.path(TAKE_OVER.directory).is_dir()
@@ -278,6 +283,8 @@ def test_commands_for_a_node_without_ssh_work(cluster, task, arguments, expected
     run_join(cluster)
     first, second = cluster.hosts
     second.path(TAKE_OVER.path).write_text("old")
+    if expected:
+        second.path("timer").unlink()
     output = []
 
     def paste_and_cancel(question):
@@ -289,7 +296,7 @@ def test_commands_for_a_node_without_ssh_work(cluster, task, arguments, expected
         commands = [
             line
             for line in output
-            if any(file.path in line for file in ALL_FILES) and line.endswith("&&")
+            if any(file.name in line for file in ALL_FILES) and line.endswith("&&")
         ]
         assert second.run("sh", "-c", "\n".join([*commands, "true"])).status == 0
         raise UserError("cancelled")
@@ -299,6 +306,7 @@ def test_commands_for_a_node_without_ssh_work(cluster, task, arguments, expected
     with pytest.raises(UserError, match="cancelled"):
         job.run()
     assert read_installed(second) == expected
+    assert second.is_timer_running == bool(expected)
     assert "  systemctl daemon-reload &&" in output
 
 
@@ -330,29 +338,79 @@ def test_undone_removal_restores_the_previous_file(cluster):
         step.undo()
 
     assert read_installed(host) == before
+    assert host.is_timer_running
 
 
 @pytest.mark.slow
-def test_debian_nodes_get_only_the_upgrade_hook(tmp_path, reports):
+def test_debian_nodes_get_the_hook_and_the_report(tmp_path, reports):
     cluster = create_fake_cluster(tmp_path, PROXMOX)
     debian, other = cluster.hosts
     debian.path("/etc/debian_version").write_text("13.1")
 
     run_join(cluster)
-    assert read_installed(debian) == {file: UP_TO_DATE[file] for file in UPGRADE_HOOK}
-    assert read_installed(other) == {}
+    assert read_installed(debian) == {
+        file: UP_TO_DATE[file] for file in UPGRADE_HOOK + REPORT_FILES
+    }
+    assert read_installed(other) == {file: UP_TO_DATE[file] for file in REPORT_FILES}
     manual = manual_steps.for_tuning(without_ssh(cluster))
     assert manual.files is not None
-    assert set(manual.files()) == {file.name for file in UPGRADE_HOOK}
+    assert set(manual.files()) == {file.name for file in UPGRADE_HOOK + REPORT_FILES}
 
     run_task(cluster.running_cluster, remove.plan, *REMOVE_ARGUMENTS)
     assert read_installed(debian) == {}
 
 
 @pytest.mark.slow
-def test_other_clusters_get_no_files(tmp_path, reports):
+def test_nodes_without_systemd_get_no_files(tmp_path):
     cluster = create_fake_cluster(tmp_path, PROXMOX)
-    plan, _ = run_join(cluster)
-    assert plan.file_changes == []
-    assert [read_installed(host) for host in cluster.hosts] == [{}, {}]
-    assert "boot_guard" not in reports[-1]
+    for host in cluster.hosts:
+        host.path("/run/systemd/system").rmdir()
+    assert node_files.plan_installation(cluster.running_cluster) == []
+
+
+@pytest.mark.slow
+def test_tune_restarts_the_timer_and_triggers_a_report(cluster, reports):
+    run_join(cluster)
+    host = cluster.hosts[1]
+    assert reports[-1]["timer"] is True
+    assert timeout_report.collect_report(without_ssh(cluster))["timer"] is False
+    host.run("systemctl", "disable", "--now", "thirdvote-report.timer")
+    host.path("/run/thirdvote-report/send-now").unlink()
+    assert timeout_report.collect_report(cluster.running_cluster)["timer"] is False
+    assert node_files.find_outdated(host) == []
+
+    run_tune(cluster)
+
+    assert host.is_timer_running
+    assert host.path("/run/thirdvote-report/send-now").exists()
+    assert host.path("/run/thirdvote-report").stat().st_mode & 0o777 == 0o700
+    assert host.path("report-calls").read_text().endswith("start thirdvote-report.service\n")
+
+
+@pytest.mark.slow
+def test_failing_timer_undoes_the_join(cluster):
+    cluster.hosts[1].path("timer-fails").touch()
+    with pytest.raises(UserError, match=r"thirdvote-report\.timer"):
+        run_join(cluster)
+    assert not any(host.is_timer_running or read_installed(host) for host in cluster.hosts)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("resources", "has_ha"),
+    [(None, None), ("", False), ("# vm: 100\n\n", False), ("\nvm: 100\n\tstate started\n", True)],
+)
+def test_report_has_ha_consensus_and_expected_votes(cluster, resources, has_ha):
+    host = cluster.hosts[0]
+    host.path(f"set.{timeout_report.CONSENSUS_KEY}").write_text("3600\n")
+    if resources is not None:
+        host.path("/etc/pve/ha").mkdir()
+        host.path(timeout_report.HA_RESOURCES_PATH).write_text(resources)
+
+    report = timeout_report.collect_report(cluster.running_cluster)
+
+    assert (report.get("has_ha"), report["consensus"], report["expected_votes"]) == (
+        has_ha,
+        3600,
+        2,
+    )

@@ -1,0 +1,242 @@
+"""Tests for what `thirdvote-report` sends, and when, with fake programs and a fake clock.
+
+By default, node 1 of 2 is connected, both links work, and the arbitrator stores each report.
+"""
+
+import hashlib
+import json
+import re
+
+import pytest
+
+from tests.support.fakes.node_scripts import NODE_FILES, FakeScriptHost
+from thirdvote.node_setup.nodes.node_files import ALL_FILES
+
+DAY_S = 86_400
+REAL_PROGRAMS = ("awk", "cat", "grep", "mkdir", "od", "rm", "sed", "sha256sum", "tr")
+
+FAKE_PROGRAMS_SCRIPT = r"""
+timeout() { "${@:2}"; }
+certutil() { :; }
+pk12util() { record export; is database readable; }
+ss() { echo "0 0 192.0.2.1:4000 $(get peer) users:((\"corosync-qdevic\",pid=7,fd=9))"; }
+
+openssl() {
+    [[ $1 == s_client ]] || { echo key; return; }
+    local request
+    request=$(cat)
+    record "post ${request##*$'\n'}"
+    record "$@"
+    is status none || printf 'HTTP/1.1 %s Text\r\n\r\n' "$(get status)"
+}
+
+corosync-qdevice-tool() {
+    printf 'QNetd host:\t\t%s\n' "$(get server)"
+    is since never || printf 'Connected since:\t%s\nEcho reply: %s\n' "$(get since)" $RANDOM
+}
+
+corosync-quorumtool() {
+    printf 'Node ID:  1\nRing ID:  %s\nExpected votes:  3\nFlags:  %s\n' "$(get ring)" "$(get flags)"
+    echo "         1          1    A,V,NMW 192.0.2.1 (local)"
+    is members 1 || echo "4000000000          1    A,V,NMW 192.0.2.2"
+    echo "         0          1            Qdevice"
+}
+
+corosync-cmapctl() {
+    is token none && return 1
+    echo "runtime.config.totem.consensus (u32) = 3600"
+    echo "runtime.config.totem.token (u32) = $(get token)"
+    echo "runtime.config.totem.token_retransmit (u32) = 714"
+    echo "quorum.device.heuristics.timeout (u32) = 5"
+    get setting
+}
+
+corosync-cfgtool() {
+    local link
+    for link in 0 1; do
+        is link$link none && continue
+        printf 'LINK ID %s udp\n\tstatus:\n\t\tnodeid:   1:\tlocalhost\n' $link
+        printf '\t\tnodeid: 4000000000:\t%s\n' "$(get link$link)"
+    done
+}
+"""
+PEER = 4_000_000_000
+
+
+class FakeReportHost(FakeScriptHost):
+    uptime_s = 1000
+
+    def tick(self, seconds=60, **state):
+        """Change the state, let time pass, run the script, and return its report or None."""
+        self.set(**state)
+        self.uptime_s += seconds
+        self.write("proc/uptime", f"{self.uptime_s}.25 0.00\n")
+        before = len(self.get_calls("post "))
+        result = self.run()
+        assert result.returncode == 0, result.stdout
+        self.output = result.stdout
+        posts = self.get_calls("post ")[before:]
+        return json.loads(posts[0].removeprefix("post ")) if posts else None
+
+
+@pytest.fixture
+def host(tmp_path):
+    host = FakeReportHost(tmp_path, "thirdvote-report", FAKE_PROGRAMS_SCRIPT, REAL_PROGRAMS)
+    host.write("etc/corosync/qdevice/net/nssdb/cert9.db", "first")
+    (tmp_path / "run").mkdir()
+    host.set(server="192.0.2.9:5403", since="noon", status=200, database="readable", members=2)
+    host.set(ring="1.2a", flags="Quorate Qdevice", token=3000, setting="")
+    host.set(link0="connected", link1="connected", peer="192.0.2.8:5403")
+    return host
+
+
+def test_report_has_the_facts_and_installed_files(host):
+    for file in ALL_FILES[1:]:
+        host.write(file.path[1:], file.path)
+    assert host.tick() == {
+        "node": 1,
+        "ring": "1.2a",
+        "config_version": None,
+        "token": 3000,
+        "consensus": 3600,
+        "timeout": 10_000,
+        "sync_timeout": 30_000,
+        "wait_for_all": False,
+        "votes": 1,
+        "expected_votes": 3,
+        "links": [0, 1],
+        "links_down": [],
+        "watchdog": False,
+        "files": {f.path: hashlib.sha256(f.path.encode()).hexdigest() for f in ALL_FILES[1:]},
+    }
+    host.write(ALL_FILES[0].path[1:], "")
+    host.write("run/watchdog-mux.active/client", "")
+    report = host.tick()
+    assert set(report["files"]) == {file.path for file in ALL_FILES}
+    assert report["watchdog"] is True
+
+
+@pytest.mark.parametrize(
+    ("state", "field", "value"),
+    [
+        ({"ring": "1.2e"}, "ring", "1.2e"),
+        ({"since": "later"}, "node", 1),
+        ({"token": 10_000}, "token", 10_000),
+        ({"setting": "totem.config_version (u64) = 8"}, "config_version", 8),
+        ({"setting": "quorum.device.timeout (u32) = 2500"}, "timeout", 2500),
+        ({"setting": "quorum.device.sync_timeout (u32) = 9000"}, "sync_timeout", 9000),
+        ({"setting": "quorum.wait_for_all (u8) = 1"}, "wait_for_all", True),
+        ({"flags": "Quorate WaitForAll"}, "wait_for_all", True),
+        ({"link1": "none"}, "links", [0]),
+    ],
+)
+def test_change_is_sent_once(host, state, field, value):
+    host.tick()
+    assert host.tick(**state)[field] == value
+    assert host.tick() is None
+
+
+def test_idle_node_is_silent_for_a_day(host):
+    host.tick()
+    assert host.tick(DAY_S - 60) is None
+    assert host.output == ""
+    assert host.tick() is not None
+    assert host.tick() is None
+
+
+@pytest.mark.parametrize("state", [{"since": "never"}, {"token": "none"}])
+def test_nothing_is_sent_without_daemon_or_corosync(host, state):
+    assert host.tick(**state) is None
+    assert host.output == ""
+
+
+@pytest.mark.parametrize("down", ["disconnected", "link enabled:1\tlink connected:0"])
+def test_link_changes_after_three_equal_samples(host, down):
+    host.tick()
+    assert [host.tick(link1=down), host.tick()] == [None, None]
+    assert host.tick()["links_down"] == [[1, PEER]]
+    assert [host.tick(link1="connected"), host.tick()] == [None, None]
+    assert host.tick()["links_down"] == []
+
+
+def test_flapping_link_delays_no_other_change(host):
+    host.tick()
+    report = host.tick(link0="disconnected", link1="disconnected", token=10_000)
+    assert (report["token"], report["links_down"]) == (10_000, [])
+    assert host.tick(link0="connected") is None
+    assert host.tick(link0="disconnected")["links_down"] == [[1, PEER]]
+
+
+def test_returning_peer_has_no_dead_links(host):
+    for _ in range(3):
+        host.tick(members=1, link0="disconnected", link1="disconnected")
+    assert host.tick(members=2, ring="1.30", link0="connected")["links_down"] == []
+
+
+def test_tune_gets_a_dead_link_reported_at_once(host):
+    assert host.tick(link1="disconnected", status=404)["links_down"] == []
+    host.write("run/thirdvote-report/send-now", "")
+    assert host.tick(status=200)["links_down"] == [[1, PEER]]
+    assert host.tick() is None
+
+
+@pytest.mark.parametrize("status", ["none", 500])
+def test_failures_back_off_to_an_hour(host, status):
+    host.tick(status=status)
+    assert "192.0.2.9:5443" in host.output
+    for pause_s in (30, 60, 120, 240, 480, 960, 1920, 3600, 3600):
+        assert host.tick(pause_s - 1) is None
+        assert host.tick(1) is not None
+    assert host.tick(since="later") is not None
+
+
+def test_change_is_taken_back_after_a_lost_reply(host):
+    host.tick()
+    host.tick(token=10_000, status="none")
+    assert host.tick(token=3000, status=200)["token"] == 3000
+
+
+def test_old_arbitrator_is_asked_once_a_day(host):
+    host.tick(status=404)
+    assert host.output == ""
+    assert host.tick(DAY_S - 60, token=10_000) is None
+    assert host.tick() is not None
+    assert host.tick(since="later") is not None
+
+
+@pytest.mark.parametrize(
+    ("server", "peer", "address"),
+    [
+        ("192.0.2.9:5403", "192.0.2.8:5403", "192.0.2.9"),
+        ("2001:db8::9:5403", "", "[2001:db8::9]"),
+        ("[2001:db8::9]:5403", "", "[2001:db8::9]"),
+        ("group.example:5403", "192.0.2.8:5403", "192.0.2.8"),
+        ("group.example:5403", "[fe80::8]%eth0:5403", "[fe80::8%eth0]"),
+    ],
+)
+def test_report_goes_where_the_daemon_is_connected(host, server, peer, address):
+    host.tick(server=server, peer=peer)
+    assert f"-connect {address}:5443 " in host.get_calls("s_client")[0]
+
+
+def test_cached_key_is_private_and_follows_a_renewal(host):
+    host.tick()
+    host.tick(ring="1.2e")
+    assert len(host.get_calls("export")) == 1
+    assert (host.root / "run/thirdvote-report").stat().st_mode & 0o777 == 0o700
+
+    host.write("etc/corosync/qdevice/net/nssdb/cert9.db", "renewed")
+    assert host.tick(since="later", database="locked") is None
+    assert "cannot be read" in host.output
+    assert host.tick(database="readable") is not None
+    assert len(host.get_calls("export")) == 3
+
+
+@pytest.mark.parametrize(
+    "pattern",
+    [r"(?s)read_ca\(\).*?\n}", r"(?s)hash_public_key\(\).*?\n}", r"-verify_hostname .*?_error"],
+)
+def test_report_verifies_like_the_takeover(pattern):
+    """Each script must work as a single file, so both contain this code."""
+    code = re.search(pattern, (NODE_FILES / "thirdvote-take-over").read_text())[0]
+    assert code in (NODE_FILES / "thirdvote-report").read_text()
