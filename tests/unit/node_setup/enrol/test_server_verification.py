@@ -1,7 +1,7 @@
 """Tests that nodes send requests to their arbitrator, and to no other server.
 
-The enrolment service, the nodes' NSS databases, curl and openssl are real. Each test runs with both
-clients: the Python code of `tune` and `remove`, and the shell code of `thirdvote-take-over`.
+The enrolment service, the nodes' NSS databases, curl and openssl are real. Each test runs with all
+clients: the Python code of `tune` and `remove`, `thirdvote-take-over` and `thirdvote-report`.
 """
 
 import shutil
@@ -53,6 +53,14 @@ started_at=0
 ask_arbitrator check
 """
 
+REPORT_SCRIPT = r"""
+pk12util() { cp "$NSS_DB/node.p12" "${!#}"; }
+ss() { :; }
+cd "$NSS_DB"
+now=0 pause_s=0 body={} exported_version=
+send_report
+"""
+
 
 def post_with_python(database, host, port):
     with pytest.MonkeyPatch.context() as patch:
@@ -78,7 +86,21 @@ def post_with_script(database, host, port):
     assert result.stderr == ""
 
 
-@pytest.fixture(params=[post_with_python, post_with_script], ids=["python", "script"])
+def post_with_report(database, host, port):
+    text = (NODE_FILES / "thirdvote-report").read_text().partition("\ndaemon=")[0]
+    text = text.replace("PORT=5443", f"PORT={port}")
+    text = text.replace("/etc/corosync/qdevice/net/nssdb", str(database))
+    script = f"server={host}:5403\n{text}{REPORT_SCRIPT}"
+    output = subprocess.check_output(["bash", "-c", script], text=True, timeout=WAIT_TIMEOUT_S)
+    if "did not answer, or did not prove" in output:
+        raise UserError("the server cannot be reached or verified, so no request was sent")
+    assert output == ""
+
+
+@pytest.fixture(
+    params=[post_with_python, post_with_script, post_with_report],
+    ids=["python", "script", "report"],
+)
 def post(request):
     return request.param
 
