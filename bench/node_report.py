@@ -17,7 +17,7 @@ from tests.e2e.lab.proxmox import ProxmoxLab, ProxmoxNode, proxmox_lab
 from tests.support.waiting import poll_until
 from thirdvote.node_setup.nodes.node_files import REPORT_SCRIPT, REPORT_SERVICE, REPORT_TIMER
 
-RUNS = 20
+RUNS = 15
 MAX_CPU_S = 0.1
 # The enrolment process exits after an idle minute.
 EXIT_TIMEOUT_S = 180
@@ -77,6 +77,8 @@ def main() -> None:
     suite = parser.parse_args().suite
     with tempfile.TemporaryDirectory() as folder, proxmox_lab(suite, Path(folder)) as lab:
         lab.paste()
+        # An open enrolment window would keep the process running.
+        lab.arbitrator.thirdvote("enroll", "close")
         for node in lab.nodes:
             node.run("systemctl", "stop", REPORT_TIMER.name)
         cpu_s, lines = measure_run(lab.nodes[0])

@@ -184,7 +184,7 @@ def test_failed_daemon_start_is_undone_and_keeps_token(lab, url):
             undone = [line for line in output.splitlines() if line.startswith("undo: ")]
             assert undone[0] == "undo: n2: stop corosync-qdevice"
             assert "undo: n1: restore the old certificates" in undone
-            assert undone[-1] == "undo: n1: restore the earlier state of 2 helper files"
+            assert undone[-1] == "undo: n1: restore the earlier state of 5 helper files"
             assert "the token can be used again" in output
             assert "could not be undone" not in output
     finally:

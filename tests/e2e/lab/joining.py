@@ -36,8 +36,6 @@ POLL_INTERVAL_S = 0.3
 FAKE_SYSTEMCTL_SCRIPT = """\
 #!/bin/sh
 # Starts and stops the real daemon. Verbs that are listed in /etc/corosync/systemctl.fails fail.
-echo "$*" >> /var/log/systemctl.log
-case "$*" in is-*thirdvote-node) exit 3 ;; esac
 # The report's timer is only a flag, and never fires.
 case "$*" in
     enable*thirdvote-report.timer) exec touch /run/report-timer ;;
@@ -46,6 +44,8 @@ case "$*" in
     "start thirdvote-report.service") exec /usr/local/sbin/thirdvote-report ;;
     *thirdvote-report*) exit 0 ;;
 esac
+echo "$*" >> /var/log/systemctl.log
+case "$*" in is-*thirdvote-node) exit 3 ;; esac
 while [ $# -gt 0 ] && [ "$1" != enable ] && [ "$1" != disable ] && [ "$1" != start ] &&
     [ "$1" != restart ] && [ "$1" != try-restart ] && [ "$1" != stop ] &&
     [ "$1" != is-active ] && [ "$1" != is-enabled ] && [ "$1" != show ]; do shift; done

@@ -15,6 +15,7 @@ from pathlib import Path
 from thirdvote.errors import UserError
 from thirdvote.node_setup.execution.host import CommandResult, Systemd
 from thirdvote.node_setup.execution.steps import InterruptFlag, perform
+from thirdvote.node_setup.nodes.node_files import REPORT_FILES
 from thirdvote.node_setup.nodes.running_cluster import (
     CONF_PATH,
     PROXMOX_CONF_PATH,
@@ -203,6 +204,14 @@ class FakeHost:
     def path(self, path):
         """Return the real location of an absolute path on this node."""
         return self.root / path.lstrip("/")
+
+    def install_report(self):
+        """Create the report's files and start its timer, as the setup does."""
+        for file in REPORT_FILES:
+            self.path(file.directory).mkdir(parents=True, exist_ok=True)
+            self.path(file.path).write_bytes(file.content)
+            self.path(file.path).chmod(file.mode)
+        (self.root / "timer").touch()
 
     def start_sbd(self, watchdog_s=5, extra_config=""):
         """Create the files that make SBD appear to run on this node."""

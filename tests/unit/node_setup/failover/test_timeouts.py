@@ -54,6 +54,7 @@ def planned_timeouts(fake_cluster):
 def with_devices_running(fake_cluster):
     for host in fake_cluster.hosts:
         (host.root / "running").touch()
+        host.install_report()
     return fake_cluster
 
 

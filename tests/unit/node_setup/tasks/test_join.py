@@ -63,6 +63,8 @@ def test_join_runs_all_steps_in_order(fake_cluster):
     ]
     # A dry run lists these.
     assert [step.description for step in setup_job.plan.steps if step.description] == [
+        "n1: write 3 helper files",
+        "n2: write 3 helper files",
         f"n1: trust the arbitrator's certificate authority ({certificates.DATABASE_PATH})",
         f"n2: trust the arbitrator's certificate authority ({certificates.DATABASE_PATH})",
         "n1: create the cluster's key and a certificate request",

@@ -35,6 +35,7 @@ def fake_cluster(tmp_path, monkeypatch):
     for host in cluster.hosts:
         (host.root / "running").touch()
         (host.root / "enabled").touch()
+        host.install_report()
     cluster.reported = []
     cluster.contradicting = []
 
@@ -70,6 +71,8 @@ def test_nodes_are_restarted_one_at_a_time(fake_cluster):
         "config_version": 9,
         "votes": [[0, 1], [1, 1], [2, 1]],
         "proxmox": False,
+        "expected_votes": 3,
+        "timer": True,
         "names": [{"node": 1, "name": "pve1"}, {"node": 2, "name": "pve2"}],
     }
     assert fake_cluster.reported == [("10.0.0.9", times)]
