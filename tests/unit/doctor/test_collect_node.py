@@ -23,7 +23,7 @@ from thirdvote.doctor.probe import (
 )
 from thirdvote.errors import UserError
 from thirdvote.node_setup.execution.host import EXIT_TIMEOUT
-from thirdvote.node_setup.nodes.node_files import ALL_FILES, TAKE_OVER, UPGRADE_HOOK
+from thirdvote.node_setup.nodes.node_files import ALL_FILES, REPORT_FILES, TAKE_OVER, UPGRADE_HOOK
 
 SYSTEMCTL_OUTPUT = """\
 Id=corosync.service
@@ -259,11 +259,12 @@ def test_collects_shutdown_order_on_proxmox(tmp_path, before, stops_early):
 
 def test_collects_missing_and_outdated_guard_files(tmp_path):
     host = fake_host(tmp_path)
-    assert collect(host, is_this_host=True).missing_guard_files == ()
+    node = collect(host, is_this_host=True)
+    assert node.missing_guard_files == tuple(file.path for file in REPORT_FILES)
 
     (host.root / "debian_version").touch()
     node = collect(host, is_this_host=True)
-    assert node.missing_guard_files == tuple(file.path for file in UPGRADE_HOOK)
+    assert node.missing_guard_files == tuple(file.path for file in UPGRADE_HOOK + REPORT_FILES)
 
     convert_to_proxmox(host)
     (host.root / "sbin").mkdir()

@@ -36,7 +36,7 @@ corosync-qdevice-tool() {
 }
 
 corosync-quorumtool() {
-    printf 'Node ID:  1\nRing ID:  %s\nExpected votes:  3\nFlags:  %s\n' "$(get ring)" "$(get flags)"
+    printf 'Node ID: 1\nRing ID: %s\nExpected votes: 3\nFlags: %s\n' "$(get ring)" "$(get flags)"
     echo "         1          1    A,V,NMW 192.0.2.1 (local)"
     is members 1 || echo "4000000000          1    A,V,NMW 192.0.2.2"
     echo "         0          1            Qdevice"
