@@ -62,6 +62,7 @@ def reports(monkeypatch):
     """Return a list that collects the times that `join` and `tune` report."""
     collected = []
     monkeypatch.setattr(authenticated_requests, "read_credentials", lambda hosts: None)
+    monkeypatch.setattr(authenticated_requests, "send_departure", lambda *_: None)
     monkeypatch.setattr(
         authenticated_requests,
         "send_timeout_report",
