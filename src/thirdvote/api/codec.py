@@ -1,4 +1,7 @@
-"""Convert between JSON values and the models in `shapes`, guided by their type hints."""
+"""Convert between JSON values and the models in `shapes`, guided by their type hints.
+
+A field's key is its name, unless its metadata has a "key".
+"""
 
 from __future__ import annotations
 
@@ -23,9 +26,9 @@ def to_json(value: Any) -> Any:
 
 
 def encode_model(instance: Any) -> dict[str, Any]:
-    """Return a model's fields by name. Pass this to `json.dumps` as `default`."""
+    """Return a model's fields by key. Pass this to `json.dumps` as `default`."""
     model: Any = type(instance)
-    return {field.name: getattr(instance, field.name) for field, _ in get_typed_fields(model)}
+    return {key: getattr(instance, name) for name, key in _get_keys(model).items()}
 
 
 def from_json(annotation: type[T], value: Any, name: str = "") -> T:
@@ -44,6 +47,8 @@ def from_json(annotation: type[T], value: Any, name: str = "") -> T:
 
 def _decode(annotation: Any, value: Any, path: str) -> Any:
     """Convert one value. `path` locates it in error messages, as in "Status.ledger.state"."""
+    if type(value) is annotation:
+        return value
     if is_dataclass(annotation):
         return _decode_model(annotation, value, path)
 
@@ -66,8 +71,6 @@ def _decode(annotation: Any, value: Any, path: str) -> Any:
     # JSON does not distinguish 1 from 1.0.
     if annotation is float and isinstance(value, int) and not isinstance(value, bool):
         return float(value)
-    if annotation in (str, int, float, bool) and type(value) is annotation:
-        return value
     raise UserError(f"{path} is {value!r:.80}, which has the wrong type", _VERSION_MISMATCH_HINT)
 
 
@@ -76,11 +79,17 @@ def _decode_model(model: Any, value: Any, path: str) -> Any:
         raise UserError(f"{path} is {value!r:.80}, not an object", _VERSION_MISMATCH_HINT)
     arguments = {}
     for field, annotation in get_typed_fields(model):
-        if field.name in value:
-            arguments[field.name] = _decode(annotation, value[field.name], f"{path}.{field.name}")
+        key = _get_keys(model)[field.name]
+        if key in value:
+            arguments[field.name] = _decode(annotation, value[key], f"{path}.{key}")
         elif field.default is MISSING:
-            raise UserError(f"{path} has no {field.name}", _VERSION_MISMATCH_HINT)
+            raise UserError(f"{path} has no {key}", _VERSION_MISMATCH_HINT)
     return model(**arguments)
+
+
+@cache
+def _get_keys(model: Any) -> dict[str, str]:
+    return {field.name: field.metadata.get("key", field.name) for field in fields(model)}
 
 
 @cache

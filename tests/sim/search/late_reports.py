@@ -11,10 +11,10 @@ from functools import partial
 from random import Random
 from unittest.mock import patch
 
-from thirdvote.arbitrator.reported_timeouts import parse_saved_timeouts, timeouts_to_json
-from thirdvote.core.settings import NodeValues, ReportedTimeouts
+from tests.support.samples.node_reports import build_node_report
+from thirdvote.arbitrator.reported_timeouts import parse_timeouts, timeouts_to_json
+from thirdvote.core.settings import ReportedTimeouts
 from thirdvote.core.voting.interface import NodeReported
-from thirdvote.core.voting.node_reports import NodeReport
 from thirdvote.sim import arbitrator, faults, invariants
 from thirdvote.sim.arbitrator import CLUSTER
 from thirdvote.sim.generate import Overrides, draw
@@ -53,8 +53,10 @@ class FakeTimers:
     def build_report(self, node):
         corosync = self.world.nodes[node].corosync
         timeout_ms = round(corosync._timeout_s * 1000)
-        values = NodeValues(node, self.saved.token_ms, 0, timeout_ms, self.config_version)
-        return NodeReport(values, corosync.ring.ring_id, self.saved.sync_timeout_ms)
+        values = (node, self.saved.token_ms, 0, timeout_ms, self.config_version)
+        return build_node_report(
+            *values, ring=corosync.ring.ring_id, sync_timeout_ms=self.saved.sync_timeout_ms
+        )
 
     def send_reports(self):
         engine = self.world.engine
@@ -74,7 +76,7 @@ class FakeTimers:
     def save(self):
         if (voting := self.world.arbitrator.state_machine) is not None:
             fields = timeouts_to_json(voting.get_reported_timeouts()[CLUSTER])
-            self.saved = parse_saved_timeouts(fields)
+            self.saved = parse_timeouts(fields, is_saved=True)
 
 
 def run_with_reports(schedule, *, is_reload_reported=True):

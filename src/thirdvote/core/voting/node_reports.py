@@ -14,7 +14,7 @@ Reports may arrive late, twice, out of order or never. These rules keep the wait
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Set
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from thirdvote.core.settings import HelperFiles, NodeValues, ReportedTimeouts
 from thirdvote.types import RingId
@@ -26,25 +26,24 @@ MAX_REPORT_AGE_S = 26 * 3_600.0
 REPORT_GRACE_S = 300.0
 
 
-@dataclass(frozen=True, slots=True)
-class NodeReport:
-    """One report of a node. `received_at` is a Unix time."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeReport(NodeValues):
+    """One report of a node, as described in docs/api.md. `received_at` is a Unix time."""
 
-    values: NodeValues
     ring: RingId
-    sync_timeout_ms: int
-    wait_for_all: bool = False
-    votes: int = 1
-    expected_votes: int | None = None
-    links: tuple[int, ...] = ()
-    links_down: tuple[tuple[int, int], ...] = ()
-    uses_watchdog: bool = False
-    received_at: float = 0.0
+    sync_timeout_ms: int = field(metadata={"key": "sync_timeout"})
+    wait_for_all: bool
+    votes: int
+    expected_votes: int
+    links: tuple[int, ...]
+    links_down: tuple[tuple[int, int], ...]
+    uses_watchdog: bool = field(metadata={"key": "watchdog"})
+    received_at: float
 
     @property
     def order(self) -> tuple[int, int]:
         """A key that sorts one node's reports by age, as far as they show it."""
-        return self.ring.sequence, self.values.config_version or 0
+        return self.ring.sequence, self.config_version or 0
 
 
 def list_node_values(stored: ReportedTimeouts, configured: Iterable[int]) -> dict[int, NodeValues]:
@@ -76,41 +75,38 @@ def merge_node_report(
 
     `ring` is the present ring of the node's daemon, or None if that is not connected.
     """
-    new = report.values
     if stored is None:
-        stored = ReportedTimeouts(new.token_ms, new.timeout_ms, report.sync_timeout_ms, False)
-    by_node = list_node_values(stored, configured | {new.node})
-    old = by_node[new.node]
-    is_present = report.ring == ring and not _is_older(new, old)
+        stored = ReportedTimeouts(report.token_ms, report.timeout_ms, report.sync_timeout_ms)
+    configured = configured | {report.node}
+    by_node = list_node_values(stored, configured)
+    old = by_node[report.node]
+    is_present = report.ring == ring and not _is_older(report, old)
     # The ring's number is unknown after the setup and after a restart, and then proves nothing.
-    ring_change = 0 if old.ring is None else report.ring.sequence - old.ring
-    is_later = ring_change > 0 or (ring_change == 0 and _is_older(old, new))
+    ring_change = 0 if old.ring_sequence is None else report.ring.sequence - old.ring_sequence
+    is_later = ring_change > 0 or (ring_change == 0 and _is_older(old, report))
     # The report can be faster than the daemon's news of the same ring.
     is_ahead = ring is not None and report.ring.sequence > ring.sequence
 
-    if not (is_present and is_later):
-        new = replace(
-            new,
-            token_ms=max(old.token_ms, new.token_ms),
-            consensus_ms=max(old.consensus_ms, new.consensus_ms),
-            timeout_ms=max(old.timeout_ms, new.timeout_ms),
-        )
-    by_node[new.node] = replace(
-        new,
-        config_version=max(new.config_version or 0, old.config_version or 0) or None,
-        files=new.files if is_present or is_ahead else old.files,
-        ring=max(report.ring.sequence, ring.sequence if ring else 0, old.ring or 0),
+    minimum = report if is_present and is_later else old
+    by_node[report.node] = NodeValues(
+        report.node,
+        token_ms=max(report.token_ms, minimum.token_ms),
+        consensus_ms=max(report.consensus_ms, minimum.consensus_ms),
+        timeout_ms=max(report.timeout_ms, minimum.timeout_ms),
+        config_version=max(report.config_version or 0, old.config_version or 0) or None,
+        files=report.files if is_present or is_ahead else old.files,
+        ring_sequence=max(
+            report.ring.sequence, ring.sequence if ring else 0, old.ring_sequence or 0
+        ),
     )
     nodes = tuple(by_node.values())
     if is_present:
         # A node with an older corosync.conf may merely not know of the other node yet.
         nodes = tuple(
-            other
-            for other in nodes
-            if other.node in configured | {new.node} or _is_older(new, other)
+            other for other in nodes if other.node in configured or _is_older(report, other)
         )
         remaining = {0, *(values.node for values in nodes)}
-        votes = dict(stored.votes) | {new.node: report.votes} if stored.votes else {}
+        votes = dict(stored.votes) | {report.node: report.votes} if stored.votes else {}
         stored = replace(
             stored,
             votes=tuple(pair for pair in votes.items() if pair[0] in remaining),
@@ -124,7 +120,7 @@ def merge_node_report(
         timeout_ms=max(values.timeout_ms for values in nodes),
         sync_timeout_ms=max(stored.sync_timeout_ms, report.sync_timeout_ms),
         wait_for_all=stored.wait_for_all or report.wait_for_all,
-        has_no_ha=stored.has_no_ha and not report.uses_watchdog,
+        has_ha=report.uses_watchdog or stored.has_ha,
         last_node_report_at=report.received_at,
     )
 
@@ -143,11 +139,11 @@ def keep_current_reports(
     """
     if not reports:
         return setup
-    by_node = list_node_values(setup, configured | {report.values.node for report in reports})
+    by_node = list_node_values(setup, configured | {report.node for report in reports})
     for report in reports:
-        values = by_node[report.values.node]
-        files = values.files if values.files.has_timer else report.values.files
-        by_node[values.node] = replace(values, files=files, ring=report.ring.sequence)
+        values = by_node[report.node]
+        files = values.files if values.files.has_timer else report.files
+        by_node[values.node] = replace(values, files=files, ring_sequence=report.ring.sequence)
     return replace(setup, nodes=tuple(by_node.values()))
 
 
@@ -161,7 +157,7 @@ def list_helper_files(stored: ReportedTimeouts, configured: Collection[int]) -> 
 
 def is_without_ha(stored: ReportedTimeouts | None, configured: Collection[int], now: float) -> bool:
     """Return whether the cluster is known to have no HA resources at this Unix time."""
-    if stored is None or not stored.has_no_ha:
+    if stored is None or stored.has_ha is not False:
         return False
     is_recent = 0 <= now - stored.last_node_report_at < MAX_REPORT_AGE_S
     # The ledger may name only some of the nodes of an offline cluster.

@@ -178,6 +178,13 @@ async def test_tune_resets_values_and_repeats_write_nothing(harness, client):
     assert writes == []
 
 
+async def test_setup_cannot_set_the_saved_fields(harness, client):
+    node = {"node": 1, "token": 100, "consensus": 100, "timeout": 100}
+    await client.report_timeouts(TIMES | {"plain_token": 100, "nodes": [node]})
+    (stored,) = harness.server.voting.get_reported_timeouts().values()
+    assert (stored.token_ms, stored.nodes) == (5_000, ())
+
+
 async def test_reports_survive_a_restart(tmp_path, harness, client):
     path = tmp_path / "names.jsonl"
     persister = MetadataPersister(path, harness.server)

@@ -6,8 +6,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from thirdvote.core.settings import NodeValues, ReportedTimeouts, Settings
-from thirdvote.core.voting.node_reports import NodeReport, merge_node_report
+from tests.support.samples.node_reports import build_node_report
+from thirdvote.core.settings import ReportedTimeouts, Settings
+from thirdvote.core.voting.node_reports import merge_node_report
 from thirdvote.types import RingId
 
 SETUP = ReportedTimeouts(5_000, 2_500, 30_000, False, config_version=4, proxmox=True)
@@ -15,8 +16,8 @@ PAIR = frozenset({1, 2})
 
 
 def build_report(node, token, version=4, ring=8, timeout=2_500, **fields):
-    values = NodeValues(node, token, token * 6 // 5, timeout, version)
-    return NodeReport(values, RingId(1, ring), **{"sync_timeout_ms": 30_000} | fields)
+    values = (node, token, token * 6 // 5, timeout, version)
+    return build_node_report(*values, ring=RingId(1, ring), **fields)
 
 
 def merge(*reports, stored=SETUP, configured=PAIR):
@@ -86,9 +87,9 @@ def test_values_cover_the_latest_report_in_any_order(changes, data):
             report = sent[index]
             previous = stored
             stored = merge_node_report(stored, report, PAIR, RingId(1, ring))
-            latest[report.values.node] = max(index, latest.get(report.values.node, 0))
+            latest[report.node] = max(index, latest.get(report.node, 0))
 
-            needed = [sent[newest].values for newest in latest.values()]
+            needed = [sent[newest] for newest in latest.values()]
             needed += [SETUP] if len(latest) < len(PAIR) else []
             assert stored.token_ms >= max(values.token_ms for values in needed)
             assert stored.timeout_ms >= max(values.timeout_ms for values in needed)
