@@ -16,9 +16,14 @@ from thirdvote.core.voting.node_reports import MAX_REPORT_AGE_S, REPORT_GRACE_S
 from thirdvote.node_setup.nodes import node_files
 from thirdvote.types import NodeInfo, RingId
 
-FILES = {file.path: sha256(file.content).hexdigest() for file in node_files.ALL_FILES}
-TIMER_PATH = "/etc/systemd/system/thirdvote-report.timer"
-WITH_TIMER = {TIMER_PATH: ""} | FILES
+
+def select(files):
+    return {file.path: sha256(file.content).hexdigest() for file in files}
+
+
+FILES = select(node_files.ALL_FILES)
+DEBIAN_FILES = select(node_files.UPGRADE_HOOK + node_files.REPORT_FILES)
+GUARD_PATH = node_files.BOOT_GUARDS[1].path
 SETUP = TIMES | {
     "timeout": 10_000,
     "config_version": 4,
@@ -42,7 +47,7 @@ REPORT = {
     "links": [0, 1],
     "links_down": [[1, 2]],
     "watchdog": False,
-    "files": WITH_TIMER,
+    "files": FILES,
 }
 
 
@@ -135,9 +140,15 @@ async def test_added_node_counts_as_unguarded(harness, client):
     [
         (FILES, (True, True, False)),
         (FILES | {node_files.TAKE_OVER.path: "old"}, (True, True, True)),
-        (FILES | {node_files.BOOT_GUARDS[1].path: "old"}, (False, True, True)),
-        ({file.path: FILES[file.path] for file in node_files.GUARD_FILES}, (True, True, True)),
-        ({file.path: FILES[file.path] for file in node_files.UPGRADE_HOOK}, (False, False, False)),
+        (FILES | {GUARD_PATH: "old"}, (True, True, True)),
+        (FILES | {GUARD_PATH: sha256(b"").hexdigest()}, (False, True, True)),
+        ({path: FILES[path] for path in FILES if path != GUARD_PATH}, (False, True, True)),
+        (select(node_files.GUARD_FILES) | {GUARD_PATH: "old"}, (False, True, True)),
+        (DEBIAN_FILES | {node_files.SHUTDOWN_ORDER.path: "edited"}, (False, False, False)),
+        (DEBIAN_FILES | {node_files.TAKE_OVER.path: "old"}, (False, True, False)),
+        (DEBIAN_FILES | {node_files.REPORT_SCRIPT.path: "old"}, (False, False, True)),
+        (select(node_files.GUARD_FILES), (True, True, True)),
+        (DEBIAN_FILES, (False, False, False)),
     ],
 )
 async def test_helper_files_follow_the_report(harness, client, files, expected):
