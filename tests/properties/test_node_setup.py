@@ -45,7 +45,9 @@ CLUSTERS_BY_RISK = {
     "corosync.conf was changed": with_report(outdated=True),
     "lack the timer": replace(with_report(), bounds=TUNED_BOUNDS),
     "lack the timer that reports": build_cluster(bounds=TUNED_BOUNDS),
-    "lacks the current boot guard": with_report(has_timer=True, boot_guard=False),
+    "lacks the current boot guard": with_report(has_timer=True, boot_guard=False, take_over=False),
+    "lack the timer that": with_report(consensus_ms=3_600, told_on=""),
+    "outdated or incomplete": with_report(has_timer=True, boot_guard=False, take_over=True),
     "outdated helper file": with_report(has_timer=True, files_outdated=True, proxmox=False),
 }
 
@@ -99,7 +101,7 @@ def test_command_is_withheld_if_it_could_cost_quorum(cluster, status, tmp_path):
         (build_reporting_cluster(reporters=(), age_s=290.0), STATUS),
         (build_reporting_cluster(reporters=()), HEALTHY_STATUS),
         (with_report(), HEALTHY_STATUS),
-        (with_report(consensus_ms=3_600), STATUS),
+        (with_report(consensus_ms=3_600, told_on="2026-12-22"), STATUS),
     ],
     ids=["reports", "one report", "just connected", "HTTPS off", "no timer or HTTPS", "no systemd"],
 )

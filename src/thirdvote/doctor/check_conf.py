@@ -33,6 +33,7 @@ from thirdvote.core.portable.quorum_device import (
     describe_power_cut,
     effective_token_ms,
     recommend_timeout_ms,
+    token_for_consensus_ms,
 )
 from thirdvote.core.settings import ClusterPolicy
 from thirdvote.core.voting.failover_bounds import estimate_failover_s
@@ -166,6 +167,7 @@ def collect_facts(node: NodeFacts) -> Facts | None:
         token_ms=_longest_token_ms(node, document),
         consensus_ms=document.number("totem.consensus"),
         may_have_ha=node.conf_path == PROXMOX_CONF_PATH,
+        has_timer=node.has_timer,
         uses_heuristics=document.value(HEURISTICS_MODE_KEY) in ("on", "sync"),
         uses_leases=any(unit.name == NODE_DAEMON_UNIT and unit.is_active for unit in node.units),
     )
@@ -209,10 +211,18 @@ def describe_unreported_timeouts(
     if known_token_ms is None:
         # The arbitrator assumes Corosync's default, which also covers a shorter timeout.
         is_token_unreported = actual_token_ms > effective_token_ms(node_count)
+    elif known_token_ms == policy.consensus_token_ms:
+        # A raised `consensus` has replaced the reported token timeout with a longer one.
+        is_token_unreported = actual_token_ms > known_token_ms
     else:
         is_token_unreported = actual_token_ms != known_token_ms
     if is_token_unreported:
         descriptions.append(f"a token timeout of {actual_token_ms} ms")
+
+    consensus_ms = document.number("totem.consensus")
+    covered_ms = max(actual_token_ms, effective_token_ms(node_count), policy.consensus_token_ms)
+    if token_for_consensus_ms(consensus_ms) > covered_ms:
+        descriptions.append(f"a consensus timeout of {consensus_ms} ms")
 
     sync_timeout_ms = _sync_timeout_ms(document)
     if sync_timeout_ms > policy.sync_timeout_ms:

@@ -318,7 +318,12 @@ def _check_guard_files(node: NodeFacts) -> Iterator[Finding]:
     `thirdvote-take-over` lets a node that waits for the vote continue without the awaited nodes.
     """
     # Imported late, because `thirdvote status` does not run this check and must start fast.
-    from thirdvote.node_setup.nodes.node_files import BOOT_GUARDS, TAKE_OVER, UPGRADE_HOOK
+    from thirdvote.node_setup.nodes.node_files import (
+        BOOT_GUARDS,
+        REPORT_FILES,
+        TAKE_OVER,
+        UPGRADE_HOOK,
+    )
 
     if not has_device(node):
         return
@@ -337,6 +342,8 @@ def _check_guard_files(node: NodeFacts) -> Iterator[Finding]:
         message = (
             "thirdvote-take-over is missing, which this node needs to take over from a broken node"
         )
+    elif any(file.path in node.missing_guard_files for file in REPORT_FILES):
+        message = "the node lacks the timer that reports changed timeouts and dead links"
     elif node.outdated_guard_files:
         message = "a helper file is outdated, or has been changed"
     else:

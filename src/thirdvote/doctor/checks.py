@@ -231,7 +231,7 @@ def _check_unreported_timeouts(
     """Report timeouts that corosync-qdevice does not send, but the arbitrator needs to know.
 
     The arbitrator uses them to decide when the vote can move. `thirdvote tune` reports them,
-    but a very long device timeout has to be added to the arbitrator's settings.
+    but without the timer, a very long device timeout has to be added to the arbitrator's settings.
     """
     document = node.document
     if document is None or not document.has_section("quorum.device") or check_conf.has_lease(node):
@@ -246,6 +246,9 @@ def _check_unreported_timeouts(
         kind = FindingKind.ARBITRATOR_NOT_TOLD
         policy = _get_policy(local_thirdvote, cluster_name)
         caveat = ""
+    elif node.has_timer:
+        # The node reports its timeouts, and the arbitrator shows a to-do if they do not arrive.
+        return
     else:
         # No local thirdvote shows what the arbitrator knows, so compare with the defaults.
         kind = FindingKind.ARBITRATOR_TO_BE_TOLD
@@ -263,7 +266,8 @@ def _check_unreported_timeouts(
         )
 
     timeout_ms = document.number("quorum.device.timeout") or 0
-    if timeout_ms > check_conf.MAX_DERIVABLE_TIMEOUT_MS and timeout_ms != policy.timeout_ms:
+    is_known = timeout_ms == policy.timeout_ms or timeout_ms <= policy.told_timeout_ms
+    if timeout_ms > check_conf.MAX_DERIVABLE_TIMEOUT_MS and not is_known:
         setting = format_cluster_setting(cluster_name, "timeout", timeout_ms)
         yield Finding(
             kind,
@@ -282,7 +286,12 @@ def _get_policy(arbitrator: ArbitratorFacts, cluster_name: str) -> ClusterPolicy
     reported = None
     if times is not None:
         reported = ReportedTimeouts(
-            times.token_ms, times.timeout_ms, times.sync_timeout_ms, times.wait_for_all
+            times.token_ms,
+            times.timeout_ms,
+            times.sync_timeout_ms,
+            times.wait_for_all,
+            consensus_ms=times.consensus_ms,
+            has_timer=times.has_timer,
         )
     encoded_name = ClusterName(cluster_name.encode("utf-8", "surrogateescape"))
     return arbitrator.settings.get_policy(encoded_name, reported)

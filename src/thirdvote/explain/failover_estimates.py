@@ -80,8 +80,10 @@ def describe_timeout_source(cluster: Cluster) -> str:
     times = cluster.times
     if times is None or not are_timeouts_confirmed(cluster):
         return ""
-    # Daemons that hold a lease send their token timeout themselves.
-    if all(node.lease_ms is not None for node in cluster.nodes):
+    # The timer reports changes, and daemons that hold a lease send their token timeout themselves.
+    if (times.has_timer and cluster.links) or all(
+        node.lease_ms is not None for node in cluster.nodes
+    ):
         return ""
     return (
         "these times apply to the token timeout that the cluster "
@@ -94,7 +96,8 @@ def _format_settings(settings: Iterable[str]) -> str:
 
 
 def _format_report_date(times: ClusterTimes) -> str:
-    return f" on {times.told_on}" if times.told_on else ""
+    # `told_on` is the date of the setup's report, and the timer may have sent newer values.
+    return f" on {times.told_on}" if times.told_on and not times.has_timer else ""
 
 
 def describe_next_failure(view: ClusterView) -> str:

@@ -48,6 +48,7 @@ CLUSTERS = {
     ),
     "token": with_times(token_ms=20_000),
     "outdated token": with_times(token_ms=20_000, outdated=True),
+    "token setting": with_times(contradicting_settings=("token = 16000",)),
     "consensus": with_times(consensus_ms=24_000),
     "long forecast": replace(HEALTHY, bounds=replace(HEALTHY.bounds, after_failure_s=70.0)),
     "proxy": replace(HEALTHY, nodes=build_proxied_cluster().nodes),
@@ -59,7 +60,7 @@ def render_screens(cluster, capsys):
     """Return the text of each screen, by its name."""
     view = build_view(cluster)
     live_state = SimpleNamespace(clusters={"office": view}, fresh_status=STATUS)
-    status = SimpleNamespace(ledger=SimpleNamespace(state="ok"))
+    status = SimpleNamespace(ledger=SimpleNamespace(state="ok"), tune_command=None)
     arbitrator = make_arbitrator_facts(clusters=(cluster,))
     checks = assess_readiness(view, status, []).checks
     screens = {
@@ -126,6 +127,13 @@ def test_node_names_the_option_instead_of_promising(section, line):
     assert option in votes
     assert not SURVIVAL_RE.search(votes)
     assert any(option in finding.what for finding in check_conf.check(node))
+
+
+@pytest.mark.parametrize("changes", [{"token_ms": 20_000}, {"expected_votes": 4}])
+@pytest.mark.parametrize("has_timer", [False, True])
+def test_remedy_names_tune_only_without_the_timer(changes, has_timer):
+    risk = assess_outlook(with_times(has_timer=has_timer, **changes)).obstacle
+    assert ("`tune`" in risk.remedy) != has_timer
 
 
 def test_blocked_quorum_names_wait_for_all_and_the_way_out():

@@ -70,7 +70,7 @@ from thirdvote.doctor.observations import (
 from thirdvote.errors import UserError
 from thirdvote.explain.arbitrator_health import ArbitratorProblem, parse_certificate_warnings
 from thirdvote.explain.findings import FindingKind, Severity, worst_severity
-from thirdvote.node_setup.nodes.node_files import GUARD_FILES, UPGRADE_HOOK
+from thirdvote.node_setup.nodes.node_files import GUARD_FILES, REPORT_FILES, UPGRADE_HOOK
 from thirdvote.node_setup.nodes.sbd import SbdConfig
 from thirdvote.types import ClusterName
 
@@ -1561,8 +1561,28 @@ def test_token_timeout_changed_since_report(token, reported, setting, expected_i
     assert problem_ids == expected_ids
 
 
+@pytest.mark.parametrize(
+    ("reported", "expected_ids"), [(12_000, []), (3_600, ["arbitrator-not-told"])]
+)
+def test_raised_consensus_must_be_reported(reported, expected_ids):
+    node_facts = make_node_facts(
+        conf_text=CONF.replace("version: 2", "version: 2\n  consensus: 12000")
+    )
+    cluster = build_cluster(times=replace(TIMES, token_ms=3_000, consensus_ms=reported))
+
+    assert combined_problem_ids(node_facts, clusters=(cluster,)) == expected_ids
+
+
+@pytest.mark.parametrize("has_timer", [False, True])
+def test_node_with_timer_needs_no_tune_after_an_edit(has_timer):
+    text = CONF.replace("version: 2", "version: 2\n  token: 10000")
+    problem_ids = get_problem_ids(diagnose_node(conf_text=text, has_timer=has_timer))
+
+    assert ("arbitrator-to-be-told" in problem_ids) != has_timer
+
+
 @pytest.mark.parametrize("field", ["missing_guard_files", "outdated_guard_files"])
-@pytest.mark.parametrize("file", [*GUARD_FILES, *UPGRADE_HOOK])
+@pytest.mark.parametrize("file", [*GUARD_FILES, *UPGRADE_HOOK, *REPORT_FILES])
 def test_missing_or_outdated_guard_file_is_noted(field, file):
     assert "boot-guard-files" not in get_problem_ids(diagnose_node())
     assert "boot-guard-files" in get_problem_ids(diagnose_node(**{field: (file.path,)}))

@@ -65,11 +65,13 @@ class Facts:
     may_have_ha: bool | None = None
     uses_heuristics: bool | None = None
     uses_leases: bool | None = None
-    # Whether the cluster is not connected yet, so that there is nothing to tune.
-    is_new: bool = False
+    # Without the timer, the arbitrator learns of a correction only from `tune`.
+    has_timer: bool | None = None
 
     # Only the arbitrator knows the rest. Here, `inf` stands for a time without a limit.
     is_handover_safe: bool | None = None
+    # The arbitrator's own `token` setting, which lacks the time that Corosync adds per node.
+    token_setting_ms: int | None = None
     handover_s: float | None = None
     failover_s: float | None = None
     # The token timeout that `failover_s` assumes, as a suffix for that time.
@@ -103,6 +105,8 @@ class Risk:
     help_path: str = ""
     # Whether the setup needs --force to connect a new cluster.
     needs_force: bool = False
+    # Whether the remedy ends with `tune`.
+    needs_tuning: bool = False
 
     @property
     def sentence(self) -> str:
@@ -127,8 +131,8 @@ def _high_expected_votes(facts: Facts) -> Risk | None:
         Promise.SURVIVAL,
         "`expected_votes` is too high, which can prevent failover",
         f"while all nodes are up, set any `expected_votes` in corosync.conf to {total}, and "
-        f"increase `config_version`. Then run `corosync-quorumtool -e {total}` on a node, "
-        "and the `tune` task",
+        f"increase `config_version`. Then run `corosync-quorumtool -e {total}` on a node"
+        + ("" if facts.has_timer else ", and the `tune` task"),
     )
 
 
@@ -170,12 +174,15 @@ def _long_token(facts: Facts) -> Risk | None:
     elif token_for_consensus_ms(facts.consensus_ms) > effective_token_ms(nodes, limit_ms):
         option = "consensus"
         edit = "remove `consensus`"
+    elif (facts.token_setting_ms or 0) > limit_ms and not facts.uses_leases:
+        summary = "HA can fence a surviving node, because the arbitrator's `token` is too high"
+        return Risk(Promise.SURVIVAL, summary, "remove `token` from the arbitrator's settings file")
     else:
         return None
     if facts.is_outdated:
         summary = f"HA can fence a surviving node unless `{option}` was lowered"
         return Risk(Promise.SURVIVAL, summary, "run the `tune` task", is_note=True)
-    tune = "" if facts.is_new else ". Then run the `tune` task"
+    tune = "" if facts.has_timer else ". Then run the `tune` task"
     return Risk(
         Promise.SURVIVAL,
         f"HA can fence a surviving node, because `{option}` is too high",
@@ -184,6 +191,7 @@ def _long_token(facts: Facts) -> Risk | None:
         long_text="with HA guests, a surviving node can be fenced after "
         f"{describe_power_cut(nodes > 2)}, because `{option}` makes failover too slow",
         needs_force=True,
+        needs_tuning=not facts.has_timer,
     )
 
 

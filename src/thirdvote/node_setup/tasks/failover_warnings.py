@@ -7,6 +7,7 @@ from thirdvote.core.portable.outlook import Facts, Outlook
 from thirdvote.node_setup.execution.host import map_hosts
 from thirdvote.node_setup.failover.timeout_report import has_proxmox, has_wait_for_all
 from thirdvote.node_setup.failover.timeouts import read_token_ms, uses_heuristics, uses_leases
+from thirdvote.node_setup.nodes import node_files
 from thirdvote.node_setup.nodes.running_cluster import read_cmap_value
 from thirdvote.node_setup.tasks.context import SetupContext
 
@@ -20,12 +21,15 @@ def collect_facts(context: SetupContext, votes: VoteCount) -> Facts:
     """Return the facts of the running cluster, which will have these votes after the task."""
     cluster = context.cluster
     values = map_hosts(cluster.hosts, lambda host: read_cmap_value(host, CONSENSUS_KEY) or "")
+    is_proxmox = has_proxmox(cluster)
+    files = node_files.select_files(cluster.hosts[0], is_proxmox=is_proxmox)
     return Facts(
         votes,
         wait_for_all=has_wait_for_all(cluster),
         token_ms=read_token_ms(cluster),
         consensus_ms=max((int(value) for value in values if value.isdigit()), default=None),
-        may_have_ha=has_proxmox(cluster),
+        may_have_ha=is_proxmox,
+        has_timer=node_files.REPORT_TIMER in files,
         uses_heuristics=uses_heuristics(cluster),
         uses_leases=uses_leases(cluster, context.services),
     )

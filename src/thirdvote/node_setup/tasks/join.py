@@ -132,15 +132,15 @@ def _check_outlook(join: JoinContext, device: NewDevice | ExistingDevice) -> Out
     votes = join.context.cluster.config.votes
     if isinstance(device, NewDevice):
         votes = replace(votes, device=device.votes, algorithm=device.algorithm, expected=0)
-    facts = collect_facts(join.context, votes)
-    fatal = [risk for risk in assess(replace(facts, is_new=True)).risks if risk.needs_force]
+    outlook = assess(collect_facts(join.context, votes))
+    fatal = [risk for risk in outlook.risks if risk.needs_force]
     if fatal and not join.options.force and not _is_reconnecting(join):
         raise UserError(
             ", and ".join(risk.sentence for risk in fatal),
             ". Also, ".join(risk.remedy for risk in fatal)
             + ". Then try again. To connect the cluster anyway, add --force",
         )
-    return assess(facts)
+    return outlook
 
 
 def _is_reconnecting(join: JoinContext) -> bool:
