@@ -46,7 +46,6 @@ CLUSTERS_BY_RISK = {
     "lack the timer": replace(with_report(), bounds=TUNED_BOUNDS),
     "lack the timer that reports": build_cluster(bounds=TUNED_BOUNDS),
     "lacks the current boot guard": with_report(has_timer=True, boot_guard=False, take_over=False),
-    "lack the timer that": with_report(consensus_ms=3_600, told_on=""),
     "outdated or incomplete": with_report(has_timer=True, boot_guard=False, take_over=True),
     "outdated helper file": with_report(has_timer=True, files_outdated=True, proxmox=False),
 }
@@ -110,6 +109,10 @@ def test_setup_is_complete_if_nothing_can_be_done(cluster, status, tmp_path):
     assert re.search(
         r"Node setup</span>\s*<[^>]*>\s*Complete", render_page(tmp_path, cluster, status)
     )
+
+
+def test_one_nodes_report_does_not_prove_that_tune_ran():
+    assert "lack the timer" in repr(run_doctor(with_report(consensus_ms=3_600, told_on=""), STATUS))
 
 
 def test_missing_reports_name_the_port_instead_of_tune(tmp_path):

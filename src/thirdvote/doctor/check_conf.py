@@ -25,7 +25,7 @@ from thirdvote.core.portable.fault_tolerance import (
     cap_at_one_vote,
     recommend_device,
 )
-from thirdvote.core.portable.outlook import Facts, assess
+from thirdvote.core.portable.outlook import NO_RISKS, Facts, assess
 from thirdvote.core.portable.quorum_device import (
     DEFAULT_SYNC_TIMEOUT_MS,
     DEFAULT_TIMEOUT_MS,
@@ -48,7 +48,7 @@ from thirdvote.doctor.remedies import (
 )
 from thirdvote.errors import UserError
 from thirdvote.explain.findings import Finding, FindingKind
-from thirdvote.explain.plan.plans import describe_survivable_losses, describe_tolerance
+from thirdvote.explain.plan.plans import describe_survivable_losses
 from thirdvote.node_setup.conf import cluster as conf_cluster
 from thirdvote.node_setup.conf.cluster import (
     ConfiguredCluster,
@@ -541,13 +541,13 @@ def _unneeded_device_finding(node: NodeFacts, cluster: ConfiguredCluster) -> Fin
             f"{len(votes.nodes)} nodes do not need an arbitrator. "
             f"Without one, {describe_survivable_losses(VoteCount(votes.nodes), names)}. "
             "While this one is down, "
-            f"{describe_tolerance(votes.tolerated_failures(arbitrator=False))}"
+            f"{NO_RISKS.describe_tolerance(votes.tolerated_failures(arbitrator=False))}"
         )
     remedy: tuple[str, ...] = (f"# {REMOVE_HINT}",)
     tolerated = votes.tolerated_failures()
     if tolerated > VoteCount(votes.nodes).tolerated_failures():
         # The owner may have chosen the device for this, and quorum may depend on it right now.
-        message += f". But while it is up, {describe_tolerance(tolerated)}"
+        message += f". But while it is up, {NO_RISKS.describe_tolerance(tolerated)}"
         remedy = (
             "# keep the arbitrator if you ever turn off most of the nodes",
             "# otherwise, start all nodes, and then follow 'Disconnecting' in the manual",

@@ -219,44 +219,14 @@ def _describe_votes(
         return count
     if outlook.obstacle:
         return f"{count}, but {outlook.obstacle.summary}"
+    losses = outlook.describe_losses(
+        count_current_votes(quorum, node.document),
+        lambda node_ids: _join_names((row for row in rows if row.node in node_ids), "or"),
+        members=list(quorum.members),
+        has_vote=bool(quorum.device_votes),
+    )
     scope = " on this side" if _non_members(rows) else ""
-    return f"{count}, so {_describe_fault_tolerance(node, quorum, rows, outlook)}{scope}"
-
-
-def _describe_fault_tolerance(
-    node: NodeFacts, quorum: QuorumStatus, rows: tuple[NodeRow, ...], outlook: Outlook
-) -> str:
-    """Describe which further failures the current members would survive.
-
-    For example:
-        "the cluster survives the loss of one node or the arbitrator"
-        "the cluster survives the loss of pve2, but not of pve1 or the arbitrator"
-    """
-    votes = count_current_votes(quorum, node.document)
-    has_vote = bool(quorum.device_votes)
-    member_ids = list(quorum.members)
-    can_lose_arbitrator = has_vote and votes.can_survive(member_ids, arbitrator=False)
-    needs_arbitrator = has_vote and not can_lose_arbitrator
-    or_arbitrator = " or the arbitrator" if can_lose_arbitrator else ""
-
-    max_failures = votes.tolerated_failures(has_vote, member_ids)
-    if max_failures > 0:
-        nodes = "one node" if max_failures == 1 else f"any {max_failures} nodes"
-        exception = ", but not of the arbitrator" if needs_arbitrator else ""
-        return outlook.promise_survival(f"{nodes}{or_arbitrator}{exception}")
-
-    # Some members are essential for quorum, but others may still be expendable.
-    essential_ids = votes.critical_nodes(has_vote, member_ids)
-    expendable = [row for row in rows if row.votes is not None and row.node not in essential_ids]
-    if expendable:
-        essential = _join_names((row for row in rows if row.node in essential_ids), "or")
-        if needs_arbitrator:
-            essential += " or the arbitrator"
-        nodes = _join_names(expendable, "or")
-        return outlook.promise_survival(f"{nodes}{or_arbitrator}, but not of {essential}")
-    if can_lose_arbitrator:
-        return "the cluster survives only the loss of the arbitrator"
-    return "the cluster survives no further loss"
+    return f"{count}, so {losses}{scope}"
 
 
 def _diagnose(

@@ -9,23 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from thirdvote.api.shapes import Cluster, ClusterTimes, ClusterView
-from thirdvote.core.model.durations import duration
 from thirdvote.core.model.node_names import join_words
-from thirdvote.core.portable.quorum_device import can_lose_several_nodes, format_failover_time
+from thirdvote.core.portable.quorum_device import format_failover_time
 from thirdvote.explain.cluster_health import (
-    configured_nodes,
     describe_fatal_failures,
     list_nodes_by_id,
 )
-from thirdvote.explain.risks import assess_outlook, format_assumption
-
-
-def needs_several_losses(cluster: Cluster) -> bool:
-    """Return whether the estimate is for the loss of several nodes at once.
-
-    In a larger cluster, the remaining nodes rarely need the vote after a single loss.
-    """
-    return can_lose_several_nodes(len(configured_nodes(cluster)), cluster.algorithm)
+from thirdvote.explain.findings import FindingKind
+from thirdvote.explain.risks import assess_outlook, find_risks, format_assumption
 
 
 def failover_time_suffix(cluster: Cluster) -> str:
@@ -111,17 +102,13 @@ def describe_next_failure(view: ClusterView) -> str:
     if cluster is None:
         return ""
     obstacle = assess_outlook(cluster).obstacle
-    if (
-        obstacle
-        and may_fail != 0
-        and [part.quorate for part in view.condition.partitions] == [True]
-    ):
+    is_one_quorate_ring = [part.quorate for part in view.condition.partitions] == [True]
+    if obstacle and may_fail != 0 and is_one_quorate_ring:
         return f"if a node fails, {obstacle.summary}"
     if may_fail is None:
         return ""
-    if cluster.bounds.overlap_s:
-        overlap = duration(cluster.bounds.overlap_s)
-        return f"if the nodes lose contact, both sides can have quorum for {overlap}"
+    if overlap := find_risks(cluster).get(FindingKind.OVERLAP_POSSIBLE):
+        return f"if the nodes lose contact, {overlap.summary}"
     if not may_fail:
         return describe_fatal_failures(cluster)
     if len(view.condition.partitions) > 1 or may_fail < 0:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from thirdvote.core.model.cluster import Cluster
-from thirdvote.core.portable.fault_tolerance import count_reported_votes
+from thirdvote.explain.risks import count_cluster_votes
 
 # Follows the names of the nodes.
 CONFIRMATION_TEXT = "can now be shut down without an alert"
@@ -21,9 +21,8 @@ def describe_switch(node: str, *, is_on: bool = False) -> str:
 
 def describe_excess(cluster: Cluster, may_be_off: Collection[int]) -> str:
     """Return a warning if more nodes may be off than the cluster can spare, or else ""."""
-    nodes = {peer.node for node in cluster.nodes for peer in node.config_list}
-    reported_votes = () if cluster.times is None else cluster.times.votes
-    count = count_reported_votes(nodes, cluster.algorithm, reported_votes)
+    count = count_cluster_votes(cluster)
+    nodes = set(count.nodes)
     required = nodes.difference(may_be_off)
     needed = len(nodes) - count.tolerated_failures()
     # If any single node has quorum, all of them may be off, in turn or together.

@@ -6,7 +6,7 @@ options. `assess` compares them with the table `RISKS`, and every screen lays ou
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
 from enum import Enum
 from math import inf
@@ -85,7 +85,10 @@ class Facts:
 
     @property
     def loses_several(self) -> bool:
-        """Whether the forecast is for the loss of several nodes at once."""
+        """Whether the forecast is for the loss of several nodes at once.
+
+        In a larger cluster, the remaining nodes rarely need the vote after a single loss.
+        """
         return can_lose_several_nodes(len(self.votes.nodes), self.votes.algorithm)
 
 
@@ -116,11 +119,10 @@ class Risk:
 def _overlap(facts: Facts) -> Risk | None:
     if not facts.overlap_s:
         return None
-    limit = (
-        "indefinitely" if facts.overlap_s == inf else f"for up to {round(facts.overlap_s, 1):g} s"
-    )
-    summary = f"after a network split, both sides can have quorum {limit} (an overlap)"
-    return Risk(Promise.NO_OVERLAP, summary, facts.overlap_remedy)
+    limit = f"for up to {round(facts.overlap_s, 1):g} s"
+    summary = f"both sides can have quorum {'indefinitely' if facts.overlap_s == inf else limit}"
+    long_text = f"after a network split, {summary} (an overlap)"
+    return Risk(Promise.NO_OVERLAP, summary, facts.overlap_remedy, long_text)
 
 
 def _high_expected_votes(facts: Facts) -> Risk | None:
@@ -213,7 +215,7 @@ def _proxy(facts: Facts) -> Risk | None:
     # Unlike a stale node, `wait_for_all` removes the forecast without keeping the vote in place.
     if not facts.seems_proxied or (facts.failover_s is None and not facts.wait_for_all):
         return None
-    summary = f"the nodes connect through a proxy{' or NAT' if facts.is_direct is None else ''}"
+    cause = f"the nodes connect through a proxy{' or NAT' if facts.is_direct is None else ''}"
     connector = ", so"
     if facts.failover_s is not None:
         connector = (
@@ -222,9 +224,9 @@ def _proxy(facts: Facts) -> Risk | None:
         )
     return Risk(
         Promise.NO_OVERLAP,
-        summary,
+        "if a daemon hangs during a split, both sides can have quorum",
         DETECT_PROXY_HINT if facts.is_direct is None else HOST_NETWORK_HINT,
-        f"{summary}{connector} if a daemon hangs just when the nodes lose contact, "
+        f"{cause}{connector} if a daemon hangs just when the nodes lose contact, "
         "both sides can have quorum for up to 30 s",
         is_note=True,
     )
@@ -259,20 +261,71 @@ class Outlook:
 
     risks: tuple[Risk, ...] = ()
 
-    def find(self, promise: Promise) -> Risk | None:
-        """Return the worst risk that voids a promise."""
-        return next((risk for risk in self.risks if risk.voids is promise), None)
-
     @property
     def obstacle(self) -> Risk | None:
         """The worst reason why the nodes that have enough votes may not survive a failure."""
-        return self.find(Promise.SURVIVAL)
+        return next((risk for risk in self.risks if risk.voids is Promise.SURVIVAL), None)
 
-    def promise_survival(self, losses: str, subject: str = "the cluster") -> str:
-        """Say that the cluster survives these losses, as its votes allow, or why it may not."""
+    def describe_tolerance(self, count: int) -> str:
+        """Describe how many nodes may fail. A negative `count` means that there is no quorum."""
+        if count < 0:
+            return "the cluster has no quorum"
+        if count == 0:
+            return "the cluster cannot lose a node"
+        return self._promise(_format_tolerance(count))
+
+    def describe_share(self, count: int, node_count: int) -> str:
+        """Return a predicate such as "survives the loss of 1 of its 3 nodes", or the obstacle."""
+        losses = "either node" if node_count == 2 else f"{count} of its {node_count} nodes"
+        return self._promise(losses, subject="")
+
+    def describe_losses(
+        self,
+        votes: VoteCount,
+        format_nodes: Callable[[list[int]], str],
+        members: Collection[int] | None = None,
+        has_vote: bool = True,
+    ) -> str:
+        """Describe which nodes may fail. They are named if only some of them are dispensable.
+
+        For the current `members`, the loss of the arbitrator is covered too, as in "the cluster
+        survives the loss of pve2, but not of pve1 or the arbitrator".
+        """
+        count = votes.tolerated_failures(has_vote, members)
+        needed = votes.critical_nodes(has_vote, members)
+        spare = [node for node in members or votes.nodes if node not in needed]
+        survived = [_format_tolerance(count)] if count > 0 else []
+        fatal = []
+        if count == 0 and spare:
+            survived.append(format_nodes(spare))
+            fatal.append(format_nodes(needed))
+
+        if members is None:
+            if not survived:
+                return self.describe_tolerance(count)
+        elif has_vote and votes.can_survive(members, arbitrator=False):
+            if not survived:
+                return "the cluster survives only the loss of the arbitrator"
+            survived.append("the arbitrator")
+        elif not survived:
+            return "the cluster survives no further loss"
+        elif has_vote:
+            fatal.append("the arbitrator")
+        exception = f", but not of {' or '.join(fatal)}" if fatal else ""
+        return self._promise(" or ".join(survived) + exception)
+
+    def _promise(self, losses: str, subject: str = "the cluster ") -> str:
         if self.obstacle is not None:
             return self.obstacle.summary
-        return f"{subject} survives the loss of {losses}".lstrip()
+        return f"{subject}survives the loss of {losses}"
+
+
+# For statements about votes that a cluster does not have yet, or that need no failover.
+NO_RISKS = Outlook()
+
+
+def _format_tolerance(count: int) -> str:
+    return "one node" if count == 1 else f"any {count} nodes"
 
 
 def assess(facts: Facts | None) -> Outlook:

@@ -30,7 +30,6 @@ from thirdvote.dashboard.web.pages.rendering import HEALTH_WORDS
 from thirdvote.dashboard.web.pages.svg import element
 from thirdvote.errors import UserError
 from thirdvote.explain.node_commands import ADDRESS_PLACEHOLDER
-from thirdvote.explain.plan.plans import describe_tolerance
 from thirdvote.explain.risks import assess_outlook
 
 # 128 bits, in hexadecimal.
@@ -162,8 +161,8 @@ def _summarize(view: ClusterView) -> str:
     if condition.may_fail is None:
         return condition.sentence
     if condition.may_fail == 1 and len(condition.partitions[0].nodes) == 2:
-        return outlook.promise_survival("either node", subject="")
-    return describe_tolerance(condition.may_fail, outlook)
+        return outlook.describe_share(1, node_count=2)
+    return outlook.describe_tolerance(condition.may_fail)
 
 
 def svg_response(image: Markup) -> Response:

@@ -25,7 +25,7 @@ from thirdvote.core.model.node_names import (
 )
 from thirdvote.core.portable.fault_tolerance import VoteCount, cap_at_one_vote, recommend_device
 from thirdvote.core.portable.grammar import has_or_have
-from thirdvote.core.portable.outlook import Outlook
+from thirdvote.core.portable.outlook import NO_RISKS, Outlook
 from thirdvote.explain.plan.failures import (
     NO_QUORUM,
     FailureKind,
@@ -49,9 +49,6 @@ from thirdvote.types import Algorithm, NodeId, TieBreakerMode
 
 # Longer lists of nodes are replaced by their count.
 MAX_LISTED_NODES = 4
-
-# For statements about votes that a cluster does not have yet, or that need no failover.
-NO_RISKS = Outlook()
 
 
 def format_nodes(node_ids: Collection[NodeId], names: NodeNames, conjunction: str = "and") -> str:
@@ -372,7 +369,7 @@ def _advise_weighted_cluster(setup: QuorumSetup) -> str:
         best = recommend_device(cap_at_one_vote(node_votes))
         preparation = "set quorum_votes: 1 for the nodes that have more, and "
     if best is None:
-        tolerance = describe_tolerance(VoteCount(node_votes).tolerated_failures())
+        tolerance = NO_RISKS.describe_tolerance(VoteCount(node_votes).tolerated_failures())
         return f"no arbitrator is needed for these votes. Without one, {tolerance}, whichever it is"
 
     has_best_device = (
@@ -386,19 +383,21 @@ def _advise_weighted_cluster(setup: QuorumSetup) -> str:
     current = setup.vote_count.tolerated_failures() or "none"
     return (
         f"{preparation}use an arbitrator with {best.algorithm} and one vote. Then "
-        f"{describe_tolerance(best.tolerated_failures())} instead of {current}"
+        f"{NO_RISKS.describe_tolerance(best.tolerated_failures())} instead of {current}"
     )
 
 
 def _advise_even_cluster(setup: QuorumSetup, node_count: int) -> str:
     with_ffsplit = uniform_setup(node_count, Algorithm.FFSPLIT)
     if setup.device is None:
-        tolerance = describe_tolerance(with_ffsplit.vote_count.tolerated_failures())
+        tolerance = NO_RISKS.describe_tolerance(with_ffsplit.vote_count.tolerated_failures())
         current = uniform_setup(node_count, None).vote_count.tolerated_failures() or "none"
         split = f"one side of a split {node_count // 2}|{node_count // 2} keeps running"
         return f"use an arbitrator with ffsplit. Then {tolerance} instead of {current}, and {split}"
     if setup.algorithm is Algorithm.FFSPLIT:
-        tolerance = describe_tolerance(with_ffsplit.vote_count.tolerated_failures(arbitrator=False))
+        tolerance = NO_RISKS.describe_tolerance(
+            with_ffsplit.vote_count.tolerated_failures(arbitrator=False)
+        )
         return (
             f"ffsplit is right for {node_count} nodes. While the arbitrator is down, {tolerance}, "
             "as without one"
@@ -411,7 +410,7 @@ def _advise_even_cluster(setup: QuorumSetup, node_count: int) -> str:
 
 
 def _advise_odd_cluster(setup: QuorumSetup, node_count: int) -> str:
-    without_device = describe_tolerance(
+    without_device = NO_RISKS.describe_tolerance(
         uniform_setup(node_count, None).vote_count.tolerated_failures()
     )
     text = f"{node_count} nodes do not need an arbitrator. Without one, {without_device}"
@@ -430,7 +429,7 @@ def _summarize_table(failures: FailureTable) -> str:
     For example: "the cluster survives the loss of any 2 nodes, and of 1 while the arbitrator is
     down".
     """
-    with_arbitrator = describe_tolerance(failures.may_fail)
+    with_arbitrator = NO_RISKS.describe_tolerance(failures.may_fail)
     tolerance = failures.may_fail_without_arbitrator
     assert tolerance is not None
     if tolerance == NO_QUORUM:
@@ -441,21 +440,7 @@ def _summarize_table(failures: FailureTable) -> str:
 def describe_survivable_losses(
     vote_count: VoteCount, names: NodeNames, outlook: Outlook = NO_RISKS
 ) -> str:
-    """Describe which nodes may fail. They are named if only some of them are dispensable."""
-    count = vote_count.tolerated_failures()
-    needed = [NodeId(node) for node in vote_count.critical_nodes()]
-    spare = [NodeId(node) for node in vote_count.nodes if node not in needed]
-    if count == 0 and spare:
-        return outlook.promise_survival(
-            f"{format_nodes(spare, names, 'or')}, but not of {format_nodes(needed, names, 'or')}"
-        )
-    return describe_tolerance(count, outlook)
-
-
-def describe_tolerance(count: int, outlook: Outlook = NO_RISKS) -> str:
-    """Describe a tolerance: a number of nodes that may fail, or `NO_QUORUM`."""
-    if count == NO_QUORUM:
-        return "the cluster has no quorum"
-    if count == 0:
-        return "the cluster cannot lose a node"
-    return outlook.promise_survival("one node" if count == 1 else f"any {count} nodes")
+    """Describe which nodes may fail, with the nodes' names."""
+    return outlook.describe_losses(
+        vote_count, lambda nodes: format_nodes([NodeId(node) for node in nodes], names, "or")
+    )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from thirdvote.core.portable.fault_tolerance import VoteCount
-from thirdvote.core.portable.outlook import Facts, Outlook
+from thirdvote.core.portable.outlook import Facts, Outlook, Risk, assess
 from thirdvote.node_setup.execution.host import map_hosts
 from thirdvote.node_setup.failover.timeout_report import has_proxmox, has_wait_for_all
 from thirdvote.node_setup.failover.timeouts import read_token_ms, uses_heuristics, uses_leases
@@ -17,13 +17,13 @@ REMINDER_TEXT = "\nBefore you continue, read the warning about failover above."
 CONSENSUS_KEY = "runtime.config.totem.consensus"
 
 
-def collect_facts(context: SetupContext, votes: VoteCount) -> Facts:
-    """Return the facts of the running cluster, which will have these votes after the task."""
+def assess_outlook(context: SetupContext, votes: VoteCount) -> Outlook:
+    """Return the outlook of the running cluster, which will have these votes after the task."""
     cluster = context.cluster
     values = map_hosts(cluster.hosts, lambda host: read_cmap_value(host, CONSENSUS_KEY) or "")
     is_proxmox = has_proxmox(cluster)
     files = node_files.select_files(cluster.hosts[0], is_proxmox=is_proxmox)
-    return Facts(
+    facts = Facts(
         votes,
         wait_for_all=has_wait_for_all(cluster),
         token_ms=read_token_ms(cluster),
@@ -33,10 +33,16 @@ def collect_facts(context: SetupContext, votes: VoteCount) -> Facts:
         uses_heuristics=uses_heuristics(cluster),
         uses_leases=uses_leases(cluster, context.services),
     )
+    return assess(facts)
 
 
 def warn_about_failover(context: SetupContext, outlook: Outlook) -> str:
-    """Print any warnings, and return a clause about the worst one for the last line, or else ""."""
+    """Print any warnings, and return a reminder for the end of the summary, or else ""."""
     for risk in outlook.risks:
         context.print_line(f"warning: {risk.sentence}: {risk.remedy}")
-    return f"but {outlook.obstacle.summary} (see the warning)" if outlook.obstacle else ""
+    return REMINDER_TEXT if outlook.obstacle else ""
+
+
+def format_caveat(obstacle: Risk) -> str:
+    """Return the clause that replaces the promise in a task's last line."""
+    return f"but {obstacle.summary} (see the warning)"

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from thirdvote.core.portable.outlook import Outlook, assess
+from thirdvote.core.portable.outlook import Outlook
 from thirdvote.core.portable.quorum_device import DEFAULT_TIMEOUT_MS, Dependency
 from thirdvote.errors import UserError
 from thirdvote.node_setup.conf.cluster import (
@@ -31,8 +31,8 @@ from thirdvote.node_setup.nodes.running_cluster import RunningCluster, check_rea
 from thirdvote.node_setup.tasks.context import ChangePlan, SetupContext
 from thirdvote.node_setup.tasks.existing_device import ExistingDevice
 from thirdvote.node_setup.tasks.failover_warnings import (
-    REMINDER_TEXT,
-    collect_facts,
+    assess_outlook,
+    format_caveat,
     warn_about_failover,
 )
 from thirdvote.node_setup.tasks.join_common import (
@@ -101,14 +101,11 @@ def plan(context: SetupContext, enrolment: CertificateSource, options: JoinOptio
     dns_advice = dependencies.get_dns_advice(cluster.hosts, options.host)
     if dns_advice:
         context.print_line(f"note: {dns_advice}")
-    failover_caveat = warn_about_failover(context, outlook)
-    reminder = REMINDER_TEXT if failover_caveat else ""
+    reminder = warn_about_failover(context, outlook)
 
     vote = "its third vote" if config.node_votes == 2 else "the arbitrator's vote"
     outcome = f"the cluster {config.name!r} has {vote}"
-    tolerance = _describe_fault_tolerance(
-        config, device, known_dependencies, failover_caveat, outlook
-    )
+    tolerance = _describe_fault_tolerance(config, device, known_dependencies, outlook)
 
     steps = packages.steps() + node_files.build_steps(file_changes)
     device_steps = device.steps()
@@ -132,7 +129,7 @@ def _check_outlook(join: JoinContext, device: NewDevice | ExistingDevice) -> Out
     votes = join.context.cluster.config.votes
     if isinstance(device, NewDevice):
         votes = replace(votes, device=device.votes, algorithm=device.algorithm, expected=0)
-    outlook = assess(collect_facts(join.context, votes))
+    outlook = assess_outlook(join.context, votes)
     fatal = [risk for risk in outlook.risks if risk.needs_force]
     if fatal and not join.options.force and not _is_reconnecting(join):
         raise UserError(
@@ -219,7 +216,6 @@ def _describe_fault_tolerance(
     config: ConfiguredCluster,
     device: NewDevice | ExistingDevice,
     known_dependencies: Sequence[Dependency] | None,
-    failover_caveat: str,
     outlook: Outlook,
 ) -> str:
     """Return a clause that says which failures the cluster survives with the device.
@@ -239,25 +235,19 @@ def _describe_fault_tolerance(
         essential.append("the arbitrator")
     if essential:
         return f"but loses quorum if {' or '.join(essential)} fails"
-    if failover_caveat:
-        return failover_caveat
+    if outlook.obstacle:
+        return format_caveat(outlook.obstacle)
 
-    caveat = ", unless the arbitrator runs on one of them" if known_dependencies is None else ""
     node_count = len(config.nodes)
     tolerated = votes.tolerated_failures()
     tolerated_without_device = replace(votes, device=0).tolerated_failures()
-    if node_count == 2:
-        losses = f"either node{caveat}"
-    elif device.is_late_for_sbd:
-        losses = (
-            f"{tolerated_without_device} of its {node_count} nodes, "
-            f"but of {tolerated} only with the longer watchdog above"
-        )
-    elif tolerated == tolerated_without_device:
-        losses = f"{tolerated} of its {node_count} nodes, as it would without the arbitrator"
-    else:
-        losses = f"{tolerated} of its {node_count} nodes{caveat}"
-    return outlook.promise_survival(losses, subject="and")
+    caveat = ", unless the arbitrator runs on one of them" if known_dependencies is None else ""
+    if node_count != 2 and device.is_late_for_sbd:
+        caveat = f", but of {tolerated} only with the longer watchdog above"
+        tolerated = tolerated_without_device
+    elif node_count != 2 and tolerated == tolerated_without_device:
+        caveat = ", as it would without the arbitrator"
+    return f"and {outlook.describe_share(tolerated, node_count)}{caveat}"
 
 
 def _check_running_cluster_name(cluster: RunningCluster) -> None:

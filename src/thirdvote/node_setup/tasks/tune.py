@@ -27,7 +27,6 @@ from thirdvote.core.portable.bootstrap_command import (
     ENROLL_HTTPS_PORT,
     format_outdated_settings,
 )
-from thirdvote.core.portable.outlook import assess
 from thirdvote.core.portable.quorum_device import (
     DEFAULT_SYNC_TIMEOUT_MS,
     DEFAULT_TIMEOUT_MS,
@@ -64,8 +63,8 @@ from thirdvote.node_setup.tasks import manual_steps
 from thirdvote.node_setup.tasks.conf_change import ConfChange
 from thirdvote.node_setup.tasks.context import ChangePlan, SetupContext
 from thirdvote.node_setup.tasks.failover_warnings import (
-    REMINDER_TEXT,
-    collect_facts,
+    assess_outlook,
+    format_caveat,
     warn_about_failover,
 )
 
@@ -115,9 +114,9 @@ def plan(
         cluster, context.services, device.host, device.port, timeout_ms, context.print_line
     )
     votes = replace(cluster.config.votes, expected=query_quorum(cluster.hosts[0]).expected_votes)
-    caveat = warn_about_failover(context, assess(collect_facts(context, votes)))
-    reminder = REMINDER_TEXT if caveat else ""
-    ending = f", {caveat}" if caveat else ""
+    outlook = assess_outlook(context, votes)
+    reminder = warn_about_failover(context, outlook)
+    ending = f", {format_caveat(outlook.obstacle)}" if outlook.obstacle else ""
     old_ms = device.timeout_ms or DEFAULT_TIMEOUT_MS
     # In `timeouts`, None means that a setting stays as it is.
     needs_restart = timeouts.timeout_ms not in (None, old_ms) or timeouts.connect_ms is not None
