@@ -77,7 +77,7 @@ def remind_of_migration_wait(view: ClusterView) -> str:
     condition = view.condition
     if view.cluster is None or not is_proxmox(view.cluster) or len(condition.partitions) != 1:
         return ""
-    if not migration_rule.needs_reminder(view.cluster):
+    if view.cluster.is_without_ha:
         return ""
     # Other advice comes first, and may have further reasons not to migrate.
     if condition.problems or condition.warning or remind_of_replication(view.cluster):

@@ -22,8 +22,8 @@ REPAIR_LINK_STEP = Step(
 )
 
 
-def find_dead_links(cluster: Cluster) -> dict[int, set[int]]:
-    """Return the number of each link that is down, with the nodes between which it is down.
+def find_dead_links(cluster: Cluster) -> dict[int, str]:
+    """Return a clause such as "link 1 between pve1 and pve2 is down" for each dead link.
 
     Both nodes must be connected and in one ring. Otherwise, the cluster has a worse problem.
     """
@@ -38,7 +38,10 @@ def find_dead_links(cluster: Cluster) -> dict[int, set[int]]:
         # If the peer's LAN has only just returned, the node has not reported that yet.
         if (peer_id, link, node_id) in down or _has_had_time_to_report(peer):
             dead.setdefault(link, set()).update((node_id, peer_id))
-    return dead
+    return {
+        link: f"link {link} between {format_nodes_of(cluster, ends)} is down"
+        for link, ends in sorted(dead.items())
+    }
 
 
 def is_link_cleared(cluster: Cluster, link: int) -> bool:
@@ -54,16 +57,8 @@ def is_link_repaired(cluster: Cluster, link: int) -> bool:
     return is_link_cleared(cluster, link) and all(map(_has_had_time_to_report, cluster.nodes))
 
 
-def describe_dead_links(cluster: Cluster) -> dict[int, str]:
-    """Return a clause such as "link 1 between pve1 and pve2 is down" for each dead link."""
-    return {
-        link: f"link {link} between {format_nodes_of(cluster, nodes)} is down"
-        for link, nodes in sorted(find_dead_links(cluster).items())
-    }
-
-
 def summarize_dead_links(cluster: Cluster) -> str:
-    return ", and ".join(describe_dead_links(cluster).values())
+    return ", and ".join(find_dead_links(cluster).values())
 
 
 def find_silent_nodes(cluster: Cluster) -> list[int]:

@@ -115,7 +115,7 @@ def _with_rejoin_warnings(step: Step, cluster: Cluster, absent: str) -> Step:
 
 def with_return_rule(step: Step, cluster: Cluster | Absent) -> Step:
     """Add the rule for the return of a Proxmox VE node, whose watchdog may start late."""
-    if not migration_rule.needs_reminder(cluster):
+    if cluster.is_without_ha:
         return step
     rule = migration_rule.BEFORE_RETURN_TEXT
     return replace(step, text=f"{step.text}. {capitalize(rule)}" if step.text else rule)

@@ -122,11 +122,6 @@ def has_take_over_command(cluster: Cluster) -> bool:
     return cluster.times is not None and cluster.times.take_over and not cluster.times.outdated
 
 
-def needs_file_update(cluster: Cluster) -> bool:
-    """Return whether the nodes are guarded, but have the helper files of another version."""
-    return has_boot_guard(cluster) and cluster.times is not None and cluster.times.files_outdated
-
-
 def find_hazard(cluster: Cluster | Absent) -> Hazard | None:
     """Return the worst danger that the cluster's copies of /etc/pve pose to its guests."""
     if _may_run_guests_twice(cluster):
@@ -271,7 +266,7 @@ def advise_on_resuming_replication(cluster: Cluster, returned: Collection[int]) 
     if cluster.has_replication is False:
         return ()
     # HA may migrate VMs back at once, but is slow to start a returned node's watchdog.
-    wait = f"{migration_rule.WAIT_TEXT}, " if migration_rule.needs_reminder(cluster) else ""
+    wait = "" if cluster.is_without_ha else f"{migration_rule.WAIT_TEXT}, "
     step = Step(
         title=f"save any needed disks, {wait}then restore replication and HA states",
         caution="replication or a migration overwrites the disks",
