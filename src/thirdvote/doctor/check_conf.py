@@ -25,7 +25,7 @@ from thirdvote.core.portable.fault_tolerance import (
     cap_at_one_vote,
     recommend_device,
 )
-from thirdvote.core.portable.outlook import NO_RISKS, Facts, assess
+from thirdvote.core.portable.outlook import NO_RISKS, assess
 from thirdvote.core.portable.quorum_device import (
     DEFAULT_SYNC_TIMEOUT_MS,
     DEFAULT_TIMEOUT_MS,
@@ -38,6 +38,7 @@ from thirdvote.core.portable.quorum_device import (
 from thirdvote.core.settings import ClusterPolicy
 from thirdvote.core.voting.failover_bounds import estimate_failover_s
 from thirdvote.doctor.check_device import restart_device_step
+from thirdvote.doctor.node_outlook import collect_facts, find_longest_token_ms
 from thirdvote.doctor.observations import NodeFacts
 from thirdvote.doctor.remedies import (
     CONNECT_STEP,
@@ -52,12 +53,11 @@ from thirdvote.explain.plan.plans import describe_survivable_losses
 from thirdvote.node_setup.conf import cluster as conf_cluster
 from thirdvote.node_setup.conf.cluster import (
     ConfiguredCluster,
-    calculate_token_ms,
     explain_ffsplit_failure,
 )
 from thirdvote.node_setup.conf.corosync_conf import ConfigDocument
 from thirdvote.node_setup.execution.host import NODE_DAEMON_UNIT, QDEVICE_UNIT
-from thirdvote.node_setup.failover.timeouts import HEURISTICS_MODE_KEY, longest_wait_ms
+from thirdvote.node_setup.failover.timeouts import longest_wait_ms
 from thirdvote.node_setup.nodes import sbd
 from thirdvote.node_setup.nodes.running_cluster import (
     FIX_CONF_HINT,
@@ -150,29 +150,6 @@ def check(node: NodeFacts) -> Iterator[Finding]:
     yield from _check_expected_votes(node, cluster)
 
 
-def collect_facts(node: NodeFacts) -> Facts | None:
-    """Return the facts for the outlook of a node's cluster, or None if its file is unusable."""
-    try:
-        document = ConfigDocument(node.conf_text or "")
-        votes = conf_cluster.build_cluster(document).votes
-    except UserError:
-        return None
-    quorum = node.quorum
-    if quorum is not None and quorum.expected_votes > max(quorum.total_votes, votes.total):
-        votes = replace(votes, expected=quorum.expected_votes)
-    is_in_effect = quorum is not None and quorum.has_wait_for_all
-    return Facts(
-        votes,
-        wait_for_all=is_in_effect or bool(document.number("quorum.wait_for_all")),
-        token_ms=_longest_token_ms(node, document),
-        consensus_ms=document.number("totem.consensus"),
-        may_have_ha=node.conf_path == PROXMOX_CONF_PATH,
-        has_timer=node.has_timer,
-        uses_heuristics=document.value(HEURISTICS_MODE_KEY) in ("on", "sync"),
-        uses_leases=any(unit.name == NODE_DAEMON_UNIT and unit.is_active for unit in node.units),
-    )
-
-
 def _check_outlook(node: NodeFacts, cluster: ConfiguredCluster) -> Iterator[Finding]:
     risk = assess(collect_facts(node)).obstacle
     # `_check_expected_votes` reports a wrong number in the file.
@@ -201,7 +178,7 @@ def describe_unreported_timeouts(
     """
     descriptions = []
     node_count = len(document.node_positions())
-    actual_token_ms = _longest_token_ms(node, document)
+    actual_token_ms = find_longest_token_ms(node, document)
     # The arbitrator's own setting, `token_ms`, takes precedence over `told_token_ms`, which the
     # cluster has reported. Only the setting still lacks the time that Corosync adds per node.
     if policy.token_ms is None:
@@ -233,12 +210,6 @@ def describe_unreported_timeouts(
     if waits_for_all and not policy.wait_for_all:
         descriptions.append("wait_for_all")
     return descriptions
-
-
-def _longest_token_ms(node: NodeFacts, document: ConfigDocument) -> int:
-    """Return the running token timeout or the configured one, whichever is longer."""
-    running = node.runtime_conf.get("runtime.config.totem.token", "")
-    return max(calculate_token_ms(document), int(running) if running.isdigit() else 0)
 
 
 def _sync_timeout_ms(document: ConfigDocument) -> int:
@@ -647,7 +618,7 @@ def _check_device_timeout(
         return
     timeout_ms = document.number("quorum.device.timeout") or DEFAULT_TIMEOUT_MS
     sync_timeout_ms = _sync_timeout_ms(document)
-    token_timeout_ms = _longest_token_ms(node, document)
+    token_timeout_ms = find_longest_token_ms(node, document)
     recommended_ms = recommend_timeout_ms(token_timeout_ms)
 
     loses_several = cluster.may_move_vote_after_multi_loss

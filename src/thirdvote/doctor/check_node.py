@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from thirdvote.core.model.node_names import format_node
+from thirdvote.core.portable.outlook import CANCEL_WAIT_FOR_ALL_COMMAND
 from thirdvote.doctor import check_device
 from thirdvote.doctor.check_device import (
     DEVICE_UNITS,
@@ -17,7 +18,6 @@ from thirdvote.doctor.check_device import (
 )
 from thirdvote.doctor.observations import NodeFacts
 from thirdvote.doctor.remedies import RECONNECT_STEP, START_COROSYNC_STEP
-from thirdvote.explain.cluster_advice import CANCEL_WAIT_FOR_ALL_COMMAND
 from thirdvote.explain.findings import Finding, FindingKind
 from thirdvote.node_setup.execution.host import NODE_DAEMON_UNIT, QDEVICE_UNIT
 

@@ -21,7 +21,7 @@ from enum import Enum
 
 from thirdvote.core.model.node_names import format_node
 from thirdvote.core.portable.outlook import Outlook, assess
-from thirdvote.doctor import check_conf, check_device, check_node
+from thirdvote.doctor import check_device, check_node, node_outlook
 from thirdvote.doctor.check_device import DeviceState, parse_flags
 from thirdvote.doctor.observations import NodeFacts
 from thirdvote.explain.findings import FindingKind, Severity
@@ -94,7 +94,7 @@ def build_status(node: NodeFacts) -> NodeStatus:
 
     rows = _build_rows(node, quorum)
     status = _classify(node, quorum, rows)
-    outlook = assess(check_conf.collect_facts(node) if check_device.has_device(node) else None)
+    outlook = assess(node_outlook.collect_facts(node) if check_device.has_device(node) else None)
     details = [("votes", _describe_votes(node, status, quorum, rows, outlook))]
     remedy: tuple[str, ...] = ()
     if status not in (VoteStatus.HEALTHY, VoteStatus.NO_DEVICE):

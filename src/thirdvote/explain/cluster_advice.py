@@ -14,6 +14,7 @@ from thirdvote.core.model.node_names import authoritative_names, format_node, na
 from thirdvote.core.model.reasons import HA_GUEST_REASONS, ReasonCode
 from thirdvote.core.portable.bootstrap_command import TUNE_HINT
 from thirdvote.core.portable.fault_tolerance import recommend_device
+from thirdvote.core.portable.outlook import CANCEL_WAIT_FOR_ALL_COMMAND
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.explain import links, node_advice, pmxcfs_divergence
 from thirdvote.explain.cluster_state import (
@@ -56,7 +57,6 @@ REPAIR_LEDGER_STEP = Step(
     action=StepAction.SHOW_PROBLEMS,
 )
 
-CANCEL_WAIT_FOR_ALL_COMMAND = "corosync-cmapctl -s quorum.cancel_wait_for_all u8 1"
 
 SELF_RECOVERY_STEP = Step(title="wait until the cluster recovers by itself")
 

@@ -20,6 +20,7 @@ from thirdvote.api.shapes import Bounds
 from thirdvote.cli import plan
 from thirdvote.cli.arbitrator_report import ArbitratorReport
 from thirdvote.cli.clusters import show_cluster
+from thirdvote.common.system.deployment import rewrite_settings_for_host
 from thirdvote.core.portable.outlook import RISKS, Promise
 from thirdvote.dashboard.web.badge import draw_cluster
 from thirdvote.dashboard.web.pages.cluster import forecast_failures
@@ -106,7 +107,7 @@ def test_every_screen_follows_the_outlook(cluster, capsys):
         assert risk.sentence in screens[name], name
     if risk.voids is Promise.SURVIVAL:
         assert [name for name, text in screens.items() if SURVIVAL_RE.search(text)] == []
-        assert risk.remedy in screens["plan"]
+        assert rewrite_settings_for_host(risk.remedy) in screens["plan"]
 
 
 @pytest.mark.parametrize(

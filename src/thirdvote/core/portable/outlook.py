@@ -33,6 +33,8 @@ MAX_HA_TOKEN_MS = {2: 15_000, 3: 5_000, 4: 5_000}
 MAX_HA_FORECAST_S = 60
 MAX_HA_MULTI_LOSS_FORECAST_S = 50
 
+CANCEL_WAIT_FOR_ALL_COMMAND = "corosync-cmapctl -s quorum.cancel_wait_for_all u8 1"
+
 HOST_NETWORK_HINT = (
     "if the arbitrator runs in a container, give it the host's network, so that the nodes connect "
     "directly: `network_mode: host` in the Compose file, `Network=host` for Podman. Its ports "
@@ -158,7 +160,7 @@ def _no_dead_peer_detection(facts: Facts) -> Risk | None:
     return Risk(
         Promise.SURVIVAL,
         "failover has no time limit without dead-peer detection",
-        'set `handover = "safe"`, or turn on `limits.dead-peer-enabled`, in the settings',
+        'turn dead-peer detection back on, or set `handover = "safe"` in the settings',
     )
 
 

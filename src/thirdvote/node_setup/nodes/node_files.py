@@ -119,7 +119,7 @@ _START_TIMER_COMMAND = f"systemctl enable --quiet --now {REPORT_TIMER.name}"
 # systemctl fails if a unit is not installed.
 _STOP_TIMER_COMMAND = (
     f"{{ systemctl disable --now {REPORT_TIMER.name}; systemctl stop {REPORT_SERVICE.name}; "
-    f"rm -rf {_REPORT_DIRECTORY}; }} 2> /dev/null"
+    f"{format_command('rm', '-rf', _REPORT_DIRECTORY)}; }} 2> /dev/null"
 )
 
 # `SHUTDOWN_ORDER` is useless if systemd stops the VPN to the arbitrator. The units that need a

@@ -51,8 +51,8 @@ async def test_unknown_command_lists_known_commands(client):
 
     assert response["hint"] == (
         "known are addresses, certificates, forget-arbitrator, forget-names, history, marked, "
-        "may-be-off, name-nodes, release, reload-certificates, shutdown, snapshot, status, "
-        "subscribe, tell-times"
+        "may-be-off, name-nodes, node-report, release, reload-certificates, shutdown, snapshot, "
+        "status, subscribe, tell-times"
     )
 
 
