@@ -6,11 +6,9 @@ A link is down, up or unknown. Only a link that is down affects the cluster's he
 from __future__ import annotations
 
 from thirdvote.api.shapes import Cluster, Node, Step
+from thirdvote.core.model.cluster import REPORT_GRACE_S
 from thirdvote.explain import manual
 from thirdvote.explain.plan.plans import format_nodes_of
-
-# A node reports within a minute of a new ring or connection, and within four of a link's change.
-REPORT_GRACE_S = 300.0
 
 REPAIR_LINK_STEP = Step(
     title="check the link's cables, switches and firewalls",

@@ -22,9 +22,6 @@ from thirdvote.types import RingId
 # Nodes report once a day. The rest allows for a failed attempt, which is repeated within an hour.
 MAX_REPORT_AGE_S = 26 * 3_600.0
 
-# After its daemon has connected, a node's timer has this long to report before the node is doubted.
-REPORT_GRACE_S = 300.0
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeReport(NodeValues):

@@ -8,11 +8,12 @@ import pytest
 
 from tests.unit.arbitrator.control.helpers import TIMES, encode_join, left_event, run_control_server
 from thirdvote.arbitrator.metadata_file import MetadataPersister
+from thirdvote.core.model.cluster import REPORT_GRACE_S
 from thirdvote.core.protocol.codec import encode
 from thirdvote.core.protocol.messages import NodeList
 from thirdvote.core.protocol.options import NodeListType
 from thirdvote.core.voting.interface import Connected, Received
-from thirdvote.core.voting.node_reports import MAX_REPORT_AGE_S, REPORT_GRACE_S
+from thirdvote.core.voting.node_reports import MAX_REPORT_AGE_S
 from thirdvote.node_setup.nodes import node_files
 from thirdvote.types import NodeInfo, RingId
 
