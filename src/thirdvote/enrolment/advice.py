@@ -14,7 +14,7 @@ from thirdvote.control_client import ControlClient
 from thirdvote.core.model.cluster import Cluster
 from thirdvote.core.portable.bootstrap_command import format_outdated_settings
 from thirdvote.errors import UserError
-from thirdvote.explain.risks import advise_on_proxy
+from thirdvote.explain.risks import advise_on_proxy, assess_outlook
 
 
 def get_join_advice(control: Path, cluster: str) -> str:
@@ -34,7 +34,7 @@ def get_report_feedback(control: Path, cluster: str) -> dict[str, Any]:
     snapshot = _fetch_cluster(control, cluster)
     return {
         "contradicting_settings": () if snapshot is None else _get_contradictions(snapshot),
-        "after_failure_s": None if snapshot is None else snapshot.bounds.after_failure_s,
+        "after_failure_s": None if snapshot is None else assess_outlook(snapshot).failover_s,
     }
 
 

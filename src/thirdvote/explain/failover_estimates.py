@@ -10,19 +10,9 @@ from collections.abc import Iterable
 
 from thirdvote.api.shapes import Cluster, ClusterTimes, ClusterView
 from thirdvote.core.model.node_names import join_words
-from thirdvote.core.portable.quorum_device import format_failover_time
-from thirdvote.explain.cluster_health import (
-    describe_fatal_failures,
-    list_nodes_by_id,
-)
+from thirdvote.explain.cluster_health import describe_fatal_failures, list_nodes_by_id
 from thirdvote.explain.findings import FindingKind
-from thirdvote.explain.risks import assess_outlook, find_risks, format_assumption
-
-
-def failover_time_suffix(cluster: Cluster) -> str:
-    """Return a suffix such as " within 12 s", or "" if the failover time is unbounded."""
-    seconds = cluster.bounds.after_failure_s
-    return "" if seconds is None else f" within {format_failover_time(seconds)}"
+from thirdvote.explain.risks import assess_outlook, find_risks
 
 
 def are_timeouts_confirmed(cluster: Cluster) -> bool:
@@ -101,7 +91,8 @@ def describe_next_failure(view: ClusterView) -> str:
     may_fail = view.condition.may_fail
     if cluster is None:
         return ""
-    obstacle = assess_outlook(cluster).obstacle
+    outlook = assess_outlook(cluster)
+    obstacle = outlook.obstacle
     is_one_quorate_ring = [part.quorate for part in view.condition.partitions] == [True]
     if obstacle and may_fail != 0 and is_one_quorate_ring:
         return f"if a node fails, {obstacle.summary}"
@@ -114,6 +105,6 @@ def describe_next_failure(view: ClusterView) -> str:
     if len(view.condition.partitions) > 1 or may_fail < 0:
         return ""
     failure = "a node fails" if may_fail == 1 else f"{may_fail} nodes fail"
-    others = "the other regains" if len(list_nodes_by_id(view)) == 2 else "the others regain"
-    time_suffix = failover_time_suffix(cluster)
-    return f"if {failure}, {others} quorum{time_suffix}{format_assumption(cluster)}"
+    is_pair = len(list_nodes_by_id(view)) == 2
+    recovery = outlook.describe_recovery(is_singular=is_pair)
+    return f"if {failure}, the {'other' if is_pair else 'others'} {recovery}{outlook.assumption}"

@@ -3,6 +3,7 @@
 import re
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -10,6 +11,7 @@ from tests.support.fakes.control_socket import STATUS
 from tests.support.samples.clusters import (
     BOOT_GUARD_TIMEOUTS,
     build_cluster,
+    build_four_node_cluster,
     build_node,
     build_proxied_cluster,
     build_view,
@@ -26,12 +28,16 @@ from thirdvote.dashboard.web.badge import draw_cluster
 from thirdvote.dashboard.web.pages.cluster import forecast_failures
 from thirdvote.doctor import check_clusters, check_conf
 from thirdvote.doctor.node_status import build_status
+from thirdvote.enrolment import advice
 from thirdvote.explain.failover_estimates import describe_next_failure
+from thirdvote.explain.plan.plan_json import plan_to_json
 from thirdvote.explain.readiness import assess_readiness
 from thirdvote.explain.risks import assess_outlook, collect_facts
+from thirdvote.node_setup.failover.timeout_report import print_failover_time
 from thirdvote.node_setup.nodes.running_cluster import PROXMOX_CONF_PATH
 
 SURVIVAL_RE = re.compile(r"survives the loss|regains? quorum|MET Quorum|may fail: [1-9]")
+TIME_RE = re.compile(r"takes? up to|uorum within")
 
 HEALTHY = build_cluster(ha_guests="possible", times=BOOT_GUARD_TIMEOUTS)
 
@@ -64,7 +70,11 @@ def render_screens(cluster, capsys):
     status = SimpleNamespace(ledger=SimpleNamespace(state="ok"), tune_command=None)
     arbitrator = make_arbitrator_facts(clusters=(cluster,))
     checks = assess_readiness(view, status, []).checks
+    with patch.object(advice, "_fetch_cluster", return_value=cluster):
+        reported_s = advice.get_report_feedback(None, "office")["after_failure_s"]
+    existing = plan.from_arbitrator(cluster)
     screens = {
+        "plan --json": str(plan_to_json(existing.setup, existing.state, existing.names)),
         "badge": str(draw_cluster(live_state, "office", 0.0)),
         "banner": describe_next_failure(view),
         "readiness": " ".join(f"{check.mark.name} {check.value}" for check in checks),
@@ -78,7 +88,9 @@ def render_screens(cluster, capsys):
     for name, show in {
         "status": lambda: report.show(is_verbose=False),
         "clusters": lambda: show_cluster(view, with_details=True),
-        "plan": lambda: plan._show_existing(plan.from_arbitrator(cluster)),
+        "list of clusters": lambda: show_cluster(view, with_details=False),
+        "plan": lambda: plan._show_existing(existing),
+        "setup and tune": lambda: print_failover_time(reported_s, print),
     }.items():
         show()
         screens[name] = " ".join(capsys.readouterr().out.split())
@@ -96,6 +108,8 @@ def test_default_cluster_gets_the_promises(capsys):
     assert not assess_outlook(HEALTHY).risks
     for name in ("badge", "banner", "readiness", "failures", "api and metrics", "plan"):
         assert SURVIVAL_RE.search(screens[name]), name
+    for name in ("banner", "readiness", "failures", "status", "clusters", "setup and tune"):
+        assert TIME_RE.search(screens[name]), name
 
 
 @pytest.mark.parametrize("cluster", CLUSTERS.values(), ids=CLUSTERS)
@@ -108,6 +122,24 @@ def test_every_screen_follows_the_outlook(cluster, capsys):
     if risk.voids is Promise.SURVIVAL:
         assert [name for name, text in screens.items() if SURVIVAL_RE.search(text)] == []
         assert rewrite_settings_for_host(risk.remedy) in screens["plan"]
+    if risk.voids is Promise.TIME or cluster.bounds.after_failure_s is None:
+        assert [name for name, text in screens.items() if TIME_RE.search(text)] == []
+
+
+def test_slow_path_removes_the_time_from_the_proxys_risk(capsys):
+    nodes = tuple(replace(node, round_trip_s=0.9) for node in CLUSTERS["proxy"].nodes)
+    screens = render_screens(replace(HEALTHY, nodes=nodes), capsys)
+
+    assert "through a proxy" in screens["doctor"]
+    assert [name for name, text in screens.items() if TIME_RE.search(text)] == []
+
+
+@pytest.mark.parametrize("wait_for_all", [False, True])
+def test_plan_has_no_margin_that_a_risk_voids(wait_for_all, capsys):
+    times = replace(BOOT_GUARD_TIMEOUTS, wait_for_all=wait_for_all)
+    screens = render_screens(build_four_node_cluster(times=times), capsys)
+
+    assert ("can lose any" in screens["plan"]) != wait_for_all
 
 
 @pytest.mark.parametrize(

@@ -18,6 +18,7 @@ from thirdvote.core.portable.quorum_device import (
     can_lose_several_nodes,
     describe_power_cut,
     effective_token_ms,
+    format_failover_time,
     token_for_consensus_ms,
 )
 
@@ -47,7 +48,11 @@ DETECT_PROXY_HINT = (
 
 
 class Promise(Enum):
-    """A statement about the next failure, which a risk can void."""
+    """A statement about the next failure, which a risk can void.
+
+    A risk to survival leaves a calculated time in place, because HA's risks consist in that time,
+    and the arbitrator calculates none if a setting prevents the failover.
+    """
 
     SURVIVAL = "survival"
     TIME = "time"
@@ -219,11 +224,9 @@ def _proxy(facts: Facts) -> Risk | None:
         return None
     cause = f"the nodes connect through a proxy{' or NAT' if facts.is_direct is None else ''}"
     connector = ", so"
-    if facts.failover_s is not None:
-        connector = (
-            f". After {describe_power_cut(facts.loses_several)}, failover takes up to "
-            f"{facts.failover_s:.1f} s{facts.assumption}, but"
-        )
+    if facts.failover_s is not None and not _slow_path(facts):
+        limit = describe_limit(f"{facts.failover_s:.1f} s{facts.assumption}")
+        connector = f". After {describe_power_cut(facts.loses_several)}, {limit}, but"
     return Risk(
         Promise.NO_OVERLAP,
         "if a daemon hangs during a split, both sides can have quorum",
@@ -259,14 +262,44 @@ RISKS: tuple[Callable[[Facts], Risk | None], ...] = (
 
 @dataclass(frozen=True, slots=True)
 class Outlook:
-    """The risks that apply to a cluster, the worst first."""
+    """The risks that apply to a cluster, the worst first, and the time that may be promised."""
 
     risks: tuple[Risk, ...] = ()
+    # The longest failover, or None if it is unknown, has no limit, or a risk voids it.
+    failover_s: float | None = None
+    # The token timeout that this time assumes, as a suffix for it.
+    assumption: str = ""
 
     @property
     def obstacle(self) -> Risk | None:
         """The worst reason why the nodes that have enough votes may not survive a failure."""
         return next((risk for risk in self.risks if risk.voids is Promise.SURVIVAL), None)
+
+    @property
+    def delay(self) -> Risk | None:
+        """The reason why failover may take longer than calculated."""
+        return next((risk for risk in self.risks if risk.voids is Promise.TIME), None)
+
+    def describe_failover(self) -> str:
+        """Return a clause such as "failover takes up to 11.9 s", or why there is no such limit."""
+        if self.failover_s is not None:
+            return describe_limit(f"{self.failover_s:.1f} s{self.assumption}")
+        risk = self.obstacle or self.delay
+        return risk.summary if risk else "the vote does not move by itself"
+
+    def describe_quorum(self) -> str:
+        """Return a label such as "Quorum within 12 s", or "" if no time may be promised."""
+        return "" if self.failover_s is None else f"Quorum{self._format_deadline()}"
+
+    def describe_recovery(self, *, is_singular: bool, shows_time: bool = True) -> str:
+        """Return a predicate for nodes that need the vote, such as "regains quorum within 12 s"."""
+        if self.obstacle:
+            return "may fail to take over"
+        deadline = self._format_deadline() if shows_time else ""
+        return f"{'regains' if is_singular else 'regain'} quorum{deadline}"
+
+    def _format_deadline(self) -> str:
+        return "" if self.failover_s is None else f" within {format_failover_time(self.failover_s)}"
 
     def describe_tolerance(self, count: int) -> str:
         """Describe how many nodes may fail. A negative `count` means that there is no quorum."""
@@ -332,5 +365,19 @@ def _format_tolerance(count: int) -> str:
 
 def assess(facts: Facts | None) -> Outlook:
     """Return a cluster's outlook. `facts` is None for a cluster without a device."""
-    risks = () if facts is None else (row(facts) for row in RISKS)
-    return Outlook(tuple(risk for risk in risks if risk is not None))
+    if facts is None:
+        return NO_RISKS
+    outlook = Outlook(tuple(filter(None, (row(facts) for row in RISKS))))
+    if outlook.delay or facts.failover_s is None:
+        return outlook
+    return replace(outlook, failover_s=facts.failover_s, assumption=facts.assumption)
+
+
+def describe_limit(duration: str) -> str:
+    """Return the clause that promises a time, for callers that know that no risk voids it."""
+    return f"failover takes up to {duration}"
+
+
+def announce_failover(failover_s: float) -> str:
+    """Return the setup's sentence for the `Outlook.failover_s` that the arbitrator has sent."""
+    return f"Failover will take up to {format_failover_time(failover_s)}"

@@ -138,7 +138,7 @@ def _iter_scenes(
             },
             "title": plans.describe_failure(step, names),
             "text": plans.describe_outcome(setup, step, names, parent_state),
-            "margin": plans.describe_margin(step),
+            "margin": plans.describe_margin(setup, step),
             "may_still_fail": step.may_still_fail,
             **_state_to_json(setup, step.state, names),
         }

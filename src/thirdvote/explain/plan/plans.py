@@ -13,7 +13,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 from itertools import groupby
-from typing import NamedTuple
 
 from thirdvote.api.shapes import Absent, Cluster, ClusterView
 from thirdvote.core.model.node_names import (
@@ -123,40 +122,25 @@ def describe_state(setup: QuorumSetup, cluster_state: ClusterState, names: NodeN
     return ", ".join(clauses)
 
 
-class _Wording(NamedTuple):
-    """How much detail the text of an outcome has."""
-
-    shows_votes: bool
-    # Appended to "regains quorum", such as " within 8 s".
-    time_suffix: str = ""
-
-
 def describe_outcome(
     setup: QuorumSetup,
     step: NextFailure,
     names: NodeNames,
     before: ClusterState,
-    time_suffix: str | None = None,
+    shows_votes: bool = True,
 ) -> str:
     """Describe what each partition does after a step from the state `before`.
 
-    The text has either vote counts, or the failover time, depending on `time_suffix`:
-
-        None             pve2 regains quorum with 2 of 3 votes
-        " within 8 s"    pve2 regains quorum within 8 s
-        ""               pve2 regains quorum
+    The text has vote counts, as in "pve2 regains quorum with 2 of 3 votes", or else any failover
+    time that the setup's outlook promises, as in "pve2 regains quorum within 8 s".
     """
-    if time_suffix is None:
-        wording = _Wording(shows_votes=True)
-    else:
-        wording = _Wording(shows_votes=False, time_suffix=time_suffix)
     if _is_split_into_groups(step):
-        return _describe_split_outcome(setup, step, names, before, wording)
-    return _describe_each_partition(setup, step, names, before, wording)
+        return _describe_split_outcome(setup, step, names, before, shows_votes)
+    return _describe_each_partition(setup, step, names, before, shows_votes)
 
 
 def _describe_each_partition(
-    setup: QuorumSetup, step: NextFailure, names: NodeNames, before: ClusterState, wording: _Wording
+    setup: QuorumSetup, step: NextFailure, names: NodeNames, before: ClusterState, shows_votes: bool
 ) -> str:
     """Return a text such as "pve1 regains quorum, pve2 loses quorum"."""
     if not step.state.partitions:
@@ -170,7 +154,7 @@ def _describe_each_partition(
         else:
             subject = format_nodes(partition.nodes, names)
         vote_count = ""
-        if wording.shows_votes:
+        if shows_votes:
             vote_count = _format_vote_count(setup, partition, with_total=index == 0)
 
         is_singular = len(partition.nodes) == 1
@@ -178,7 +162,9 @@ def _describe_each_partition(
             is_quorate(setup, old) and old.nodes & partition.nodes for old in before.partitions
         )
         if is_quorate(setup, partition):
-            action = _describe_survival(setup, partition, before, wording, is_singular=is_singular)
+            action = _describe_survival(
+                setup, partition, before, shows_votes, is_singular=is_singular
+            )
             clauses.append(f"{subject} {action}{vote_count}")
         elif had_quorum:
             clauses.append(f"{subject} {'loses' if is_singular else 'lose'} quorum{vote_count}")
@@ -198,7 +184,7 @@ def _describe_survival(
     setup: QuorumSetup,
     partition: PlannedPartition,
     before: ClusterState,
-    wording: _Wording,
+    shows_votes: bool,
     *,
     is_singular: bool,
 ) -> str:
@@ -210,9 +196,7 @@ def _describe_survival(
     )
     # A new partition that needs the arbitrator's vote has no quorum until that is granted.
     if needs_vote and not is_unchanged:
-        if setup.outlook.obstacle:
-            return "may fail to take over"
-        return f"{'regains' if is_singular else 'regain'} quorum{wording.time_suffix}"
+        return setup.outlook.describe_recovery(is_singular=is_singular, shows_time=not shows_votes)
     return f"{'keeps' if is_singular else 'keep'} running"
 
 
@@ -227,7 +211,7 @@ def _describe_split_outcome(
     step: NextFailure,
     names: NodeNames,
     before: ClusterState,
-    wording: _Wording,
+    shows_votes: bool,
 ) -> str:
     """Return a text such as "the larger side keeps running, the other loses quorum"."""
     assert step.winner is not None
@@ -239,7 +223,7 @@ def _describe_split_outcome(
 
     if step.winner in (Winner.NOBODY, Winner.BOTH):
         text = f"both sides {'lose quorum' if step.winner is Winner.NOBODY else 'keep running'}"
-        if wording.shows_votes:
+        if shows_votes:
             text += (
                 f", with {count_votes(setup, best)} and {other_votes} "
                 f"of {setup.expected_votes} votes"
@@ -247,16 +231,16 @@ def _describe_split_outcome(
         return text
 
     winner = _describe_winner(step.winner, setup, names)
-    action = _describe_survival(setup, best, before, wording, is_singular=True)
-    if wording.shows_votes:
+    action = _describe_survival(setup, best, before, shows_votes, is_singular=True)
+    if shows_votes:
         vote_count = _format_vote_count(setup, best, with_total=True)
         return f"{winner} {action}{vote_count}, the other loses quorum with {other_votes}"
     return f"{winner} {action}, the other loses quorum"
 
 
-def describe_margin(step: NextFailure) -> str:
-    """Describe what else may fail after a step, or return "" if quorum is already lost."""
-    if step.may_still_fail == NO_QUORUM:
+def describe_margin(setup: QuorumSetup, step: NextFailure) -> str:
+    """Describe what else may fail after a step. It is "" without quorum, or if a risk voids it."""
+    if step.may_still_fail == NO_QUORUM or (step.may_still_fail and setup.outlook.obstacle):
         return ""
     has_arbitrator = step.state.is_arbitrator_up
     needs_arbitrator = step.without_arbitrator == NO_QUORUM

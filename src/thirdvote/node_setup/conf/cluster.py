@@ -23,6 +23,7 @@ from thirdvote.core.portable.fault_tolerance import (
     recommend_device,
 )
 from thirdvote.core.portable.grammar import has_or_have
+from thirdvote.core.portable.outlook import NO_RISKS
 from thirdvote.core.portable.parsing import parse_int_in_range
 from thirdvote.core.portable.quorum_device import (
     DEFAULT_TOKEN_MS,
@@ -437,7 +438,7 @@ def _choose_lms_device(config: ConfiguredCluster, forced: bool) -> DeviceChoice:
         tolerated = VoteCount(node_votes).tolerated_failures()
         raise ConfError(
             f"{reason}, so the cluster does not need an arbitrator. "
-            f"It survives the loss of {tolerated} of its {len(config.nodes)} nodes without one",
+            f"It {NO_RISKS.describe_share(tolerated, len(config.nodes))} without one",
             "with one, it could not lose any node while the arbitrator is down. "
             "To connect it anyway, add --force",
         )

@@ -12,6 +12,7 @@ import re
 from dataclasses import asdict
 from typing import Any
 
+from thirdvote.core.portable.outlook import announce_failover
 from thirdvote.core.portable.quorum_device import (
     BOOT_GUARD_VERSION,
     DEFAULT_SYNC_TIMEOUT_MS,
@@ -19,7 +20,6 @@ from thirdvote.core.portable.quorum_device import (
     TOKEN_TIMEOUT_KEY,
     VOTE_PORT,
     compute_files_checksum,
-    format_failover_time,
 )
 from thirdvote.errors import UserError
 from thirdvote.node_setup.execution.host import LinePrinter, map_hosts, path_exists, run_checked
@@ -117,7 +117,7 @@ def has_proxmox(cluster: RunningCluster) -> bool:
 def print_failover_time(seconds: float | None, print_line: LinePrinter) -> None:
     """Print the longest failover, if the arbitrator has returned one for the report."""
     if seconds is not None:
-        print_line(f"Failover will take up to {format_failover_time(seconds)}")
+        print_line(announce_failover(seconds))
 
 
 def _list_votes(quorum: QuorumStatus) -> list[list[int]]:

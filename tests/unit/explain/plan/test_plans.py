@@ -35,7 +35,7 @@ def describe_steps(setup):
         (
             plans.describe_failure(step, NAMES),
             plans.describe_outcome(setup, step, NAMES, healthy_state(setup)),
-            plans.describe_margin(step),
+            plans.describe_margin(setup, step),
         )
         for step in find_next_failures(setup, healthy_state(setup))
     ]

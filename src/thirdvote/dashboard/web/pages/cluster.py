@@ -6,7 +6,7 @@ This module does no I/O.
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from thirdvote.api.shapes import Cluster, ClusterView, Partition
 from thirdvote.core.model.node_names import names_by_id
@@ -16,12 +16,9 @@ from thirdvote.explain.cluster_health import (
     is_off_as_planned,
     list_nodes_by_id,
 )
-from thirdvote.explain.failover_estimates import (
-    failover_time_suffix,
-)
 from thirdvote.explain.plan import plans
 from thirdvote.explain.plan.failures import find_next_failures
-from thirdvote.explain.risks import assess_outlook
+from thirdvote.explain.risks import assess_outlook, collect_facts
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,11 +82,11 @@ def forecast_failures(cluster: Cluster) -> tuple[FailureOutlook, ...]:
         return ()
     setup, state = prediction
     names = names_by_id(cluster.names)
-    time_suffix = failover_time_suffix(cluster)
+    setup = replace(setup, facts=collect_facts(cluster))
     return tuple(
         FailureOutlook(
             title=plans.describe_failure(step, names),
-            text=plans.describe_outcome(setup, step, names, state, time_suffix),
+            text=plans.describe_outcome(setup, step, names, state, shows_votes=False),
         )
         for step in find_next_failures(setup, state)
     )
