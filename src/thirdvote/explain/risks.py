@@ -34,7 +34,7 @@ def collect_facts(cluster: Cluster) -> Facts:
         consensus_ms=times.consensus_ms if times else None,
         is_outdated=times is not None and times.outdated,
         has_timer=times is not None and times.has_timer,
-        token_setting_ms=_find_token_setting(cluster),
+        token_setting_ms=cluster.token_setting_ms,
         may_have_ha=cluster.ha_guests != "none",
         uses_heuristics=any(node.heuristics != "undefined" for node in cluster.nodes),
         uses_leases=all(node.lease_ms is not None for node in cluster.nodes),
@@ -48,13 +48,6 @@ def collect_facts(cluster: Cluster) -> Facts:
         is_direct=cluster.direct,
         slow_nodes=format_nodes(slow, names_by_id(cluster.names)) if slow else "",
     )
-
-
-def _find_token_setting(cluster: Cluster) -> int | None:
-    """Return the arbitrator's `token` setting, if it overrides a different reported value."""
-    settings = cluster.times.contradicting_settings if cluster.times else ()
-    token = dict(setting.split(" = ") for setting in settings).get("token")
-    return None if token is None else int(token)
 
 
 def count_cluster_votes(cluster: Cluster) -> VoteCount:
