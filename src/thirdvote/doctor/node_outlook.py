@@ -8,25 +8,24 @@ from thirdvote.core.portable.outlook import Facts
 from thirdvote.doctor.observations import NodeFacts
 from thirdvote.errors import UserError
 from thirdvote.node_setup.conf import cluster as conf_cluster
-from thirdvote.node_setup.conf.cluster import (
-    calculate_token_ms,
-)
+from thirdvote.node_setup.conf.cluster import calculate_token_ms
 from thirdvote.node_setup.conf.corosync_conf import ConfigDocument
 from thirdvote.node_setup.execution.host import NODE_DAEMON_UNIT
 from thirdvote.node_setup.failover.timeouts import HEURISTICS_MODE_KEY
-from thirdvote.node_setup.nodes.running_cluster import (
-    PROXMOX_CONF_PATH,
-)
+from thirdvote.node_setup.nodes.running_cluster import PROXMOX_CONF_PATH, count_current_votes
 
 
 def collect_facts(node: NodeFacts) -> Facts | None:
-    """Return the facts for the outlook of a node's cluster, or None if its file is unusable."""
+    """Return the facts for the outlook of a node's cluster, or None if its votes are unknown."""
+    quorum = node.quorum
+    document = node.document or ConfigDocument("")
     try:
-        document = ConfigDocument(node.conf_text or "")
         votes = conf_cluster.build_cluster(document).votes
     except UserError:
-        return None
-    quorum = node.quorum
+        if quorum is None:
+            return None
+        # An unusable file must not hide what the running Corosync shows.
+        return Facts(count_current_votes(quorum, document), wait_for_all=quorum.has_wait_for_all)
     if quorum is not None and quorum.expected_votes > max(quorum.total_votes, votes.total):
         votes = replace(votes, expected=quorum.expected_votes)
     is_in_effect = quorum is not None and quorum.has_wait_for_all

@@ -163,6 +163,13 @@ def test_node_names_the_option_instead_of_promising(section, line):
     assert any(option in finding.what for finding in check_conf.check(node))
 
 
+def test_unusable_file_does_not_hide_wait_for_all():
+    quorum = replace(make_node_facts().quorum, has_wait_for_all=True)
+    node = make_node_facts(conf_text=CONF.replace("nodelist", "other"), quorum=quorum)
+
+    assert "`wait_for_all` can prevent" in dict(build_status(node).details)["votes"]
+
+
 @pytest.mark.parametrize("changes", [{"token_ms": 20_000}, {"expected_votes": 4}])
 @pytest.mark.parametrize("has_timer", [False, True])
 def test_remedy_names_tune_only_without_the_timer(changes, has_timer):

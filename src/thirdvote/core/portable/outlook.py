@@ -61,7 +61,11 @@ class Promise(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """What is known about a cluster with a device. None means unknown, and excuses no risk."""
+    """What is known about a cluster with a device. None means unknown, and excuses no risk.
+
+    An unknown value raises no risk by itself, or every cluster that has not reported would have a
+    warning. Its forecast has an `assumption` instead.
+    """
 
     votes: VoteCount
     wait_for_all: bool | None = None
@@ -173,7 +177,8 @@ def _long_token(facts: Facts) -> Risk | None:
     nodes = len(facts.votes.nodes)
     limit_ms = MAX_HA_TOKEN_MS.get(max(2, nodes), DEFAULT_TOKEN_MS)
     # Heuristics and 2nodelms lengthen the wait for a lost node, unless that node holds a lease.
-    if (facts.uses_heuristics or facts.votes.algorithm == "2nodelms") and not facts.uses_leases:
+    may_be_slow = facts.uses_heuristics is not False or facts.votes.algorithm == "2nodelms"
+    if may_be_slow and not facts.uses_leases:
         limit_ms = DEFAULT_TOKEN_MS
     if facts.may_have_ha is False:
         return None
@@ -206,6 +211,7 @@ def _long_token(facts: Facts) -> Risk | None:
 
 def _long_forecast(facts: Facts) -> Risk | None:
     limit_s = MAX_HA_MULTI_LOSS_FORECAST_S if facts.loses_several else MAX_HA_FORECAST_S
+    # Before a report, the default timeouts of a large cluster would already exceed the limit.
     if facts.may_have_ha is False or facts.assumption or (facts.failover_s or 0) <= limit_s:
         return None
     return Risk(

@@ -11,6 +11,7 @@ ADVISED_TOKENS_MS = {2: 15_000, 3: 5_000, 4: 5_000, 5: 3_000, 6: 3_000}
 
 
 def find_obstacle(nodes, **facts):
+    facts.setdefault("uses_heuristics", False)
     return assess(Facts(count_reported_votes(range(1, nodes + 1), "lms", ()), **facts)).obstacle
 
 
@@ -34,6 +35,11 @@ def test_default_token_causes_no_warning(nodes, uses_heuristics):
     assert not find_obstacle(
         nodes, token_ms=token_ms, consensus_ms=int(1.2 * token_ms), uses_heuristics=uses_heuristics
     )
+
+
+def test_unknown_heuristics_do_not_excuse_a_raised_token():
+    assert not find_obstacle(2, token_ms=10_000)
+    assert find_obstacle(2, token_ms=10_000, uses_heuristics=None)
 
 
 def test_expected_votes_of_a_removed_node_are_ignored():
