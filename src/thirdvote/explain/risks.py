@@ -10,7 +10,14 @@ from math import inf
 from thirdvote.core.model.cluster import Cluster
 from thirdvote.core.model.node_names import format_nodes, names_by_id
 from thirdvote.core.portable.fault_tolerance import VoteCount, count_reported_votes
-from thirdvote.core.portable.outlook import Facts, Outlook, Promise, Risk, assess
+from thirdvote.core.portable.outlook import (
+    Facts,
+    Outlook,
+    Promise,
+    Risk,
+    assess,
+    describe_assumption,
+)
 from thirdvote.explain.findings import FindingKind
 
 # Far above the latency of any network on which one-second heartbeats work.
@@ -68,9 +75,7 @@ def format_assumption(cluster: Cluster) -> str:
     token_ms = cluster.bounds.assumed_token_ms
     if token_ms is None:
         return ""
-    if cluster.times is None:
-        return f" with `token: {token_ms}`"
-    return f" with a token timeout of {token_ms} ms"
+    return describe_assumption(token_ms, was_reported=cluster.times is not None)
 
 
 def is_behind_proxy(cluster: Cluster) -> bool:

@@ -384,6 +384,13 @@ def describe_limit(duration: str) -> str:
     return f"failover takes up to {duration}"
 
 
+def describe_assumption(token_ms: int, *, was_reported: bool) -> str:
+    """Return the suffix for a time that assumes Corosync's default, or an outdated report."""
+    if was_reported:
+        return f" with a token timeout of {token_ms} ms"
+    return f" with `token: {token_ms}`"
+
+
 def announce_failover(failover_s: float) -> str:
     """Return the setup's sentence for the `Outlook.failover_s` that the arbitrator has sent."""
     return f"Failover will take up to {format_failover_time(failover_s)}"
