@@ -66,11 +66,6 @@ class FailureCase:
     failure: Failure
     count: int
 
-    @property
-    def down_count(self) -> int:
-        """The number of nodes that are down."""
-        return len(self.failure.down)
-
 
 class _Outcome(NamedTuple):
     """A case, and the state in which it leaves a healthy cluster."""
@@ -180,7 +175,7 @@ def _build_level(setup: QuorumSetup, down_count: int, outcomes: list[_Outcome]) 
     quorate_count = 0
     winners_by_sizes: dict[tuple[int, int], set[Winner]] = {}
     for case, state in outcomes:
-        if case.down_count != down_count:
+        if len(case.failure.down) != down_count:
             continue
         sizes = case.failure.sizes
         if sizes is None:

@@ -28,7 +28,6 @@ from thirdvote.core.portable.outlook import NO_RISKS, Outlook
 from thirdvote.explain.plan.failures import (
     NO_QUORUM,
     FailureKind,
-    FailureTable,
     NextFailure,
     NodesDown,
     Split,
@@ -388,8 +387,8 @@ def _advise_even_cluster(setup: QuorumSetup, node_count: int) -> str:
         )
     if node_count == 2 and setup.device_votes == 1:
         return "use ffsplit for two nodes. It does the same, and `pvecm` sets it up, too"
-    ffsplit_result = _summarize_table(build_failure_table(with_ffsplit))
-    lms_result = _summarize_table(build_failure_table(setup))
+    ffsplit_result = _summarize_losses(with_ffsplit)
+    lms_result = _summarize_losses(setup)
     return f"use ffsplit for {node_count} nodes. Then {ffsplit_result}. With lms, {lms_result}"
 
 
@@ -399,20 +398,18 @@ def _advise_odd_cluster(setup: QuorumSetup, node_count: int) -> str:
     )
     text = f"{node_count} nodes do not need an arbitrator. Without one, {without_device}"
     if setup.device is None:
-        lms_result = _summarize_table(build_failure_table(uniform_setup(node_count, Algorithm.LMS)))
+        lms_result = _summarize_losses(uniform_setup(node_count, Algorithm.LMS))
         return f"{text}, and the larger side of a split keeps running. With lms, {lms_result}"
-    return (
-        f"{text}. With {ALGORITHM_LABELS[setup.algorithm]}, "
-        f"{_summarize_table(build_failure_table(setup))}"
-    )
+    return f"{text}. With {ALGORITHM_LABELS[setup.algorithm]}, {_summarize_losses(setup)}"
 
 
-def _summarize_table(failures: FailureTable) -> str:
+def _summarize_losses(setup: QuorumSetup) -> str:
     """Describe how many nodes may fail with and without the arbitrator.
 
     For example: "the cluster survives the loss of any 2 nodes, and of 1 while the arbitrator is
     down".
     """
+    failures = build_failure_table(setup)
     with_arbitrator = NO_RISKS.describe_tolerance(failures.may_fail)
     tolerance = failures.may_fail_without_arbitrator
     assert tolerance is not None
