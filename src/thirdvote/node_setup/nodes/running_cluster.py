@@ -1,8 +1,8 @@
 """Inspect a running cluster: its nodes, Corosync's state, and whether it is ready for a change.
 
 The picture of a cluster is built in two stages. `inspect_node` reads one node's corosync.conf and
-quorum status into a `NodeReport`. `connect_from_node` or `connect_from_outside` then compares the
-files of all reachable nodes, and returns a `RunningCluster`. The `check_*` functions test the
+quorum status into a `NodeInspection`. `connect_from_node` or `connect_from_outside` then compares
+the files of all reachable nodes, and returns a `RunningCluster`. The `check_*` functions test the
 preconditions of a change, and `device_status.wait_for_vote` verifies its result.
 
 A *node* is an entry in corosync.conf, and a *host* is the means of running commands on it. The
@@ -196,7 +196,7 @@ class RunningCluster:
 
 
 @dataclass(frozen=True, slots=True)
-class NodeReport:
+class NodeInspection:
     """A cluster as one of its nodes sees it."""
 
     node: ConfiguredNode
@@ -329,7 +329,7 @@ def reload(host: Host) -> CommandResult:
         time.sleep(_RELOAD_RETRY_INTERVAL_S)
 
 
-def inspect_node(host: Host) -> NodeReport:
+def inspect_node(host: Host) -> NodeInspection:
     """Read one node's view of its cluster. Raise `UserError` if it is not a working node."""
     quorum = query_quorum(host)
     version_error = parse_version_error(host.run("corosync", "-v").text)
@@ -348,7 +348,7 @@ def inspect_node(host: Host) -> NodeReport:
         raise ConfError(conf_error, FIX_CONF_HINT)
     with guard_conf_hints(host, text):
         config = conf_cluster.build_cluster(document)
-        return NodeReport(config.get_node(quorum.node), config, text, is_proxmox, quorum)
+        return NodeInspection(config.get_node(quorum.node), config, text, is_proxmox, quorum)
 
 
 @contextmanager
@@ -362,12 +362,14 @@ def guard_conf_hints(host: Host, conf_text: str) -> Iterator[None]:
         raise
 
 
-def connect_from_node(local_host: Host, report: NodeReport, connect: HostFactory) -> RunningCluster:
+def connect_from_node(
+    local_host: Host, inspection: NodeInspection, connect: HostFactory
+) -> RunningCluster:
     """Connect to the other nodes of the local node's cluster. Raise `UserError` on failure."""
-    reachable = [NodeHost(report.node, local_host)]
+    reachable = [NodeHost(inspection.node, local_host)]
     manual_nodes = []
-    for node in report.config.nodes:
-        if node == report.node:
+    for node in inspection.config.nodes:
+        if node == inspection.node:
             continue
         host = connect(node)
         if host is None:
@@ -375,18 +377,22 @@ def connect_from_node(local_host: Host, report: NodeReport, connect: HostFactory
         else:
             reachable.append(NodeHost(node, host))
     cluster = RunningCluster(
-        report.config, report.conf_text, report.is_proxmox, tuple(reachable), tuple(manual_nodes)
+        inspection.config,
+        inspection.conf_text,
+        inspection.is_proxmox,
+        tuple(reachable),
+        tuple(manual_nodes),
     )
     return _load_conf_files(cluster)
 
 
-def connect_from_outside(hosts: Sequence[Host], report: NodeReport) -> RunningCluster:
-    """Match the hosts that the user named to a cluster's nodes. `report` is from the first host.
+def connect_from_outside(hosts: Sequence[Host], inspection: NodeInspection) -> RunningCluster:
+    """Match the hosts that the user named to a cluster's nodes. `inspection` is the first host's.
 
     Raises:
         UserError: Unless the hosts are exactly the cluster's nodes, in any order.
     """
-    config = report.config
+    config = inspection.config
     quorums = map_hosts(hosts, query_quorum)
     host_by_id = {quorum.node: host for quorum, host in zip(quorums, hosts)}
     missing = [node.label for node in config.nodes if node.node_id not in host_by_id]
@@ -401,9 +407,11 @@ def connect_from_outside(hosts: Sequence[Host], report: NodeReport) -> RunningCl
             "name each node of one cluster once",
         )
     # Move the first host's node to the front.
-    nodes = sorted(config.nodes, key=lambda node: node != report.node)
+    nodes = sorted(config.nodes, key=lambda node: node != inspection.node)
     reachable = tuple(NodeHost(node, host_by_id[node.node_id]) for node in nodes)
-    return _load_conf_files(RunningCluster(config, report.conf_text, report.is_proxmox, reachable))
+    return _load_conf_files(
+        RunningCluster(config, inspection.conf_text, inspection.is_proxmox, reachable)
+    )
 
 
 def find_conflicting_keys(first_text: str, second_text: str, was_killed: bool) -> list[str]:
