@@ -27,8 +27,9 @@ from typing import Any, TypeVar
 from urllib.parse import quote, urlencode, urlsplit
 
 from thirdvote.api import operations, shapes
-from thirdvote.api.codec import from_json, to_json
+from thirdvote.api.codec import from_json
 from thirdvote.api.operations import PREFIX, AnyOperation, Operation
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.errors import NotFound, UserError, convert_os_error, describe_error
 
 T = TypeVar("T")

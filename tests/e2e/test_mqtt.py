@@ -20,7 +20,7 @@ from tests.support.samples.tls_material import make_authority
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S, ArbitratorProcess
 from tests.support.servers.dashboard import NOW, STATUS, create_dashboard
 from tests.support.servers.mosquitto import run_mosquitto
-from thirdvote.api.codec import to_json
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.extras.mqtt import publisher
 from thirdvote.extras.mqtt.publisher import MqttPublisher
 

@@ -18,7 +18,7 @@ from tests.support.samples.clusters import (
 from tests.support.samples.doctor_facts import make_arbitrator_facts
 from tests.support.samples.problems import HEALTHY_STATUS, STATUS_BY_FINDING
 from tests.support.servers.dashboard import create_dashboard, create_test_client
-from thirdvote.api.codec import to_json
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.dashboard.web.app import make_app
 from thirdvote.doctor import check_clusters
 from thirdvote.explain.findings import FindingKind, Severity

@@ -13,7 +13,7 @@ import pytest
 from tests.support.command_line import run_thirdvote
 from tests.support.fakes.control_socket import STATUS, fake_control_socket
 from tests.support.samples.groups import as_standby, with_third_arbitrator
-from thirdvote.api.codec import to_json
+from thirdvote.core.portable.json_encoding import to_json
 
 
 @pytest.fixture

@@ -1,11 +1,10 @@
-"""Convert between JSON values and the models in `shapes`, guided by their type hints.
+"""Convert JSON values to the models in `shapes`, guided by their type hints.
 
-A field's key is its name, unless its metadata has a "key".
+`core/portable/json_encoding.py` does the reverse, which nodes need too.
 """
 
 from __future__ import annotations
 
-import json
 import types
 from collections.abc import Mapping
 from dataclasses import MISSING, Field, fields, is_dataclass
@@ -13,22 +12,12 @@ from enum import Enum
 from functools import cache
 from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
 
+from thirdvote.core.portable.json_encoding import get_keys
 from thirdvote.errors import UserError
 
 T = TypeVar("T")
 
 _VERSION_MISMATCH_HINT = "install the same version of thirdvote on both sides"
-
-
-def to_json(value: Any) -> Any:
-    """Convert a model, or a collection of models, to plain dictionaries and lists."""
-    return json.loads(json.dumps(value, default=encode_model))
-
-
-def encode_model(instance: Any) -> dict[str, Any]:
-    """Return a model's fields by key. Pass this to `json.dumps` as `default`."""
-    model: Any = type(instance)
-    return {key: getattr(instance, name) for name, key in _get_keys(model).items()}
 
 
 def from_json(annotation: type[T], value: Any, name: str = "") -> T:
@@ -79,17 +68,12 @@ def _decode_model(model: Any, value: Any, path: str) -> Any:
         raise UserError(f"{path} is {value!r:.80}, not an object", _VERSION_MISMATCH_HINT)
     arguments = {}
     for field, annotation in get_typed_fields(model):
-        key = _get_keys(model)[field.name]
+        key = get_keys(model)[field.name]
         if key in value:
             arguments[field.name] = _decode(annotation, value[key], f"{path}.{key}")
         elif field.default is MISSING:
             raise UserError(f"{path} has no {key}", _VERSION_MISMATCH_HINT)
     return model(**arguments)
-
-
-@cache
-def _get_keys(model: Any) -> dict[str, str]:
-    return {field.name: field.metadata.get("key", field.name) for field in fields(model)}
 
 
 @cache

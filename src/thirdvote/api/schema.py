@@ -10,7 +10,7 @@ from typing import Any, Union, get_args, get_origin
 
 from thirdvote import __version__
 from thirdvote.api import shapes
-from thirdvote.api.codec import get_typed_fields, to_json
+from thirdvote.api.codec import get_typed_fields
 from thirdvote.api.operations import (
     MAX_TEXT_LENGTH,
     PREFIX,
@@ -19,6 +19,7 @@ from thirdvote.api.operations import (
     Location,
     Parameter,
 )
+from thirdvote.core.portable.json_encoding import to_json
 
 PROBLEM_MEDIA_TYPE = "application/problem+json"
 STREAM_MEDIA_TYPE = "text/event-stream"

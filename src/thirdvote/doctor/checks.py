@@ -16,7 +16,8 @@ from datetime import datetime
 
 from thirdvote.core.model.node_names import join_truncated, join_words
 from thirdvote.core.portable.quorum_device import Dependency
-from thirdvote.core.settings import ClusterPolicy, ReportedTimeouts
+from thirdvote.core.portable.reported_timeouts import ReportedTimeouts
+from thirdvote.core.settings import ClusterPolicy
 from thirdvote.core.settings.text import format_cluster_setting
 from thirdvote.core.voting.interface import DEFAULT_POLICY
 from thirdvote.doctor import (

@@ -13,8 +13,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from thirdvote.api.codec import from_json, to_json
+from thirdvote.api.codec import from_json
 from thirdvote.api.group import RUNNING, Arbitrator, ArbitratorState, Group
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.core.portable.parsing import CONTAINER_ID
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings.etcd_url import HEALTH_HINT, SLOW_HINT

@@ -1,15 +1,17 @@
 """Minimal stand-ins for `dataclasses` (Python 3.7) and `typing.Protocol` (3.8).
 
 Only the program that nodes download uses them. They cover just what that program needs: there is
-no `field`, no `__post_init__`, and no inheritance of fields.
+no `__post_init__` and no inheritance of fields, and all fields are compared.
 """
 
 from __future__ import annotations
 
 import sys
 import typing
-from types import ModuleType
+from types import ModuleType, SimpleNamespace
 from typing import Any
+
+MISSING = object()
 
 
 def fill_in() -> None:
@@ -17,7 +19,7 @@ def fill_in() -> None:
     vars(typing).setdefault("Protocol", object)
     if sys.version_info < (3, 7):
         module = ModuleType("dataclasses")
-        vars(module).update(dataclass=dataclass, replace=replace, asdict=asdict)
+        vars(module).update(dataclass=dataclass, field=field, fields=fields, replace=replace)
         sys.modules["dataclasses"] = module
 
 
@@ -26,7 +28,8 @@ def dataclass(cls: Any = None, frozen: bool = False) -> Any:
     if cls is None:
         return lambda cls: dataclass(cls, frozen)
     names = list(vars(cls).get("__annotations__", {}))
-    defaults = {name: vars(cls)[name] for name in names if name in vars(cls)}
+    cls._fields = [_describe_field(name, vars(cls).get(name, MISSING)) for name in names]
+    defaults = {item.name: item.default for item in cls._fields if item.default is not MISSING}
 
     def initialize(self: Any, *args: Any, **kwargs: Any) -> None:
         values = {**defaults, **dict(zip(names, args)), **kwargs}
@@ -51,11 +54,22 @@ def dataclass(cls: Any = None, frozen: bool = False) -> Any:
     return cls
 
 
+def field(default: Any = MISSING, metadata: Any = None, compare: bool = True) -> Any:
+    """Return the description of a field, still without its name."""
+    return SimpleNamespace(default=default, metadata=metadata or {})
+
+
+def _describe_field(name: str, value: Any) -> Any:
+    described = value if isinstance(value, SimpleNamespace) else field(value)
+    described.name = name
+    return described
+
+
+def fields(model: Any) -> Any:
+    """Return the descriptions of the fields of a class or an instance."""
+    return model._fields
+
+
 def replace(instance: Any, **changes: Any) -> Any:
     """Return a copy with some fields changed."""
     return type(instance)(**dict(vars(instance), **changes))
-
-
-def asdict(instance: Any) -> Any:
-    """Return the fields as a dict. Unlike the real `asdict`, this does not recurse."""
-    return dict(vars(instance))

@@ -36,7 +36,6 @@ from tests.support.html_text import extract_text_lines
 from tests.support.message_form import DASHBOARD_URL, find_form_errors
 from tests.support.samples.groups import HEALTHY_GROUP, with_third_arbitrator
 from tests.support.servers.dashboard import create_test_client
-from thirdvote.api.codec import to_json
 from thirdvote.api.shapes import Absent, Cluster
 from thirdvote.arbitrator.control import ClockReading
 from thirdvote.arbitrator.ledger_file import LedgerError, LedgerFile
@@ -55,6 +54,7 @@ from thirdvote.common.children.dashboard_settings import DashboardSettings
 from thirdvote.core.model import event_details
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.node_names import SOURCE_CLUSTER
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.core.protocol.codec import encode
 from thirdvote.core.protocol.messages import Init, Preinit
 from thirdvote.core.settings import Settings

@@ -15,7 +15,8 @@ from tests.sim.reports.processes import CLUSTER_NAME, ArbitratorProcess, Dashboa
 from tests.sim.reports.simulated_time import simulated_time
 from tests.sim.reports.stories import HOSTS, NODE_BOOT_S, NODES, Disruption, Kind, Story
 from tests.sim.reports.surfaces import Look, Message, read_message, take_look
-from thirdvote.core.settings import ReportedTimeouts, Settings
+from thirdvote.core.portable.reported_timeouts import ReportedTimeouts
+from thirdvote.core.settings import Settings
 from thirdvote.core.voting.interface import TimeoutsReported
 from thirdvote.dashboard.notify.outbox import Outbox
 from thirdvote.dashboard.notify.rules import FLAP_RESOLVE_DELAY_S

@@ -13,7 +13,7 @@ from unittest.mock import patch
 
 from tests.support.samples.node_reports import build_node_report
 from thirdvote.arbitrator.reported_timeouts import parse_timeouts, timeouts_to_json
-from thirdvote.core.settings import ReportedTimeouts
+from thirdvote.core.portable.reported_timeouts import ReportedTimeouts
 from thirdvote.core.voting.interface import NodeReported
 from thirdvote.sim import arbitrator, faults, invariants
 from thirdvote.sim.arbitrator import CLUSTER

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.servers.dashboard import STATUS
-from thirdvote.api.codec import to_json
 from thirdvote.api.shapes import Absent, Cluster
 from thirdvote.common.system.formatting import format_iso_ms
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.dashboard.state.arbitrator_client import ArbitratorClient, ControlRequestError
 from thirdvote.dashboard.state.store_file import parse_timestamp
 from thirdvote.errors import UserError

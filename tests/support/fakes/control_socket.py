@@ -15,12 +15,12 @@ from datetime import UTC, datetime
 from typing import Any
 
 from tests.golden.scenarios.story import StoryPlayer
-from thirdvote.api.codec import to_json
 from thirdvote.arbitrator.control import ClockReading, encode_json
 from thirdvote.arbitrator.node_names import NodeNameRegistry
 from thirdvote.core.model.cluster import KnownNode
 from thirdvote.core.model.events import event_from_json
 from thirdvote.core.model.node_names import SOURCE_CLUSTER, SOURCE_DNS, SOURCE_PREVIOUS_CONFIG
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.core.settings import Settings
 from thirdvote.types import format_cluster_name, strip_port
 

@@ -42,7 +42,7 @@ class FakeEnrolment:
         self.receipt = receipt
 
     def send_timeout_report(self, cluster_name, times, nodes):
-        self.times.update(times)
+        self.times.update(times.to_json())
 
     def explain_rejection(self, cluster_name):
         return self.rejection

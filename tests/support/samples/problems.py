@@ -13,8 +13,8 @@ from tests.support.samples.groups import (
     with_third_arbitrator,
     with_unreachable_etcd,
 )
-from thirdvote.api.codec import to_json
 from thirdvote.certificates.expiry_warning import CertificateWarning
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.dashboard.notify.alerts import find_arbitrator_alerts
 from thirdvote.explain.arbitrator_health import find_problems
 from thirdvote.explain.findings import FindingKind

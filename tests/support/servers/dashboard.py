@@ -22,11 +22,11 @@ from tests.support.samples.clusters import (
     build_split_cluster,
 )
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
-from thirdvote.api.codec import to_json
 from thirdvote.api.shapes import Event, EventPage, Gap, Ledger, Level, NodeName, RoundTrip, Status
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.common.children.dashboard_settings import DashboardSettings
 from thirdvote.core.model.events import LogEvent
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.dashboard.context import DashboardContext
 from thirdvote.dashboard.state.event_counters import EventCounters
 from thirdvote.dashboard.state.live_state import LiveState

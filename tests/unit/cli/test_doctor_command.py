@@ -15,9 +15,9 @@ from tests.support.samples.doctor_facts import (
     make_observations,
     make_quorum_status,
 )
-from thirdvote.api.codec import to_json
 from thirdvote.cli import doctor as command
 from thirdvote.cli import doctor_report as report
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.doctor.checks import Observations
 from thirdvote.doctor.observations import FileFacts
 from thirdvote.doctor.runner import CollectedData, DoctorOptions

@@ -17,12 +17,12 @@ from tests.support.samples.clusters import (
     build_view,
 )
 from tests.support.samples.doctor_facts import CONF, make_arbitrator_facts, make_node_facts
-from thirdvote.api.codec import to_json
 from thirdvote.api.shapes import Bounds
 from thirdvote.cli import plan
 from thirdvote.cli.arbitrator_report import ArbitratorReport
 from thirdvote.cli.clusters import show_cluster
 from thirdvote.common.system.deployment import rewrite_settings_for_host
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.core.portable.outlook import RISKS, Promise
 from thirdvote.dashboard.web.badge import draw_cluster
 from thirdvote.dashboard.web.pages.cluster import forecast_failures

@@ -48,11 +48,11 @@ from tests.support.samples.groups import (
     with_third_arbitrator,
     with_unreachable_etcd,
 )
-from thirdvote.api.codec import to_json
 from thirdvote.api.shapes import ClusterTimes, KnownNode
 from thirdvote.certificates.expiry import describe_expiry
 from thirdvote.certificates.expiry_warning import CertificateWarning
 from thirdvote.common.system import deployment
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.core.portable.quorum_device import Dependency
 from thirdvote.core.settings import ClusterSettings, Settings
 from thirdvote.doctor import check_connection, check_node

@@ -14,7 +14,6 @@ from tests.support.fakes.node_hosts import script_that_prints
 from tests.support.samples.certificate_requests import NOW, make_csr
 from tests.support.samples.doctor_facts import FakeRootHost
 from tests.support.samples.groups import as_standby
-from thirdvote.api.codec import to_json
 from thirdvote.certificates import (
     cluster_certificates,
     inventory,
@@ -28,6 +27,7 @@ from thirdvote.common.storage.data_lock import lock_data_directory
 from thirdvote.common.storage.open_modes import ModeGuard
 from thirdvote.common.system.formatting import format_datetime
 from thirdvote.core.model.node_names import names_by_id
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.core.settings import Settings
 from thirdvote.doctor import check_arbitrator, collect_arbitrator
 from thirdvote.doctor.collect_arbitrator import (

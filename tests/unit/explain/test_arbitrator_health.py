@@ -16,7 +16,7 @@ from tests.support.samples.groups import (
     with_unreachable_etcd,
 )
 from tests.support.samples.problems import HEALTHY_STATUS, STATUS_BY_FINDING
-from thirdvote.api.codec import to_json
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.explain.arbitrator_health import (
     CANNOT_LEAD_TEXT,
     find_group_problems,

@@ -42,8 +42,25 @@ def test_replace_returns_a_changed_copy(module, node_class):
 
     changed = module.replace(node, votes=2)
 
-    assert module.asdict(changed) == {"name": "n1", "votes": 2}
+    assert vars(changed) == {"name": "n1", "votes": 2}
     assert repr(node).endswith("Node(name='n1', votes=1)")
+
+
+def test_fields_have_defaults_and_metadata(module):
+    @module.dataclass
+    class Node:
+        token_ms: int = module.field(metadata={"key": "token"})
+        votes: int = module.field(default=1, compare=False)
+        name: str = "n1"
+
+    node = Node(3_000)
+
+    assert vars(node) == {"token_ms": 3_000, "votes": 1, "name": "n1"}
+    assert [(field.name, field.default, dict(field.metadata)) for field in module.fields(node)] == [
+        ("token_ms", module.MISSING, {"key": "token"}),
+        ("votes", 1, {}),
+        ("name", "n1", {}),
+    ]
 
 
 def test_wrong_arguments_raise_type_error(node_class):

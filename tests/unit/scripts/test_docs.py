@@ -10,7 +10,7 @@ from scripts.docs import metrics, pages, reference
 from tests.support.samples.clusters import build_cluster
 from tests.support.samples.groups import HEALTHY_GROUP
 from tests.support.servers.dashboard import create_dashboard
-from thirdvote.api.codec import to_json
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.dashboard.web.app import make_app
 
 

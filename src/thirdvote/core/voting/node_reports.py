@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Set
 from dataclasses import dataclass, field, replace
 
-from thirdvote.core.settings import HelperFiles, NodeValues, ReportedTimeouts
+from thirdvote.core.portable.reported_timeouts import HelperFiles, NodeValues, ReportedTimeouts
 from thirdvote.types import RingId
 
 # Nodes report once a day. The rest allows for a failed attempt, which is repeated within an hour.

@@ -11,9 +11,10 @@ from functools import partial
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from thirdvote.api.codec import encode_model, get_typed_fields
+from thirdvote.api.codec import get_typed_fields
 from thirdvote.api.shapes import Cluster, ClusterChanges, ClusterView, Event, Holder, Node
 from thirdvote.common.system.tasks import wait_with_timeout
+from thirdvote.core.portable.json_encoding import encode_model
 from thirdvote.dashboard.state.live_state import Change, LiveState
 
 # Proxies close connections that have been silent for about a minute.

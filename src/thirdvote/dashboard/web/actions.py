@@ -27,7 +27,7 @@ from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
 
 from thirdvote.api import operations, shapes
-from thirdvote.api.codec import from_json, get_typed_fields, to_json
+from thirdvote.api.codec import from_json, get_typed_fields
 from thirdvote.api.operations import AnyOperation
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.core.model.node_names import (
@@ -38,6 +38,7 @@ from thirdvote.core.model.node_names import (
     get_node_confirmation,
     validate_name,
 )
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.dashboard.context import (
     DashboardContext,
     Principal,

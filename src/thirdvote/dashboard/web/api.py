@@ -26,7 +26,7 @@ from starlette.routing import BaseRoute, Match, Route
 from starlette.types import Receive, Scope, Send
 
 from thirdvote.api import operations
-from thirdvote.api.codec import encode_model, from_json
+from thirdvote.api.codec import from_json
 from thirdvote.api.operations import (
     MAX_TEXT_LENGTH,
     PREFIX,
@@ -51,6 +51,7 @@ from thirdvote.common.children.child_process import EventReporter
 from thirdvote.common.system.formatting import format_iso_ms
 from thirdvote.common.system.tracebacks import report_exception
 from thirdvote.core.model.node_names import names_by_id
+from thirdvote.core.portable.json_encoding import encode_model
 from thirdvote.dashboard.context import DashboardContext, get_principal
 from thirdvote.dashboard.notify.outbox import load_delivery_states
 from thirdvote.dashboard.state.change_feed import ChangeFeed

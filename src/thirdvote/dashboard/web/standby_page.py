@@ -11,9 +11,9 @@ from http import HTTPStatus
 from starlette.responses import PlainTextResponse, Response
 from starlette.types import Receive, Scope, Send
 
-from thirdvote.api.codec import to_json
 from thirdvote.api.group import ArbitratorState, Group
 from thirdvote.common.system.formatting import format_datetime
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.dashboard.state.live_state import LiveState
 from thirdvote.dashboard.web import badge
 from thirdvote.dashboard.web.api import problem_response

@@ -13,13 +13,13 @@ import re
 import ssl
 import tempfile
 from base64 import b64decode
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from math import inf
-from typing import Any
 
 from thirdvote.core.portable.bootstrap_command import X509_V_FLAG_NO_CHECK_TIME, derive_server_name
 from thirdvote.core.portable.join_url import format_url_host
+from thirdvote.core.portable.reported_timeouts import ReportedTimeouts
 from thirdvote.errors import UserError
 from thirdvote.node_setup.enrol.https_request import UntrustedServerError, send_request
 from thirdvote.node_setup.execution.host import Host, try_script
@@ -68,14 +68,14 @@ def send_departure(host: str, port: int, credentials: Credentials) -> None:
 
 
 def send_timeout_report(
-    host: str, port: int, credentials: Credentials, times: Mapping[str, Any]
+    host: str, port: int, credentials: Credentials, timeouts: ReportedTimeouts
 ) -> tuple[list[str], float | None]:
     """Send a timeout report, and return the settings that contradict it and the longest failover.
 
     Raises:
         UserError: If the request fails.
     """
-    response = _post(host, port, credentials, "/times", json.dumps(times).encode())
+    response = _post(host, port, credentials, "/times", json.dumps(timeouts.to_json()).encode())
     try:
         fields = json.loads(response)
         # The result is printed, so drop anything that does not look like a setting or a time.

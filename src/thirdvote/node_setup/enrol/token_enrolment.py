@@ -28,11 +28,12 @@ import re
 import secrets
 import ssl
 from base64 import b64decode, b64encode
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from typing import Any
 
 from thirdvote.core.portable.join_url import JoinUrl, format_url_host
 from thirdvote.core.portable.quoting import format_command
+from thirdvote.core.portable.reported_timeouts import ReportedTimeouts
 from thirdvote.errors import UserError
 from thirdvote.node_setup.enrol import authenticated_requests
 from thirdvote.node_setup.enrol.https_request import (
@@ -135,12 +136,12 @@ class TokenEnrolment:
         return certificate, "".join(f"{authority}\n" for authority in authorities)
 
     def send_timeout_report(
-        self, cluster_name: str, times: Mapping[str, Any], nodes: Sequence[Host]
+        self, cluster_name: str, timeouts: ReportedTimeouts, nodes: Sequence[Host]
     ) -> float | None:
         url = self._url
         credentials = authenticated_requests.read_credentials(nodes)
         _, seconds = authenticated_requests.send_timeout_report(
-            url.host, url.port, credentials, times
+            url.host, url.port, credentials, timeouts
         )
         return seconds
 

@@ -9,8 +9,6 @@ node names, for display, and says whether the nodes report later changes by them
 from __future__ import annotations
 
 import re
-from dataclasses import asdict
-from typing import Any
 
 from thirdvote.core.portable.outlook import announce_failover
 from thirdvote.core.portable.quorum_device import (
@@ -21,8 +19,15 @@ from thirdvote.core.portable.quorum_device import (
     VOTE_PORT,
     compute_files_checksum,
 )
+from thirdvote.core.portable.reported_timeouts import ReportedName, ReportedTimeouts
 from thirdvote.errors import UserError
-from thirdvote.node_setup.execution.host import LinePrinter, map_hosts, path_exists, run_checked
+from thirdvote.node_setup.execution.host import (
+    Host,
+    LinePrinter,
+    map_hosts,
+    path_exists,
+    run_checked,
+)
 from thirdvote.node_setup.failover import dependencies
 from thirdvote.node_setup.nodes import network_path, node_files
 from thirdvote.node_setup.nodes.running_cluster import (
@@ -30,6 +35,7 @@ from thirdvote.node_setup.nodes.running_cluster import (
     RunningCluster,
     query_quorum,
     read_cmap_value,
+    read_highest,
 )
 
 WAIT_FOR_ALL_KEY = "quorum.wait_for_all"
@@ -41,68 +47,63 @@ HA_RESOURCES_PATH = "/etc/pve/ha/resources.cfg"
 PROXMOX_DATABASE = "/var/lib/pve-cluster/config.db"
 
 
-def collect_report(cluster: RunningCluster) -> dict[str, Any]:
-    """Return the body for `POST /times`. The nodes must be connected to the arbitrator.
+def collect_timeouts(cluster: RunningCluster) -> ReportedTimeouts:
+    """Return the report. The nodes must be connected to the arbitrator.
 
-    Timeouts are in milliseconds. Where the nodes differ, the highest value is reported.
+    Where the nodes differ, the highest value is reported.
 
     Raises:
         UserError: If Corosync does not report its token timeout.
     """
     first_host = cluster.hosts[0]
-
-    def read_highest(key: str, default: int) -> int:
-        values = map_hosts(cluster.hosts, lambda host: read_cmap_value(host, key) or "")
-        return max(int(value) if value.isdigit() else default for value in values)
-
-    token_ms = read_highest(TOKEN_TIMEOUT_KEY, 0)
+    token_ms = read_highest(cluster, TOKEN_TIMEOUT_KEY)
     if not token_ms:
         run_checked(first_host, "corosync-cmapctl", "-g", TOKEN_TIMEOUT_KEY)  # Shows its error.
         raise UserError(
             "Corosync does not report its token timeout", f"corosync-cmapctl -g {TOKEN_TIMEOUT_KEY}"
         )
-    port = read_highest("quorum.device.net.port", VOTE_PORT)
+    port = read_highest(cluster, "quorum.device.net.port", VOTE_PORT)
     arbitrator = read_cmap_value(first_host, "quorum.device.net.host") or ""
     known_dependencies = dependencies.find_dependencies(cluster, arbitrator, port)
     is_proxmox = has_proxmox(cluster)
     quorum = query_quorum(first_host)
+    is_guarded = is_proxmox and node_files.has_guard_files(cluster)
+    is_current = is_guarded and not any(map_hosts(cluster.hosts, node_files.find_outdated))
+    return ReportedTimeouts(
+        token_ms=token_ms,
+        timeout_ms=read_highest(cluster, "quorum.device.timeout", DEFAULT_TIMEOUT_MS),
+        sync_timeout_ms=read_highest(
+            cluster, "quorum.device.sync_timeout", DEFAULT_SYNC_TIMEOUT_MS
+        ),
+        consensus_ms=read_highest(cluster, CONSENSUS_KEY) or None,
+        wait_for_all=has_wait_for_all(cluster),
+        votes=_list_votes(quorum),
+        expected_votes=quorum.expected_votes,
+        direct=network_path.is_direct(cluster.hosts, port),
+        dependencies=None if known_dependencies is None else tuple(known_dependencies),
+        config_version=read_highest(cluster, "totem.config_version") or None,
+        proxmox=is_proxmox,
+        has_timer=node_files.has_timer(cluster),
+        has_ha=_has_ha_resources(first_host),
+        boot_guard_version=BOOT_GUARD_VERSION if is_guarded else None,
+        files_checksum=compute_files_checksum(node_files.read_sources()) if is_current else None,
+        names=tuple(
+            ReportedName(node.node_id, node.name) for node in cluster.config.nodes if node.name
+        ),
+    )
 
-    report: dict[str, Any] = {
-        "token": token_ms,
-        "timeout": read_highest("quorum.device.timeout", DEFAULT_TIMEOUT_MS),
-        "sync_timeout": read_highest("quorum.device.sync_timeout", DEFAULT_SYNC_TIMEOUT_MS),
-        "wait_for_all": has_wait_for_all(cluster),
-        "votes": _list_votes(quorum),
-        "expected_votes": quorum.expected_votes,
-        "direct": network_path.is_direct(cluster.hosts, port),
-        "dependencies": None
-        if known_dependencies is None
-        else list(map(asdict, known_dependencies)),
-        "config_version": read_highest("totem.config_version", 0) or None,
-        "proxmox": is_proxmox,
-        "timer": node_files.has_timer(cluster),
-    }
-    consensus_ms = read_highest(CONSENSUS_KEY, 0)
-    if consensus_ms:
-        report["consensus"] = consensus_ms
-    resources = first_host.run("cat", HA_RESOURCES_PATH)
-    if resources.status == 0:
-        report["has_ha"] = bool(re.search(r"^\s*[^#\s]", resources.text, re.MULTILINE))
-    if is_proxmox and node_files.has_guard_files(cluster):
-        report["boot_guard"] = True
-        report["boot_guard_version"] = BOOT_GUARD_VERSION
-        if not any(map_hosts(cluster.hosts, node_files.find_outdated)):
-            report["files_checksum"] = compute_files_checksum(node_files.read_sources())
-    report["names"] = [
-        {"node": node.node_id, "name": node.name} for node in cluster.config.nodes if node.name
-    ]
-    return report
+
+def _has_ha_resources(host: Host) -> bool | None:
+    """Return None if the file cannot be read, as it cannot while pve-cluster is stopped."""
+    resources = host.run("cat", HA_RESOURCES_PATH)
+    if resources.status:
+        return None
+    return bool(re.search(r"^\s*[^#\s]", resources.text, re.MULTILINE))
 
 
 def has_wait_for_all(cluster: RunningCluster) -> bool:
     """Return whether `wait_for_all` is configured on any node, or still in effect there."""
-    values = map_hosts(cluster.hosts, lambda host: read_cmap_value(host, WAIT_FOR_ALL_KEY) or "")
-    is_configured = any(value.isdigit() and int(value) for value in values)
+    is_configured = read_highest(cluster, WAIT_FOR_ALL_KEY) > 0
     # If a reload deletes the option, its key reads 0, but Corosync and corosync-qdevice keep it.
     # With lms, a node that is cut off then keeps its vote, and the arbitrator must know that.
     statuses = map_hosts(cluster.hosts, query_quorum)
@@ -120,7 +121,7 @@ def print_failover_time(seconds: float | None, print_line: LinePrinter) -> None:
         print_line(announce_failover(seconds))
 
 
-def _list_votes(quorum: QuorumStatus) -> list[list[int]]:
+def _list_votes(quorum: QuorumStatus) -> tuple[tuple[int, int], ...]:
     """Return pairs of a node ID and its votes. ID 0 stands for the device."""
-    node_votes = [[node_id, member.votes] for node_id, member in quorum.members.items()]
-    return [[0, quorum.device_votes or 0], *node_votes]
+    node_votes = [(node_id, member.votes) for node_id, member in quorum.members.items()]
+    return ((0, quorum.device_votes or 0), *node_votes)

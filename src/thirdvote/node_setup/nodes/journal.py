@@ -20,8 +20,9 @@ A *run* is one invocation of `join`, `tune` or `remove`. `lock.ClusterLock` call
 from __future__ import annotations
 
 import json
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.node_setup.conf import conf_edit
 from thirdvote.node_setup.conf.corosync_conf import ConfError
 from thirdvote.node_setup.execution.host import Host, read_file, run_script, try_script, write_file
@@ -111,7 +112,7 @@ def _backup_paths(conf_path: str) -> list[str]:
 
 def write_entry(host: Host, entry: JournalEntry) -> None:
     """Replace the node's journal entry."""
-    write_file(host, JOURNAL_PATH, json.dumps(asdict(entry)).encode(), 0o600)
+    write_file(host, JOURNAL_PATH, json.dumps(to_json(entry)).encode(), 0o600)
 
 
 def end_run(host: Host) -> None:

@@ -309,6 +309,12 @@ def read_cmap_value(host: Host, path: str) -> str | None:
     return result.text.partition(" = ")[2].strip()
 
 
+def read_highest(cluster: RunningCluster, path: str, default: int = 0) -> int:
+    """Return a key's highest value on any reachable node. `default` is for a missing key."""
+    values = map_hosts(cluster.hosts, lambda host: read_cmap_value(host, path) or "")
+    return max(int(value) if value.isdigit() else default for value in values)
+
+
 def reload(host: Host) -> CommandResult:
     """Make Corosync on all nodes reload its file, retrying while a membership is forming.
 

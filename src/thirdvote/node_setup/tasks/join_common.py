@@ -8,12 +8,12 @@ A *receipt* is a secret that proves that a request comes from the run that obtai
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from http import HTTPStatus
-from typing import Any, Protocol
+from typing import Protocol
 
 from thirdvote.core.portable.parsing import (
     has_port,
@@ -23,6 +23,7 @@ from thirdvote.core.portable.parsing import (
 )
 from thirdvote.core.portable.quorum_device import DEFAULT_TIMEOUT_MS
 from thirdvote.core.portable.quoting import format_command, quoted
+from thirdvote.core.portable.reported_timeouts import ReportedTimeouts
 from thirdvote.errors import UsageError, UserError
 from thirdvote.node_setup.conf.cluster import ConfiguredCluster, ConfiguredNode
 from thirdvote.node_setup.enrol.token_enrolment import EnrolmentRejectedError
@@ -91,7 +92,7 @@ class CertificateSource(Protocol):
         """Have a request signed, and return the cluster's and the CA's certificate as PEM."""
 
     def send_timeout_report(
-        self, cluster_name: str, times: Mapping[str, Any], nodes: Sequence[Host]
+        self, cluster_name: str, timeouts: ReportedTimeouts, nodes: Sequence[Host]
     ) -> float | None:
         """Send a timeout report, with the certificate on `nodes`. Return the longest failover."""
 
@@ -190,8 +191,8 @@ class JoinContext:
 
         def send_report() -> None:
             with suppress(UserError):
-                report = timeout_report.collect_report(cluster)
-                seconds = self.enrolment.send_timeout_report(name, report, cluster.hosts)
+                timeouts = timeout_report.collect_timeouts(cluster)
+                seconds = self.enrolment.send_timeout_report(name, timeouts, cluster.hosts)
                 timeout_report.print_failover_time(seconds, self.context.print_line)
                 node_files.trigger_reports(cluster.hosts)
 

@@ -30,7 +30,6 @@ from thirdvote.core.portable.bootstrap_command import (
 from thirdvote.core.portable.quorum_device import (
     DEFAULT_SYNC_TIMEOUT_MS,
     DEFAULT_TIMEOUT_MS,
-    Dependency,
 )
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.errors import UserError
@@ -185,10 +184,10 @@ def _send_report(context: SetupContext, arbitrator: str, port: int) -> None:
     """Send the timeout report and print the outcome. A failure is not an error."""
     cluster = context.cluster
     try:
-        report = timeout_report.collect_report(cluster)
+        timeouts = timeout_report.collect_timeouts(cluster)
         credentials = authenticated_requests.read_credentials(cluster.hosts)
         contradictions, seconds = authenticated_requests.send_timeout_report(
-            arbitrator, port, credentials, report
+            arbitrator, port, credentials, timeouts
         )
     except UserError as error:
         context.print_line(
@@ -198,11 +197,11 @@ def _send_report(context: SetupContext, arbitrator: str, port: int) -> None:
         return
     node_files.trigger_reports(cluster.hosts)
     context.print_line(
-        f"{arbitrator} now knows the cluster's timeouts: token timeout {report['token']} ms"
+        f"{arbitrator} now knows the cluster's timeouts: token timeout {timeouts.token_ms} ms"
     )
     timeout_report.print_failover_time(seconds, context.print_line)
-    for fields in report["dependencies"] or ():
-        context.print_line(dependencies.format_warning(cluster.config, Dependency(**fields)))
+    for dependency in timeouts.dependencies or ():
+        context.print_line(dependencies.format_warning(cluster.config, dependency))
     if contradictions:
         context.print_line(f"warning: {format_outdated_settings(contradictions)}")
 

@@ -16,7 +16,7 @@ from thirdvote.arbitrator.scheduler import CpuBudget
 from thirdvote.arbitrator.server import Server
 from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.core.portable import quorum_device
-from thirdvote.core.settings import ReportedTimeouts
+from thirdvote.core.portable.reported_timeouts import ReportedTimeouts
 from thirdvote.core.voting.interface import ConnectionEnd, HandshakeCompleted, Received
 from thirdvote.sim import faults, network, schedule
 from thirdvote.sim.daemon import NAMES

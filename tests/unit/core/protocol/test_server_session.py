@@ -12,6 +12,7 @@ import pytest
 
 from tests.support.fakes.world import format_plain_reason
 from thirdvote.core.model.reasons import Reason, ReasonCode
+from thirdvote.core.portable.reported_timeouts import MAX_TOKEN_MS
 from thirdvote.core.protocol.codec import HEADER, Frame, FrameReader, decode, encode
 from thirdvote.core.protocol.errors import ReplyCode
 from thirdvote.core.protocol.messages import (
@@ -44,7 +45,7 @@ from thirdvote.core.protocol.server_session import (
     StartHandshake,
     TlsState,
 )
-from thirdvote.core.settings import MAX_TOKEN_MS, Limits, Settings
+from thirdvote.core.settings import Limits, Settings
 from thirdvote.types import (
     Algorithm,
     ClusterName,

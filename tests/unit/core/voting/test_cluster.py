@@ -21,9 +21,9 @@ from tests.support.fakes.world import (
 from thirdvote.core.model.event_details import NO_DETAILS, EventDetails
 from thirdvote.core.model.events import EventKind
 from thirdvote.core.model.reasons import Reason, ReasonCode
+from thirdvote.core.portable.reported_timeouts import ReportedTimeouts
 from thirdvote.core.protocol import messages
 from thirdvote.core.protocol.errors import ReplyCode
-from thirdvote.core.settings import ReportedTimeouts
 from thirdvote.core.voting.interface import ConnectionEnd, Reconfigure, TimeoutsReported
 from thirdvote.types import Algorithm, Heuristics, LogLevel, NodeListType, Vote
 

@@ -7,7 +7,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.samples.node_reports import build_node_report
-from thirdvote.core.settings import ReportedTimeouts, Settings
+from thirdvote.core.portable.reported_timeouts import ReportedTimeouts
+from thirdvote.core.settings import Settings
 from thirdvote.core.voting.node_reports import merge_node_report
 from thirdvote.types import RingId
 

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.fakes.world import SAFE_SETTINGS, VotingWorld, ring
-from thirdvote.core.settings import ReportedTimeouts
+from thirdvote.core.portable.reported_timeouts import ReportedTimeouts
 from thirdvote.core.voting.failover_bounds import estimate_failover_s
 from thirdvote.core.voting.interface import TimeoutsReported
 from thirdvote.types import ClusterName, Vote

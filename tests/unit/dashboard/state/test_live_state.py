@@ -13,8 +13,8 @@ from tests.support.samples.clusters import (
 )
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.support.servers.dashboard import NOW, STATUS
-from thirdvote.api.codec import to_json
 from thirdvote.api.shapes import Absent, Event, Health, Level
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.dashboard.state.change_feed import (
     ENCODE_BATCH_SIZE,
     MAX_BUFFERED_EVENTS,

@@ -6,8 +6,8 @@ import pytest
 
 from tests.support.admin_browser import AdminBrowser
 from tests.support.servers.dashboard import STATUS, create_dashboard
-from thirdvote.api.codec import to_json
 from thirdvote.api.shapes import RevokedCertificate, Window
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.dashboard.context import Principal
 from thirdvote.dashboard.state.arbitrator_client import AsyncControlClient
 from thirdvote.dashboard.web.actions import audit

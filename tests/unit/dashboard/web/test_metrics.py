@@ -24,7 +24,6 @@ from tests.support.samples.clusters import (
 from tests.support.samples.groups import with_third_arbitrator
 from tests.support.servers.dashboard import NOW, STATUS, create_dashboard
 from tests.support.servers.dashboard_with_samples import parse_reason_code
-from thirdvote.api.codec import to_json
 from thirdvote.api.shapes import (
     Absent,
     Bounds,
@@ -36,6 +35,7 @@ from thirdvote.api.shapes import (
     OwnCertificate,
 )
 from thirdvote.core.model.reasons import ReasonCode
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.dashboard.state.event_counters import EventCounters
 from thirdvote.dashboard.state.live_state import LiveState
 from thirdvote.dashboard.web.app import make_app

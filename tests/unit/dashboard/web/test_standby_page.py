@@ -20,11 +20,12 @@ from tests.support.samples.groups import as_standby, make_isolated_standby
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.support.servers.dashboard import create_dashboard
 from tests.support.waiting import poll_until
-from thirdvote.api.codec import from_json, to_json
+from thirdvote.api.codec import from_json
 from thirdvote.api.group import Group
 from thirdvote.certificates import server_certificates
 from thirdvote.common.children.child_process import build_environment, encode_settings
 from thirdvote.common.children.dashboard_settings import DashboardSettings
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.dashboard.access.credentials import create_read_token
 from thirdvote.dashboard.state.live_state import LiveState
 from thirdvote.dashboard.web import listener

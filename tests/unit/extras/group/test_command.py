@@ -17,8 +17,8 @@ from tests.support.rights import needs_other_users
 from tests.support.samples.groups import FAILED_ARBITRATOR, with_third_arbitrator
 from tests.support.servers.etcd import needs_etcd, run_etcd
 from tests.unit.extras.group.fake_etcd import URL
-from thirdvote.api.codec import to_json
 from thirdvote.cli.main import main
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.errors import UsageError, UserError
 from thirdvote.extras.group import etcd_check, membership
 from thirdvote.extras.group.etcd import EtcdClient, EtcdError, MemberState, UnansweredError

@@ -9,12 +9,12 @@ import pytest
 from tests.support.fakes.control_socket import fake_control_socket
 from tests.support.samples.certificate_requests import make_csr
 from tests.support.samples.groups import HEALTHY_GROUP, as_standby, with_third_arbitrator
-from thirdvote.api.codec import to_json
 from thirdvote.certificates import cluster_certificates, server_certificates
 from thirdvote.cli.enroll import wait_for_enrolment
 from thirdvote.cli.main import main
 from thirdvote.cli.options import check_is_leader
 from thirdvote.common.storage.data_lock import lock_data_directory
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.core.settings import GROUP_FILE
 from thirdvote.errors import UserError
 from thirdvote.extras.group import for_commands

@@ -14,8 +14,8 @@ from tests.support.samples.groups import (
     make_isolated_standby,
     with_unreachable_etcd,
 )
-from thirdvote.api.codec import to_json
 from thirdvote.cli.main import main
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.dashboard.state.live_state import LiveState
 from thirdvote.dashboard.web.metrics import group_metrics
 from thirdvote.dashboard.web.standby_page import StandbyApp

@@ -13,11 +13,11 @@ import pytest
 from tests.support.fakes.control_socket import fake_control_socket
 from tests.support.samples.groups import HEALTHY_GROUP, as_standby
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
-from thirdvote.api.codec import to_json
 from thirdvote.cli import options
 from thirdvote.cli.enroll import wait_for_enrolment
 from thirdvote.common.storage.data_lock import lock_data_directory
 from thirdvote.control_client import ConnectionLost
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.core.settings import GROUP_FILE
 from thirdvote.extras.group import for_commands
 

@@ -5,8 +5,8 @@ from dataclasses import replace
 from tests.support import cli_fixtures
 from tests.support.fakes.control_socket import CONNECTED_STORY, fake_control_socket
 from tests.support.samples.groups import as_standby, make_isolated_standby, with_third_arbitrator
-from thirdvote.api.codec import to_json
 from thirdvote.cli.main import main
+from thirdvote.core.portable.json_encoding import to_json
 
 # `arbitrator` is the control socket of a fake standby. `status` returns the command's output for
 # a fake arbitrator with the given status fields.

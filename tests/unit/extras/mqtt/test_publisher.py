@@ -22,8 +22,8 @@ from tests.support.samples.clusters import (
     build_node_names,
 )
 from tests.support.servers.dashboard import NOW, STATUS, create_dashboard
-from thirdvote.api.codec import to_json
 from thirdvote.api.shapes import Absent, Certificates, ClusterView, OwnCertificate
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.errors import UserError
 from thirdvote.explain.cluster_health import assess_cluster, assess_offline_cluster
 from thirdvote.explain.history.incidents import Incident, IncidentKind, TimelineEntry

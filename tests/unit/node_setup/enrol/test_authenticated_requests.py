@@ -22,7 +22,7 @@ from tests.support.samples.certificate_requests import (
 from tests.support.samples.clusters import build_cluster
 from tests.support.samples.tls_material import Authority, make_authority
 from tests.support.servers.enrolment_https import run_https_service
-from thirdvote.api.codec import to_json
+from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import ClusterTimes
 from thirdvote.certificates import (
     cluster_certificates,
@@ -33,6 +33,8 @@ from thirdvote.certificates import (
 )
 from thirdvote.cli.renew import find_clusters_needing_old_ca
 from thirdvote.control_client import ControlClient
+from thirdvote.core.portable.json_encoding import to_json
+from thirdvote.core.portable.reported_timeouts import ReportedTimeouts
 from thirdvote.enrolment.name_conflicts import describe_name_holder
 from thirdvote.errors import UserError
 from thirdvote.node_setup.enrol import authenticated_requests
@@ -69,7 +71,8 @@ def send_departure(enrolment_server, identity, host="127.0.0.1", port=None):
 def send_timeout_report(enrolment_server, identity, times):
     port = enrolment_server.port
     credentials = build_credentials(enrolment_server, identity)
-    return authenticated_requests.send_timeout_report("127.0.0.1", port, credentials, times)
+    timeouts = from_json(ReportedTimeouts, times)
+    return authenticated_requests.send_timeout_report("127.0.0.1", port, credentials, timeouts)
 
 
 def removal_events(enrolment_server):

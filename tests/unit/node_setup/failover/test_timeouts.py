@@ -499,7 +499,7 @@ def test_wait_for_all_counts_until_corosync_restarts(tmp_path, monkeypatch):
 
     output = run_tune(cluster, timeout_ms=10_000)
 
-    assert send_report.call_args.args[-1]["wait_for_all"]
+    assert send_report.call_args.args[-1].wait_for_all
     assert any("can prevent failover" in line for line in output)
 
 

@@ -57,6 +57,10 @@ TUNE_ARGUMENTS = (None,)  # No explicit timeout.
 REMOVE_ARGUMENTS = (False, 5443)  # Keep the certificates, and use this enrolment port.
 
 
+def collect_report(running_cluster):
+    return timeout_report.collect_timeouts(running_cluster).to_json()
+
+
 @pytest.fixture
 def reports(monkeypatch):
     """Return a list that collects the times that `join` and `tune` report."""
@@ -66,12 +70,12 @@ def reports(monkeypatch):
     monkeypatch.setattr(
         authenticated_requests,
         "send_timeout_report",
-        lambda host, port, key, times: ([], collected.append(times)),
+        lambda host, port, key, times: ([], collected.append(times.to_json())),
     )
     monkeypatch.setattr(
         FakeEnrolment,
         "send_timeout_report",
-        lambda self, name, times, nodes: collected.append(times),
+        lambda self, name, times, nodes: collected.append(times.to_json()),
     )
     return collected
 
@@ -171,7 +175,7 @@ def test_join_lists_installs_and_reports_the_files(cluster, reports):
     assert reports[-1]["files_checksum"] == FILES_CHECKSUM
 
     cluster.hosts[1].path(UPGRADE_HOOK[0].path).unlink()
-    assert "files_checksum" not in timeout_report.collect_report(cluster.running_cluster)
+    assert "files_checksum" not in collect_report(cluster.running_cluster)
 
 
 @pytest.mark.slow
@@ -232,15 +236,15 @@ def test_outdated_files_are_replaced_atomically(cluster):
 @pytest.mark.slow
 def test_guard_is_reported_only_if_all_nodes_have_it(cluster):
     run_join(cluster)
-    assert timeout_report.collect_report(cluster.running_cluster)["boot_guard"] is True
-    assert "boot_guard" not in timeout_report.collect_report(without_ssh(cluster))
+    assert collect_report(cluster.running_cluster)["boot_guard"] is True
+    assert "boot_guard" not in collect_report(without_ssh(cluster))
     for file in node_files.GUARD_FILES:
         path = cluster.hosts[1].path(file.path)
         path.write_text("old")
         path.chmod(0o644)
-        assert "boot_guard" not in timeout_report.collect_report(cluster.running_cluster)
+        assert "boot_guard" not in collect_report(cluster.running_cluster)
         path.unlink()
-        assert "boot_guard" not in timeout_report.collect_report(cluster.running_cluster)
+        assert "boot_guard" not in collect_report(cluster.running_cluster)
         path.write_bytes(file.content)
         path.chmod(file.mode)
 
@@ -251,7 +255,7 @@ def test_older_takeover_and_hook_still_count_as_guarded(cluster, reports):
     for file in (TAKE_OVER, *UPGRADE_HOOK):
         cluster.hosts[1].path(file.path).write_text("old")
 
-    timeouts = parse_timeouts(timeout_report.collect_report(cluster.running_cluster))
+    timeouts = parse_timeouts(collect_report(cluster.running_cluster))
     assert timeouts.boot_guard_version == BOOT_GUARD_VERSION
     assert has_outdated_files(timeouts)
 
@@ -264,7 +268,7 @@ def test_guard_is_reported_while_pve_cluster_is_stopped(cluster, monkeypatch):
     run_join(cluster)
     monkeypatch.setattr(timeout_report, "PROXMOX_DATABASE", "/etc/corosync/corosync.conf")
     without_pve_cluster = replace(cluster.running_cluster, is_proxmox=False)
-    report = timeout_report.collect_report(without_pve_cluster)
+    report = collect_report(without_pve_cluster)
 
     assert report["boot_guard"] is True
 
@@ -372,11 +376,11 @@ def test_nodes_without_systemd_get_no_files(tmp_path):
 def test_tune_restarts_the_timer_and_triggers_a_report(cluster, reports):
     run_join(cluster)
     host = cluster.hosts[1]
-    assert reports[-1]["timer"] is True
-    assert timeout_report.collect_report(without_ssh(cluster))["timer"] is False
+    assert reports[-1]["timer"]
+    assert "timer" not in collect_report(without_ssh(cluster))
     host.run("systemctl", "disable", "--now", "thirdvote-report.timer")
     host.path("/run/thirdvote-report/send-now").unlink()
-    assert timeout_report.collect_report(cluster.running_cluster)["timer"] is False
+    assert "timer" not in collect_report(cluster.running_cluster)
     assert node_files.find_outdated(host) == []
 
     run_tune(cluster)
@@ -407,7 +411,7 @@ def test_report_has_ha_consensus_and_expected_votes(cluster, resources, has_ha):
         host.path("/etc/pve/ha").mkdir()
         host.path(timeout_report.HA_RESOURCES_PATH).write_text(resources)
 
-    report = timeout_report.collect_report(cluster.running_cluster)
+    report = collect_report(cluster.running_cluster)
 
     assert (report.get("has_ha"), report["consensus"], report["expected_votes"]) == (
         has_ha,

@@ -40,7 +40,7 @@ def fake_cluster(tmp_path, monkeypatch):
     cluster.contradicting = []
 
     def record_times(host, port, identity, times):
-        cluster.reported.append((host, times))
+        cluster.reported.append((host, times.to_json()))
         return cluster.contradicting, 11.91
 
     monkeypatch.setattr(authenticated_requests, "read_credentials", lambda hosts: b"")
@@ -66,8 +66,6 @@ def test_nodes_are_restarted_one_at_a_time(fake_cluster):
         "timeout": 2500,
         "sync_timeout": 30_000,
         "wait_for_all": False,
-        "direct": None,
-        "dependencies": None,
         "config_version": 9,
         "votes": [[0, 1], [1, 1], [2, 1]],
         "proxmox": False,

@@ -14,8 +14,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from thirdvote.api.codec import to_json
 from thirdvote.common.system.formatting import format_iso_ms
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.dashboard.context import DashboardContext, await_or_default
 from thirdvote.dashboard.names import (
     MAX_NAME_LENGTH,

@@ -32,7 +32,6 @@ from tests.support.servers.dashboard_with_samples import (
     make_sample_api_events,
     make_sample_clusters,
 )
-from thirdvote.api.codec import to_json
 from thirdvote.api.shapes import (
     Absent,
     Certificates,
@@ -44,6 +43,7 @@ from thirdvote.api.shapes import (
     WrongSetting,
 )
 from thirdvote.common.system.formatting import format_iso
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.dashboard.names import cluster_path
 from thirdvote.dashboard.web.app import make_app
 from thirdvote.errors import UserError
