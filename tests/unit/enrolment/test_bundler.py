@@ -132,6 +132,28 @@ def test_program_includes_node_files(version, tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("version", find_interpreters())
+def test_program_encodes_timeouts_on_every_python(version):
+    print_timeouts = (
+        "from thirdvote.core.portable.reported_timeouts import ReportedName, ReportedTimeouts; "
+        "print(ReportedTimeouts(1, 2, 3, has_ha=False, names=(ReportedName(1, 'n1'),)).to_json())"
+    )
+    run_main = "sys.exit(standalone.main(url, sys.argv[1:]))"
+    program = bundler.build_script(URL).replace(run_main, print_timeouts, 1)
+
+    result = run_script(program, python=find_interpreters()[version], env={"LC_ALL": "C"})
+
+    assert ast.literal_eval(result.stdout) == {
+        "token": 1,
+        "timeout": 2,
+        "sync_timeout": 3,
+        "wait_for_all": False,
+        "has_ha": False,
+        "names": [{"node": 1, "name": "n1"}],
+    }
+
+
+@pytest.mark.slow
 def test_program_starts_in_root_with_a_cache_prefix(tmp_path):
     variables = {"PYTHONPYCACHEPREFIX": str(tmp_path)}
 
