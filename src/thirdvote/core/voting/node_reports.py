@@ -132,7 +132,8 @@ def keep_current_reports(
     """Add to a new report of the setup what the nodes' current reports still prove.
 
     The nodes will not repeat these reports soon, and the setup cannot see the files of a node that
-    it does not reach by SSH. All timeouts are the setup's.
+    it does not reach by SSH. If it found the timer on every node, it has read all their values and
+    asks for new reports, so its timeouts count. Otherwise, it may have missed a higher one.
     """
     if not reports:
         return setup
@@ -141,7 +142,13 @@ def keep_current_reports(
         values = by_node[report.node]
         files = values.files if values.files.has_timer else report.files
         by_node[values.node] = replace(values, files=files, ring_sequence=report.ring.sequence)
-    return replace(setup, nodes=tuple(by_node.values()))
+    merged = replace(setup, nodes=tuple(by_node.values()))
+    for report in reports:
+        # A node that has loaded a newer corosync.conf is about to report it.
+        is_superseded = (report.config_version or 0) < (setup.config_version or 0)
+        if not setup.has_timer and not is_superseded:
+            merged = merge_node_report(merged, report, configured, ring=None)
+    return replace(merged, last_node_report_at=setup.last_node_report_at)
 
 
 def list_helper_files(stored: ReportedTimeouts, configured: Collection[int]) -> list[HelperFiles]:

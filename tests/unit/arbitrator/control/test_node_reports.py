@@ -179,7 +179,7 @@ async def test_watchdog_clears_no_ha_until_the_next_tune(harness, client, monkey
 async def test_tune_resets_values_and_repeats_write_nothing(harness, client):
     connect(harness.server)
     await report(client, token=9_000, wait_for_all=True)
-    await client.report_timeouts(TIMES)
+    await client.report_timeouts(TIMES | {"timer": True})
     times = (await get_cluster(client))["times"]
     assert (times["token_ms"], times["wait_for_all"]) == (5_000, False)
 
@@ -188,6 +188,31 @@ async def test_tune_resets_values_and_repeats_write_nothing(harness, client):
     harness.server.names.on_changed = lambda: writes.append(1)
     await report(client, ring="1.5", links_down=[])
     assert writes == []
+
+
+async def test_setup_without_timer_keeps_reported_values(harness, client):
+    """The script of 0.10.12 knows neither `consensus` nor HA, and triggers no new report."""
+    connect(harness.server)
+    await client.report_timeouts(SETUP)
+    await report(client, token=9_000, consensus=24_000, sync_timeout=50_000, wait_for_all=True)
+
+    await client.report_timeouts(TIMES | {"config_version": 4})
+
+    cluster = await get_cluster(client)
+    keys = ("token_ms", "consensus_ms", "sync_timeout_ms", "wait_for_all")
+    assert [cluster["times"][key] for key in keys] == [9_000, 24_000, 50_000, True]
+    assert not cluster["is_without_ha"]
+
+    # The timer reports a new version by itself.
+    await client.report_timeouts(TIMES | {"config_version": 5})
+    assert (await get_cluster(client))["times"]["token_ms"] == 5_000
+
+
+async def test_setup_without_ssh_keeps_a_reported_watchdog(harness, client):
+    connect(harness.server, nodes=(1,))
+    await report(client, watchdog=True)
+    await client.report_timeouts(TIMES | {"config_version": 4, "has_ha": False})
+    assert not (await get_cluster(client))["is_without_ha"]
 
 
 async def test_setup_cannot_set_the_saved_fields(harness, client):
