@@ -29,6 +29,7 @@ from thirdvote.node_setup.execution.host import (
     run_checked,
 )
 from thirdvote.node_setup.failover import dependencies
+from thirdvote.node_setup.failover.timeouts import uses_heuristics
 from thirdvote.node_setup.nodes import network_path, node_files
 from thirdvote.node_setup.nodes.running_cluster import (
     QuorumStatus,
@@ -72,9 +73,7 @@ def collect_timeouts(cluster: RunningCluster) -> ReportedTimeouts:
     return ReportedTimeouts(
         token_ms=token_ms,
         timeout_ms=read_highest(cluster, "quorum.device.timeout", DEFAULT_TIMEOUT_MS),
-        sync_timeout_ms=read_highest(
-            cluster, "quorum.device.sync_timeout", DEFAULT_SYNC_TIMEOUT_MS
-        ),
+        sync_timeout_ms=_read_sync_timeout_ms(cluster),
         consensus_ms=read_highest(cluster, CONSENSUS_KEY) or None,
         wait_for_all=has_wait_for_all(cluster),
         votes=_list_votes(quorum),
@@ -91,6 +90,15 @@ def collect_timeouts(cluster: RunningCluster) -> ReportedTimeouts:
             ReportedName(node.node_id, node.name) for node in cluster.config.nodes if node.name
         ),
     )
+
+
+def _read_sync_timeout_ms(cluster: RunningCluster) -> int:
+    """Return `sync_timeout`, or the longer one for which the heuristics' limit is the default."""
+    sync_ms = read_highest(cluster, "quorum.device.sync_timeout", DEFAULT_SYNC_TIMEOUT_MS)
+    if not uses_heuristics(cluster):
+        return sync_ms
+    # The arbitrator's waits and forecasts allow heuristics half of `sync_timeout`.
+    return max(sync_ms, 2 * read_highest(cluster, "quorum.device.heuristics.sync_timeout"))
 
 
 def _has_ha_resources(host: Host) -> bool | None:

@@ -392,6 +392,18 @@ def test_tune_restarts_the_timer_and_triggers_a_report(cluster, reports):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    ("mode", "heuristics_ms", "reported_ms"),
+    [("on", 25_000, 50_000), ("sync", 5_000, 30_000), ("off", 25_000, 30_000)],
+)
+def test_sync_timeout_covers_slow_heuristics(cluster, mode, heuristics_ms, reported_ms):
+    host = cluster.hosts[1]
+    host.path("set.quorum.device.heuristics.mode").write_text(f"{mode}\n")
+    host.path("set.quorum.device.heuristics.sync_timeout").write_text(f"{heuristics_ms}\n")
+    assert collect_report(cluster.running_cluster)["sync_timeout"] == reported_ms
+
+
+@pytest.mark.slow
 def test_failing_timer_undoes_the_join(cluster):
     cluster.hosts[1].path("timer-fails").touch()
     with pytest.raises(UserError, match=r"thirdvote-report\.timer"):
