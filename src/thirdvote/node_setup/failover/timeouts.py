@@ -57,7 +57,7 @@ from thirdvote.node_setup.nodes.network_path import (
     order_warning,
     resolve,
 )
-from thirdvote.node_setup.nodes.running_cluster import RunningCluster, read_cmap_value
+from thirdvote.node_setup.nodes.running_cluster import RunningCluster, read_cmap_value, read_highest
 from thirdvote.node_setup.nodes.sbd import SbdConfig
 
 # The number of connections that measure the round trip time. They take about a second in all.
@@ -399,6 +399,4 @@ def _measure_connect_times(host: Host, address: str, port: int) -> list[float]:
 
 def read_token_ms(cluster: RunningCluster) -> int:
     """Return the longest token timeout on any node, or the default if no node reports one."""
-    values = map_hosts(cluster.hosts, lambda host: read_cmap_value(host, TOKEN_TIMEOUT_KEY) or "")
-    default_ms = effective_token_ms(len(cluster.config.nodes))
-    return max((int(value) for value in values if value.isdigit()), default=default_ms)
+    return read_highest(cluster, TOKEN_TIMEOUT_KEY) or effective_token_ms(len(cluster.config.nodes))

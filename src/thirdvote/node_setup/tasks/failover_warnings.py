@@ -4,30 +4,30 @@ from __future__ import annotations
 
 from thirdvote.core.portable.fault_tolerance import VoteCount
 from thirdvote.core.portable.outlook import Facts, Outlook, Risk, assess
-from thirdvote.node_setup.execution.host import map_hosts
-from thirdvote.node_setup.failover.timeout_report import has_proxmox, has_wait_for_all
+from thirdvote.node_setup.failover.timeout_report import (
+    CONSENSUS_KEY,
+    has_proxmox,
+    has_wait_for_all,
+)
 from thirdvote.node_setup.failover.timeouts import read_token_ms, uses_heuristics, uses_leases
 from thirdvote.node_setup.nodes import node_files
-from thirdvote.node_setup.nodes.running_cluster import read_cmap_value
+from thirdvote.node_setup.nodes.running_cluster import read_highest
 from thirdvote.node_setup.tasks.context import SetupContext
 
 # On a small screen, the diff pushes the warning out of view before the prompt appears.
 REMINDER_TEXT = "\nBefore you continue, read the warning about failover above."
 
-CONSENSUS_KEY = "runtime.config.totem.consensus"
-
 
 def assess_outlook(context: SetupContext, votes: VoteCount) -> Outlook:
     """Return the outlook of the running cluster, which will have these votes after the task."""
     cluster = context.cluster
-    values = map_hosts(cluster.hosts, lambda host: read_cmap_value(host, CONSENSUS_KEY) or "")
     is_proxmox = has_proxmox(cluster)
     files = node_files.select_files(cluster.hosts[0], is_proxmox=is_proxmox)
     facts = Facts(
         votes,
         wait_for_all=has_wait_for_all(cluster),
         token_ms=read_token_ms(cluster),
-        consensus_ms=max((int(value) for value in values if value.isdigit()), default=None),
+        consensus_ms=read_highest(cluster, CONSENSUS_KEY) or None,
         may_have_ha=is_proxmox,
         has_timer=node_files.REPORT_TIMER in files,
         uses_heuristics=uses_heuristics(cluster),
