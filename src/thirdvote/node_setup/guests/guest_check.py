@@ -89,7 +89,7 @@ class GuestCheck:
         paths: dict[str, set[str]] = {node: set() for node in nodes}
         for node, other in pairs:
             target = self._build_target(node, other, no_answers, resources, now)
-            for guest in self._find_guests(node, in_ha=True):
+            for guest in self._find_ha_guests(node):
                 needs = self._compare(guest, target)
                 paths[other].update(needs.paths)
                 paths[node].update(needs.optional_paths)
@@ -106,11 +106,11 @@ class GuestCheck:
         ]
         return report
 
-    def _find_guests(self, node: str, *, in_ha: bool) -> list[Guest]:
+    def _find_ha_guests(self, node: str) -> list[Guest]:
         return [
             guest
             for guest in self._guests
-            if guest.node == node and (guest.service in self.ha.resources) == in_ha
+            if guest.node == node and guest.service in self.ha.resources
         ]
 
     def _find_running_guests(self, node: str, resources: dict[str, Any]) -> list[Guest]:
@@ -216,7 +216,7 @@ class GuestCheck:
         # The findings of each guest, and the needs of those that may start, by label.
         findings: dict[str, list[GuestFinding]] = {}
         starting: dict[str, GuestNeeds] = {}
-        for guest in self._find_guests(node, in_ha=True):
+        for guest in self._find_ha_guests(node):
             if self.ha.get_requested_state(guest.service) in ("stopped", "disabled"):
                 stopped.append(guest.label)
                 continue
