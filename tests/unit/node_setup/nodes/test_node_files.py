@@ -257,10 +257,10 @@ def test_older_takeover_and_hook_still_count_as_guarded(cluster, reports):
 
     timeouts = parse_timeouts(collect_report(cluster.running_cluster))
     assert timeouts.boot_guard_version == BOOT_GUARD_VERSION
-    assert has_outdated_files(timeouts)
+    assert has_outdated_files(timeouts, ())
 
     run_tune(cluster)
-    assert not has_outdated_files(parse_timeouts(reports[-1]))
+    assert not has_outdated_files(parse_timeouts(reports[-1]), ())
 
 
 @pytest.mark.slow
