@@ -261,7 +261,7 @@ def test_old_tokens_are_rejected_after_a_leader_change(start, etcd, tmp_path):
     # Use up the cluster's token.
     node = TokenEnrolment(parse(url))
     node.fetch_authority()
-    signed, _ = node.request_certificate("pair", make_request("pair"))
+    signed = node.request_certificate("pair", make_request("pair"))
     assert "BEGIN CERTIFICATE" in signed
     node.confirm_certificate("pair")
 

@@ -36,7 +36,7 @@ class FakeEnrolment:
         self.signed.append((cluster_name, request))
         if self.signing_error:
             raise UserError(self.signing_error, "make another one")
-        return "certificate\n", "authority\n"
+        return "certificate\n"
 
     def resume(self, receipt):
         self.receipt = receipt

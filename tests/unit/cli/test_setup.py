@@ -207,12 +207,12 @@ def test_local_enrolment_signs_and_revokes(data):
         enrolment.vote_port("Qnetd Server")
     assert enrolment.revoke_certificate("office") == "no certificate was signed"
 
-    certificate, authority = enrolment.request_certificate("office", make_csr("office"))
+    certificate = enrolment.request_certificate("office", make_csr("office"))
     assert certificate.startswith("-----BEGIN CERTIFICATE-----")
 
     with pytest.raises(UserError, match="'office' is taken: it has a valid certificate"):
         enrolment.vote_port("office")
-    assert authority == enrolment.fetch_authority()
+    assert enrolment.fetch_authority().startswith("-----BEGIN CERTIFICATE-----")
     assert enrolment.revoke_certificate("office").endswith(" is revoked")
 
 

@@ -110,8 +110,7 @@ class TokenEnrolment:
             raise self._malformed_response_error()
         return port
 
-    def request_certificate(self, cluster_name: str, request: bytes) -> tuple[str, str]:
-        """Return the cluster's certificate and the CA's. During a CA rotation there are two CAs."""
+    def request_certificate(self, cluster_name: str, request: bytes) -> str:
         # Set this first: the arbitrator may sign the request even if its response is lost.
         self._may_be_signed = True
         fields = {
@@ -126,14 +125,9 @@ class TokenEnrolment:
             raise
 
         try:
-            der = b64decode(response["certificate"], validate=True)
-            certificate = ssl.DER_cert_to_PEM_cert(der)
-            authorities = _extract_certificates(response["authority"])
+            return ssl.DER_cert_to_PEM_cert(b64decode(response["certificate"], validate=True))
         except (KeyError, TypeError, ValueError):
             raise self._malformed_response_error() from None
-        if not authorities:
-            raise self._malformed_response_error()
-        return certificate, "".join(f"{authority}\n" for authority in authorities)
 
     def send_timeout_report(
         self, cluster_name: str, timeouts: ReportedTimeouts, nodes: Sequence[Host]

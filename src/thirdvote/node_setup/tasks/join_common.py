@@ -88,8 +88,8 @@ class CertificateSource(Protocol):
         This also checks that a certificate would be issued, without using up a token.
         """
 
-    def request_certificate(self, cluster_name: str, request: bytes) -> tuple[str, str]:
-        """Have a request signed, and return the cluster's and the CA's certificate as PEM."""
+    def request_certificate(self, cluster_name: str, request: bytes) -> str:
+        """Have a request signed, and return the cluster's certificate as PEM."""
 
     def send_timeout_report(
         self, cluster_name: str, timeouts: ReportedTimeouts, nodes: Sequence[Host]

@@ -168,7 +168,7 @@ class NewDevice:
         self._request = certificates.create_request(self._cluster.hosts[0], self._cluster_name)
 
     def _sign(self) -> None:
-        self._certificate, _ = self._join.enrolment.request_certificate(
+        self._certificate = self._join.enrolment.request_certificate(
             self._cluster_name, self._request
         )
 

@@ -68,9 +68,8 @@ def start_enrolment(enrolment_server):
 
 def test_keeping_certificate_spends_token(enrolment_server):
     client = start_enrolment(enrolment_server)
-    certificate, authorities = client.request_certificate("office", make_csr("office"))
+    certificate = client.request_certificate("office", make_csr("office"))
     assert parse_certificate(certificate).subject.rfc4514_string() == "CN=office"
-    assert authorities.strip() == client.fetch_authority().strip()
 
     client.confirm_certificate("office")
     with pytest.raises(EnrolmentRejectedError, match="was used"):
@@ -118,7 +117,7 @@ def test_nodes_are_listed_by_new_and_old_certificate(enrolment_server):
     with pytest.raises(EnrolmentRejectedError, match="no certificate"):
         client.nodes_by_certificate("office")
 
-    certificate, _ = client.request_certificate("office", make_csr("office"))
+    certificate = client.request_certificate("office", make_csr("office"))
     new_serial = f"{parse_certificate(certificate).serial_number:x}"
     snapshot = {"clusters": [{"name": "office", "nodes": [{"node": 1}, {"node": 2}]}]}
     certificates = [{"node": 1, "serial_number": new_serial}, {"node": 2, "serial_number": "67"}]
@@ -178,7 +177,7 @@ def test_token_names_new_ca_during_rollover(tmp_path):
 
     with run_https_service(tmp_path, address) as enrolment_server:
         client = start_enrolment(enrolment_server)
-        certificate, _ = client.request_certificate("office", make_csr("office"))
+        certificate = client.request_certificate("office", make_csr("office"))
         authority = client.fetch_authority()
         assert is_issued_by(parse_certificate(certificate), parse_certificate(authority))
         with pytest.raises(UserError, match="fingerprint"):
