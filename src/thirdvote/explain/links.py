@@ -16,7 +16,7 @@ REPAIR_LINK_STEP = Step(
     text="the nodes report a repair within about five minutes",
     host="each node",
     command="corosync-cfgtool -s",
-    manual=manual.SECOND_LINK,
+    manual=manual.DEAD_LINK,
 )
 
 
@@ -64,7 +64,8 @@ def find_silent_nodes(cluster: Cluster) -> list[int]:
     if cluster.times is None or not cluster.times.has_timer:
         return []
     reported = {report.node for report in cluster.links}
-    overdue = filter(_has_had_time_to_report, cluster.nodes)
+    # Every new ring makes the last report obsolete, even if it has the same members.
+    overdue = (node for node in cluster.nodes if node.ring_for_s >= REPORT_GRACE_S)
     return [node.node for node in overdue if node.node not in reported]
 
 

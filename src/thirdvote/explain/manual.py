@@ -10,6 +10,7 @@ def _section(page: str, heading: str) -> ManualSection:
 
 FAILED_NODE = _section("high-availability", "A node has died")
 DEAD_LAN = _section("high-availability", "A node has no LAN")
+DEAD_LINK = _section("troubleshooting", "A link is down")
 SECOND_LINK = _section("high-availability", "Add a second link")
 NON_HA_GUESTS = _section("high-availability", "Non-HA guests")
 BEFORE_REJOIN = _section("high-availability", "Before you start a failed node")

@@ -40,7 +40,8 @@ def collect_facts(cluster: Cluster) -> Facts:
         token_ms=times.token_ms if times else None,
         consensus_ms=times.consensus_ms if times else None,
         is_outdated=times is not None and times.outdated,
-        has_timer=times is not None and times.has_timer,
+        # A timer whose reports do not arrive cannot replace `tune`.
+        has_timer=times is not None and times.has_timer and bool(cluster.links),
         token_setting_ms=cluster.token_setting_ms,
         may_have_ha=cluster.ha_guests != "none",
         uses_heuristics=any(node.heuristics != "undefined" for node in cluster.nodes),
@@ -102,6 +103,7 @@ def find_risks(cluster: Cluster) -> dict[FindingKind, Risk]:
         overlap = FindingKind.NODES_BEHIND_PROXY if risk.is_note else FindingKind.OVERLAP_POSSIBLE
         kinds = {
             Promise.SURVIVAL: FindingKind.FAILOVER_AT_RISK,
+            Promise.MULTI_LOSS_SURVIVAL: FindingKind.FAILOVER_AT_RISK,
             Promise.TIME: FindingKind.PATH_SLOW,
             Promise.NO_OVERLAP: overlap,
         }

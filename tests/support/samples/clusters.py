@@ -219,5 +219,5 @@ def build_reporting_cluster(down=(), *, reporters=(1, 2), links=(0, 1), age_s=90
         "times": replace(BOOT_GUARD_TIMEOUTS, has_timer=True, consensus_ms=3_600),
         "links": reports,
     }
-    nodes = [build_node(node, membership_for_s=age_s) for node in (1, 2)]
+    nodes = [build_node(node, membership_for_s=age_s, ring_for_s=age_s) for node in (1, 2)]
     return build_cluster(*nodes, **(defaults | overrides))

@@ -2,6 +2,7 @@
 
 import re
 from dataclasses import replace
+from math import inf
 from types import SimpleNamespace
 from unittest.mock import patch
 
@@ -17,13 +18,14 @@ from tests.support.samples.clusters import (
     build_view,
 )
 from tests.support.samples.doctor_facts import CONF, make_arbitrator_facts, make_node_facts
-from thirdvote.api.shapes import Bounds
+from thirdvote.api.shapes import Bounds, NodeLinks
 from thirdvote.cli import plan
 from thirdvote.cli.arbitrator_report import ArbitratorReport
 from thirdvote.cli.clusters import show_cluster
 from thirdvote.common.system.deployment import rewrite_settings_for_host
 from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.core.portable.outlook import RISKS, Promise
+from thirdvote.dashboard.web import metrics
 from thirdvote.dashboard.web.badge import draw_cluster
 from thirdvote.dashboard.web.pages.cluster import forecast_failures
 from thirdvote.doctor import check_clusters, check_conf
@@ -74,7 +76,9 @@ def render_screens(cluster, capsys):
     with patch.object(advice, "_fetch_cluster", return_value=cluster):
         reported_s = advice.get_report_feedback(None, "office")["after_failure_s"]
     existing = plan.from_arbitrator(cluster)
+    limit_s = next(row[-1](view) for row in metrics.CLUSTER_METRICS if "handover_limit" in row[0])
     screens = {
+        "metric": f"takes up to {limit_s}" if limit_s < inf else "",
         "plan --json": str(plan_to_json(existing.setup, existing.state, existing.names)),
         "badge": str(draw_cluster(live_state, "office", 0.0)),
         "banner": describe_next_failure(view),
@@ -171,10 +175,18 @@ def test_unusable_file_does_not_hide_wait_for_all():
 
 
 @pytest.mark.parametrize("changes", [{"token_ms": 20_000}, {"expected_votes": 4}])
-@pytest.mark.parametrize("has_timer", [False, True])
-def test_remedy_names_tune_only_without_the_timer(changes, has_timer):
-    risk = assess_outlook(with_times(has_timer=has_timer, **changes)).obstacle
-    assert ("`tune`" in risk.remedy) != has_timer
+@pytest.mark.parametrize("links", [(), (NodeLinks(node=1, links=(0,)),)])
+def test_remedy_names_tune_unless_reports_arrive(changes, links):
+    cluster = replace(with_times(has_timer=True, **changes), links=links)
+    assert ("`tune`" in assess_outlook(cluster).obstacle.remedy) == (not links)
+
+
+def test_slow_vote_does_not_void_a_single_loss_of_many():
+    cluster = build_four_node_cluster(times=BOOT_GUARD_TIMEOUTS, ha_guests="possible")
+    cluster = replace(cluster, bounds=replace(cluster.bounds, after_failure_s=55.0))
+
+    assert [risk.is_note for risk in assess_outlook(cluster).risks] == [True]
+    assert build_view(cluster).condition.may_fail == 2
 
 
 def test_blocked_quorum_names_wait_for_all_and_the_way_out():

@@ -55,6 +55,8 @@ class Promise(Enum):
     """
 
     SURVIVAL = "survival"
+    # In a large cluster, a single loss needs no vote, so a slow vote endangers only this promise.
+    MULTI_LOSS_SURVIVAL = "survival of several losses at once"
     TIME = "time"
     NO_OVERLAP = "no overlap"
 
@@ -215,7 +217,7 @@ def _long_forecast(facts: Facts) -> Risk | None:
     if facts.may_have_ha is False or facts.assumption or (facts.failover_s or 0) <= limit_s:
         return None
     return Risk(
-        Promise.SURVIVAL,
+        Promise.MULTI_LOSS_SURVIVAL if facts.loses_several else Promise.SURVIVAL,
         "HA can fence a surviving node, because failover can be slow",
         "check whether you need heuristics, `2nodelms`, a long `timeout`, "
         "or long timeouts in the arbitrator's settings",
@@ -279,12 +281,16 @@ class Outlook:
     @property
     def obstacle(self) -> Risk | None:
         """The worst reason why the nodes that have enough votes may not survive a failure."""
-        return next((risk for risk in self.risks if risk.voids is Promise.SURVIVAL), None)
+        return self.find_risk(Promise.SURVIVAL)
 
     @property
     def delay(self) -> Risk | None:
         """The reason why failover may take longer than calculated."""
-        return next((risk for risk in self.risks if risk.voids is Promise.TIME), None)
+        return self.find_risk(Promise.TIME)
+
+    def find_risk(self, promise: Promise) -> Risk | None:
+        """Return the worst risk that voids a promise."""
+        return next((risk for risk in self.risks if risk.voids is promise), None)
 
     def describe_failover(self) -> str:
         """Return a clause such as "failover takes up to 11.9 s", or why there is no such limit."""

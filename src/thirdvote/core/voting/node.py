@@ -99,6 +99,8 @@ class Node:
     membership_list: tuple[NodeInfo, ...] | None = None
     # Since when the node has reported the same members on this connection. No vote reads this.
     members_since: float = 0.0
+    # Since when it has reported the same ring, which can change without other members.
+    ring_since: float = 0.0
     # The current membership is not the first one that was reported on this connection.
     had_previous_membership: bool = False
     # The results of the heuristics that ran at the last ring change, and of the periodic ones.
@@ -322,6 +324,8 @@ class Node:
         if members != self.view.membership_list:
             self.members_since = now
             self.is_ring_after_outage = now < self.outage_ended_at + RECENT_OUTAGE_S
+        if ring_id != self.ring_id:
+            self.ring_since = now
         self.had_previous_membership = self.membership_list is not None
         self.membership_list = nodes
         self.heuristics_membership = heuristics

@@ -126,10 +126,10 @@ def _is_older(values: NodeValues, other: NodeValues) -> bool:
     return (values.config_version or 0) < (other.config_version or 0)
 
 
-def keep_current_reports(
+def keep_node_reports(
     setup: ReportedTimeouts, configured: Set[int], reports: Collection[NodeReport]
 ) -> ReportedTimeouts:
-    """Add to a new report of the setup what the nodes' current reports still prove.
+    """Add to a new report of the setup what the connected nodes' last reports still prove.
 
     The nodes will not repeat these reports soon, and the setup cannot see the files of a node that
     it does not reach by SSH. If it found the timer on every node, it has read all their values and

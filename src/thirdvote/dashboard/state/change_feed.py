@@ -45,6 +45,7 @@ VOLATILE_FIELDS = frozenset(
         "connected_for_s",
         "last_heard_s",
         "membership_for_s",
+        "ring_for_s",
         "round_trip_s",
         "unconnected",
         "until",

@@ -33,6 +33,7 @@ from starlette.responses import PlainTextResponse, Response
 from thirdvote.api.group import ArbitratorState
 from thirdvote.api.shapes import (
     Certificate,
+    Cluster,
     ClusterView,
     Group,
     Health,
@@ -48,6 +49,7 @@ from thirdvote.explain.cluster_health import is_off_as_planned, list_nodes_by_id
 from thirdvote.explain.cluster_state import find_shut_down_nodes
 from thirdvote.explain.findings import FindingKind
 from thirdvote.explain.rejections import ENROLMENT
+from thirdvote.explain.risks import assess_outlook
 
 T = TypeVar("T")
 
@@ -98,11 +100,11 @@ def _count_holders(view: ClusterView) -> int:
     return 0 if view.cluster is None else len(view.cluster.holders)
 
 
-def _time_bound(view: ClusterView, name: str) -> float | None:
-    """Return a field of the cluster's time bounds: infinity if unbounded, None if offline."""
+def _time_bound(view: ClusterView, get_limit: Callable[[Cluster], float | None]) -> float | None:
+    """Return one of the cluster's time bounds: infinity if unbounded, None if offline."""
     if view.cluster is None:
         return None
-    limit: float | None = getattr(view.cluster.bounds, name)
+    limit = get_limit(view.cluster)
     return math.inf if limit is None else limit
 
 
@@ -211,12 +213,12 @@ CLUSTER_METRICS: tuple[MetricSpec[ClusterView], ...] = (
     (
         "thirdvote_cluster_handover_limit_seconds",
         "Calculated limit on the failover time, excluding waits of a stale node",
-        lambda view: _time_bound(view, "after_failure_s"),
+        lambda view: _time_bound(view, lambda cluster: assess_outlook(cluster).failover_s),
     ),
     (
         "thirdvote_cluster_overlap_limit_seconds",
         "Calculated limit on how long two partitions can both have quorum",
-        lambda view: _time_bound(view, "overlap_s"),
+        lambda view: _time_bound(view, lambda cluster: cluster.bounds.overlap_s),
     ),
 )
 

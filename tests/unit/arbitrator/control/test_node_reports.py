@@ -7,6 +7,8 @@ from hashlib import sha256
 import pytest
 
 from tests.unit.arbitrator.control.helpers import TIMES, encode_join, left_event, run_control_server
+from thirdvote.api.codec import from_json
+from thirdvote.api.shapes import Cluster
 from thirdvote.arbitrator.metadata_file import MetadataPersister
 from thirdvote.core.model.cluster import REPORT_GRACE_S
 from thirdvote.core.protocol.codec import encode
@@ -14,6 +16,7 @@ from thirdvote.core.protocol.messages import NodeList
 from thirdvote.core.protocol.options import NodeListType
 from thirdvote.core.voting.interface import Connected, Received
 from thirdvote.core.voting.node_reports import MAX_REPORT_AGE_S
+from thirdvote.explain.links import find_silent_nodes
 from thirdvote.node_setup.nodes import node_files
 from thirdvote.types import NodeInfo, RingId
 
@@ -127,6 +130,36 @@ async def test_edit_is_doubted_only_if_no_report_follows(harness, client):
     assert (times["outdated"], times["boot_guard"]) == (False, True)
 
 
+def form_ring(server, sequence, members):
+    nodes = tuple(map(NodeInfo, members))
+    ring = NodeList(sequence, NodeListType.MEMBERSHIP, nodes=nodes, ring_id=RingId(1, sequence))
+    # `server.feed` would ignore `advance`.
+    server._step(Received(1_000, encode(ring)), server.now())
+
+
+async def test_new_ring_gives_nodes_time_to_report(harness, client):
+    async def list_silent_nodes():
+        return find_silent_nodes(from_json(Cluster, await get_cluster(client)))
+
+    connect(harness.server)
+    form_ring(harness.server, 5, (1, 2))
+    await client.report_timeouts(SETUP)
+    advance(harness.server, REPORT_GRACE_S)
+    assert await list_silent_nodes() == [1]
+
+    form_ring(harness.server, 9, (1, 2))
+    assert await list_silent_nodes() == []
+
+
+async def test_lowered_timeout_is_not_doubted_in_a_new_ring(harness, client):
+    connect(harness.server)
+    await client.report_timeouts(SETUP)
+    await report(client, timeout=2_500, config_version=5)
+    advance(harness.server, REPORT_GRACE_S)
+    form_ring(harness.server, 9, (1,))
+    assert not (await get_cluster(client))["times"]["outdated"]
+
+
 async def test_added_node_counts_as_unguarded(harness, client):
     await client.report_timeouts(SETUP)
     connect(harness.server, nodes=(1, 2, 3), version=5)
@@ -195,6 +228,7 @@ async def test_setup_without_timer_keeps_reported_values(harness, client):
     connect(harness.server)
     await client.report_timeouts(SETUP)
     await report(client, token=9_000, consensus=24_000, sync_timeout=50_000, wait_for_all=True)
+    form_ring(harness.server, 9, (1, 2))
 
     await client.report_timeouts(TIMES | {"config_version": 4})
 
