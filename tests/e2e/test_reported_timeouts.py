@@ -1,4 +1,4 @@
-"""Tests for reported timeouts that become outdated when `token` is changed manually."""
+"""Tests for what the arbitrator knows after a manual change, with and without nodes' reports."""
 
 import json
 import re
@@ -9,11 +9,15 @@ import pytest
 from tests.e2e.lab.joining import CLUSTER_NAME, joining_lab
 from tests.e2e.lab.pasting import paste
 from tests.e2e.lab.scene import ARBITRATOR
+from tests.e2e.lab.second_link import add_second_link, count_links
 from tests.e2e.lab.watch import OVERLAP_RESOLUTION_S, Watch
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 FAILOVER_TIMEOUT_S = 120
+
+# The script reports a link's new state after this many runs.
+LINK_SAMPLES = 3
 
 
 @pytest.fixture
@@ -84,7 +88,7 @@ def test_manually_raised_token_causes_no_overlap(lab, watch):
     failover_s = measure_failover(lab, watch)
     print(f"token 1000: failover in {failover_s:.1f} s, forecast {original_forecast_s:.1f} s")
 
-    # A manual change is not reported, and a restarted arbitrator keeps the old timeouts.
+    # The lab's timer never reports the change, and a restarted arbitrator keeps the old timeouts.
     set_token_timeout(lab, 5_000)
     lab.arbitrator.stop_server()
     lab.arbitrator.start_server()
@@ -108,3 +112,29 @@ def test_manually_raised_token_causes_no_overlap(lab, watch):
     assert forecast_s > 2 * original_forecast_s
     failover_s = measure_failover(lab, watch)
     print(f"token 5000, tuned: failover in {failover_s:.1f} s, forecast {forecast_s:.1f} s")
+
+
+def run_report_script(lab, times=1):
+    """Run the installed script on all nodes, as its timer would."""
+    for node in lab.nodes * times:
+        assert node.run("/usr/local/sbin/thirdvote-report") == ""
+
+
+def test_nodes_report_a_raised_token_and_a_dead_link(lab):
+    add_second_link(lab)
+    result = paste(lab, lab.token(), "--yes")
+    assert result.status == 0, result.output
+    original_forecast_s = failover_bounds(lab)["after_failure_s"]
+
+    set_token_timeout(lab, 5_000)
+    run_report_script(lab)
+    assert cluster_status(lab)["times"]["token_ms"] == 5_000
+    assert failover_bounds(lab)["after_failure_s"] > 2 * original_forecast_s
+
+    lab.nodes[1].run("ip", "link", "set", "direct", "down")
+    lab.wait(lambda: all(count_links(node) == 1 for node in lab.nodes), "link 1 is down")
+    run_report_script(lab, LINK_SAMPLES)
+    assert cluster_status(lab)["links"] == [
+        {"node": 1, "links": [0, 1], "down": [[1, 2]]},
+        {"node": 2, "links": [0, 1], "down": [[1, 1]]},
+    ]

@@ -31,12 +31,12 @@ def add_second_link(lab):
 
 
 def await_both_links(lab):
-    poll_until(lambda: all(_count_links(node) == 2 for node in lab.nodes), "both links are up")
+    poll_until(lambda: all(count_links(node) == 2 for node in lab.nodes), "both links are up")
 
 
 def _direct_address(node):
     return f"10.92.0.{node.number}"
 
 
-def _count_links(node):
+def count_links(node):
     return node.run("corosync-cfgtool", "-s", check=False).split().count("connected")
