@@ -248,7 +248,6 @@ def _check_unreported_timeouts(
         policy = _get_policy(local_thirdvote, cluster_name)
         caveat = ""
     elif node.has_timer:
-        # The node reports its timeouts, and the arbitrator shows a to-do if they do not arrive.
         return
     else:
         # No local thirdvote shows what the arbitrator knows, so compare with the defaults.

@@ -46,7 +46,7 @@ from thirdvote.node_setup.nodes.running_cluster import (
 QUICK_TIMEOUT_S = 3
 
 # As in `node_files`, which `collect_quick` does not import.
-REPORT_TIMER_PATH = "/etc/systemd/system/thirdvote-report.timer"
+DELIVERED_REPORT_PATH = "/run/thirdvote-report/delivered"
 
 # The cause of a lost connection may be logged a few lines before its consequences.
 LOG_LINES = 5
@@ -201,7 +201,7 @@ def _collect_basics(host: Host, timeout_s: float) -> NodeFacts:
         units=units,
         loopback_address=loopback_match[1] if loopback_match else "",
         unreachable_by_link=_parse_unreachable_nodes(links_text),
-        has_timer=run("test", "-e", REPORT_TIMER_PATH).status == 0,
+        has_timer=run("test", "-e", DELIVERED_REPORT_PATH).status == 0,
     )
     node = _with_quorum(node, run("corosync-quorumtool", "-s"))
     return _with_daemon(node, host, run("corosync-qdevice-tool", "-s", "-v"))

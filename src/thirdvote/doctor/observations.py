@@ -183,7 +183,7 @@ class NodeFacts:
     # The helper files that are missing, and those that differ from this version's.
     missing_guard_files: tuple[str, ...] = ()
     outdated_guard_files: tuple[str, ...] = ()
-    # Whether the timer for the node's own report is installed.
+    # Whether the node has a timer whose last report has reached the arbitrator.
     has_timer: bool = False
 
     # The command to run on the local host to set the timeouts of this node's cluster.

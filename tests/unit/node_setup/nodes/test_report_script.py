@@ -10,6 +10,7 @@ import re
 import pytest
 
 from tests.support.fakes.node_scripts import NODE_FILES, FakeScriptHost
+from thirdvote.doctor.collect_node import DELIVERED_REPORT_PATH
 from thirdvote.node_setup.nodes.node_files import ALL_FILES
 
 DAY_S = 86_400
@@ -48,7 +49,7 @@ corosync-cmapctl() {
     echo "runtime.config.totem.token (u32) = $(get token)"
     echo "runtime.config.totem.token_retransmit (u32) = 714"
     echo "quorum.device.heuristics.timeout (u32) = 5"
-    get setting
+    get setting | tr ';' '\n'
 }
 
 corosync-cfgtool() {
@@ -88,6 +89,21 @@ def host(tmp_path):
     host.set(ring="1.2a", flags="Quorate Qdevice", token=3000, setting="")
     host.set(link0="connected", link1="connected", peer="192.0.2.8:5403")
     return host
+
+
+@pytest.mark.parametrize(("mode", "expected_ms"), [("sync", 80_000), ("off", 30_000)])
+def test_sync_timeout_covers_slow_heuristics(host, mode, expected_ms):
+    prefix = "quorum.device.heuristics"
+    setting = f"{prefix}.mode (str) = {mode};{prefix}.sync_timeout (u32) = 40000"
+    assert host.tick(setting=setting)["sync_timeout"] == expected_ms
+
+
+def test_doctor_can_see_whether_the_report_arrived(host, tmp_path):
+    marker = tmp_path / DELIVERED_REPORT_PATH[1:]
+    host.tick()
+    assert marker.exists()
+    host.tick(token=9_000, status="none")
+    assert not marker.exists()
 
 
 def test_report_has_the_facts_and_installed_files(host):
