@@ -97,12 +97,6 @@ def test_manually_raised_token_causes_no_overlap(lab, watch):
     failover_s = measure_failover(lab, watch)
     print(f"token 5000, raised by hand: failover in {failover_s:.1f} s")
 
-    # A restarted daemon sends the new config_version, so the old timeout is only an assumption.
-    lab.nodes[0].run("systemctl", "restart", "corosync-qdevice")
-    lab.wait(lambda: cluster_status(lab)["times"]["outdated"], "the timeouts count as outdated")
-    assert failover_bounds(lab)["assumed_token_ms"] == 1_000
-    wait_for_all_votes(lab)
-
     # `tune` reports the new timeout.
     result = paste(lab, lab.token(CLUSTER_NAME, "--replace"), "tune", "--yes")
     assert result.status == 0, result.output

@@ -240,7 +240,7 @@ def test_checks_notice_a_wrong_row(record, key, changes, name):
         ({"node_rows": {1: "Asleep"}}, "unknown wording"),
         ({"mqtt_incident": [(90, "pve2 caught fire")]}, "unknown wording"),
         ({"mqtt_incident": [(90, "pve1 crashed")]}, "false in history: N crashed"),
-        ({"longest_without_quorum": "up to 8 s"}, "needless hedge: quorum"),
+        ({"longest_without_quorum": "up to 50 s"}, "needless hedge: quorum"),
         ({"lanes": {1: [Span(LaneState.UNKNOWN, 90, 200)], 2: []}}, "needless hedge: lane"),
     ],
 )
