@@ -10,7 +10,7 @@ from urllib.parse import parse_qsl
 
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.common.children.dashboard_settings import DashboardSettings
-from thirdvote.core.settings import ENROLMENT_SOCKET, ENROLMENT_TIMEOUT_S
+from thirdvote.core.settings import ENROLMENT_SOCKET, ENROLMENT_TIMEOUT_S, OFF
 from thirdvote.dashboard.state.arbitrator_client import (
     ArbitratorClient,
     AsyncControlClient,
@@ -61,6 +61,10 @@ class DashboardContext:
     @property
     def arbitrator(self) -> ArbitratorClient:
         return ArbitratorClient(Path(self.settings.control))
+
+    @property
+    def is_enrolment_off(self) -> bool:
+        return self.settings.enroll_ssh == self.settings.enroll_https == OFF
 
     @property
     def enrolment(self) -> AsyncControlClient:

@@ -89,7 +89,13 @@ class TokenCommands:
         self._check_listening()
         await asyncio.to_thread(self._context.check_can_sign)
         new = [(self._context.new_token(), cluster) for cluster in clusters]
-        issued = self._windows.issue(new, ttl_s, replaces, force=request.get("force") is True)
+        issued = self._windows.issue(
+            new,
+            ttl_s,
+            replaces,
+            force=request.get("force") is True,
+            from_dashboard=request.get("from_dashboard") is True,
+        )
         return [
             await self._announce_token(token, stored)
             for (token, _), stored in zip(new, issued, strict=True)

@@ -254,6 +254,7 @@ FORMS = {
     "/act/open-window": "csrf=CSRF&cluster=office&for_s=900&replace=on&next=/enrol",
     "/act/close-window": "csrf=CSRF&window=1",
     "/act/make-token": "csrf=CSRF&cluster=office&for_s=900",
+    "/act/close-token": "csrf=CSRF&token=0123456789abcdef",
     "/act/release": f"csrf=CSRF&cluster={SECRET}&node=1&node=2&confirmation=1&confirmation=2",
     "/act/name-node": f"csrf=CSRF&cluster={SECRET}&node=1&name=pve1",
     "/act/may-be-off": f"csrf=CSRF&cluster={SECRET}&node=1&allowed=on",

@@ -193,3 +193,14 @@ def test_token_that_expires_during_use_stays_expired(data):
     )
     with pytest.raises(UserError, match="expired"):
         signed.check(TOKEN, "office", issued.made + 3)
+
+
+def test_origin_is_stored_outside_the_entries(data):
+    store = store_with_token(data)
+    plain = json.loads((data / TOKENS_FILE).read_bytes())["tokens"][0]
+    other = Token(number=b"12345678", secret=bytes(16), fingerprint=bytes(32))
+    store.save(store.current.with_new([(other, "web")], time.time(), TTL_S, from_dashboard=True))
+
+    assert [token.from_dashboard for token in TokenStore(data).current.issued] == [False, True]
+    # 0.10.12 rejects the whole file if an entry has an unknown field.
+    assert json.loads((data / TOKENS_FILE).read_bytes())["tokens"][1].keys() == plain.keys()

@@ -70,7 +70,7 @@ class ActionHandlers:
     ) -> shapes.OpenedWindow:
         target = "the first cluster that connects" if body.cluster is None else "the cluster"
         async with self._audit(principal, f"open enrolment for {target}", body.cluster):
-            request = {"command": "open", **to_json(body)}
+            request = {"command": "open", "from_dashboard": True, **to_json(body)}
             response = await self._context.enrolment.request(request)
         keys = [{"kind": kind, "fingerprint": text} for kind, text in response["host_keys"].items()]
         return from_json(shapes.OpenedWindow, response | {"host_keys": keys})
@@ -84,8 +84,14 @@ class ActionHandlers:
 
     async def make_token(self, principal: Principal, body: shapes.MakeToken) -> shapes.JoinToken:
         async with self._audit(principal, "create a token for the cluster", body.cluster):
-            request = {"command": "token", **to_json(body)}
+            request = {"command": "token", "from_dashboard": True, **to_json(body)}
             return from_json(shapes.JoinToken, await self._context.enrolment.request(request))
+
+    async def close_token(self, principal: Principal, token: str) -> shapes.ClosedToken:
+        # The entry omits the ID, because a program may have sent the secret by mistake.
+        async with self._audit(principal, "close a token"):
+            response = await self._context.enrolment.request({"command": "close", "token": token})
+        return from_json(shapes.ClosedToken, response)
 
     async def release(
         self, principal: Principal, cluster: str, body: shapes.Release
@@ -319,6 +325,12 @@ ACTIONS = (
         "/act/make-token",
         ActionHandlers.make_token,
         lambda token: FormResult("the token is ready", token=token),
+    ),
+    Action(
+        operations.CLOSE_TOKEN,
+        "/act/close-token",
+        ActionHandlers.close_token,
+        lambda closed: FormResult("the token is closed", hint="; ".join(closed.warnings)),
     ),
     Action(
         operations.RELEASE,

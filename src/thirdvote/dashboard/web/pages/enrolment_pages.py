@@ -11,7 +11,6 @@ from starlette.routing import Route
 
 from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Enrolment
-from thirdvote.core.settings import OFF
 from thirdvote.dashboard.context import DashboardContext, get_session
 from thirdvote.dashboard.web.pages import certificate_list, lists, rendering
 from thirdvote.dashboard.web.pages.targets import load_notification_targets
@@ -72,10 +71,9 @@ class EnrolmentPages:
             response = await self._context.enrolment.request({"command": "status"})
             enrolment = from_json(Enrolment, response["status"])
         except UserError:
-            settings = self._context.settings
             state = "disabled or is not responding. The arbitrator's log says more"
-            if settings.enroll_ssh == settings.enroll_https == OFF:
-                state = "turned off"
+            if self._context.is_enrolment_off:
+                state = "turned off. To turn it on, set `enroll-https` or `enroll-ssh`"
             problem = f"clusters cannot be connected now, because enrolment is {state}"
 
         endpoint = enrolment.ssh or enrolment.https
@@ -94,9 +92,10 @@ class EnrolmentPages:
             connected = progress.find_connected(views)
             progress.is_announced = connected is not None
         opened = None
-        if progress is not None and progress.is_open and connected is None:
-            opened = progress.opened
-            windows = tuple(window for window in windows if window.window != opened.window.window)
+        if progress is not None and progress.is_open:
+            own_number = progress.opened.window.window
+            windows = tuple(window for window in windows if window.window != own_number)
+            opened = progress.opened if connected is None else None
         return self._render(
             request,
             "enrol.html",
@@ -105,6 +104,7 @@ class EnrolmentPages:
             https=enrolment.https,
             opened=opened,
             other_windows=windows,
+            tokens=() if enrolment.https is None else enrolment.https.tokens,
             problem=problem,
             progress=progress,
             connected=connected,

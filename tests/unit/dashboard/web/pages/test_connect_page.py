@@ -177,3 +177,11 @@ def test_unknown_certificates_are_not_shown_as_fine(tmp_path):
     page = TestClient(make_app(create_dashboard(tmp_path).context)).get("/certificates").text
     assert "cannot be checked" in page
     assert "No certificate expires" not in page
+
+
+def test_nothing_is_offered_while_enrolment_is_off(tmp_path, enrolment):
+    enrolment.is_down = True
+    dashboard = create_dashboard(tmp_path, enroll_ssh="off", enroll_https="off")
+    page = visit(TestClient(make_app(dashboard.context)))
+    assert "enrolment is turned off" in page
+    assert "pvecm" not in page
