@@ -52,6 +52,11 @@ class RateLimiter:
         bucket.tokens -= 1
         return True
 
+    def refund(self, key: Hashable) -> None:
+        """Return the one token that a successful `try_acquire` has consumed."""
+        if (bucket := self._buckets.get(key)) is not None:
+            bucket.tokens = min(float(self.burst), bucket.tokens + 1)
+
     def get_remaining(self, key: Hashable, now: float) -> float:
         """Return the number of tokens for `key`. Below 1, `try_acquire` would fail."""
         if key not in self._buckets:

@@ -26,6 +26,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlencode
 
 from thirdvote.certificates import files
 from thirdvote.common.storage.hangs import get_disk_watch
@@ -276,6 +277,11 @@ def create_read_token(data: Path) -> str:
     token = secrets.token_urlsafe(TOKEN_BYTES)
     _write(data, READ_TOKEN_FILE, token)
     return token
+
+
+def format_read_link(url: str, token: str) -> str:
+    """Return the read-only link to the dashboard at `url`."""
+    return f"{url.rstrip('/')}/?{urlencode({'token': token})}"
 
 
 def ensure_token(data: Path) -> str:

@@ -16,11 +16,13 @@ from __future__ import annotations
 import ipaddress
 import time
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from urllib.parse import urlsplit
 
 from starlette.datastructures import Headers
 from starlette.requests import Request
+from starlette.responses import Response
 from starlette.types import Scope
 
 from thirdvote.common.children.dashboard_settings import parse_ip_address
@@ -252,6 +254,23 @@ class Authenticator:
             can_log_in=bool(password_id),
             has_read_only_login=has_login,
         )
+
+    def remember_login(self, request: Request, response: Response, password_id: str) -> None:
+        """Set a cookie that lets the user read after the session expires, until they log out."""
+        client = get_client(request)
+        # A login succeeds without this cookie, because the disk may be full.
+        with suppress(UserError):
+            # The request's principal may owe its access to the previous session or password.
+            reader = self.authenticate(request.scope, client)
+            if reader.has_read_only_login or not reader.may_read:
+                self.replace_read_cookie(request, response, password_id)
+
+    def replace_read_cookie(self, request: Request, response: Response, password_id: str) -> None:
+        """Give the browser a new login cookie and revoke its old ones, or raise `UserError`."""
+        client = get_client(request)
+        cookie = self.credentials.issue_read_cookie(password_id, time.time())
+        self.cookies.set(response, READ_COOKIE, client.host, cookie, secure=client.secure)
+        self.revoke_read_cookies(request.headers, client)
 
     def end_sessions(self, headers: Headers, client: ClientInfo) -> None:
         """End the sessions whose cookies the browser has sent."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
@@ -20,6 +21,7 @@ from starlette.routing import Route
 from thirdvote.common.system.deployment import find_log_hint, run_command_hint
 from thirdvote.common.system.rate_limit import RateLimiter, get_source_key
 from thirdvote.core.settings.options import MIN_SECRET_LENGTH, parse_secret
+from thirdvote.core.settings.text import explain_untypable
 from thirdvote.dashboard.access.cookies import READ_COOKIE, SESSION_COOKIE
 from thirdvote.dashboard.access.credentials import SETUP_PATH, set_password
 from thirdvote.dashboard.access.login_address import record_login_origin
@@ -36,6 +38,7 @@ from thirdvote.dashboard.web.auth import OPERATOR_PRINCIPAL_NAME, Authenticator,
 from thirdvote.dashboard.web.pages.rendering import render_public
 from thirdvote.dashboard.web.setup_code import SetupCode
 from thirdvote.errors import UserError
+from thirdvote.explain import password_reset
 
 LOGIN_PATH = "/login"
 LOGOUT_PATH = "/logout"
@@ -47,11 +50,11 @@ PUBLIC_PATHS = frozenset({LOGIN_PATH, SETUP_PATH})
 # Where the browser goes after the first password is set: connecting a cluster is the next step.
 ENROLL_PATH = "/enrol"
 
-# Login attempts per address: five at once, then one a minute.
+# Failed login attempts per address: five at once, then one a minute.
 AUTH_BURST = 5
 AUTH_RATE_PER_S = 1 / 60
 
-# Login attempts from all addresses together, set so that a few addresses cannot exhaust them.
+# Failed attempts from all addresses together, set so that a few addresses cannot exhaust them.
 # Clients that already have read access are counted separately.
 GLOBAL_AUTH_BURST = 100
 GLOBAL_AUTH_RATE_PER_S = 1 / 10
@@ -73,14 +76,18 @@ LOGIN_REASONS = {
     ),
 }
 
-_RATE_LIMITED_TEXT = "too many attempts. Wait a minute, then try again"
 _NOT_SAVED_TEXT = "the password cannot be saved. The arbitrator's log says why"
+
+
+class _RateLimitedError(UserError):
+    """The sender has no attempt left, so their secret was not checked."""
 
 
 class LoginViews:
     """The request handlers for login, logout, and setting or changing the password."""
 
     def __init__(self, context: DashboardContext, authenticator: Authenticator) -> None:
+        self._context = context
         self._data = context.data
         self._report = context.report
         self._has_password_file = bool(context.settings.dashboard_password_file)
@@ -110,18 +117,14 @@ class LoginViews:
 
         next_path = safe_redirect_path(fields.get("next", "/"))
         principal = get_principal(request)
-        if not self._acquire_attempt(request):
-            status = HTTPStatus.TOO_MANY_REQUESTS
-            return _with_retry_after(
-                self._login_page(request, next_path, _RATE_LIMITED_TEXT, status)
-            )
-
-        credentials = self._auth.credentials
         password = fields.get("password", "")[:MAX_PASSWORD_LENGTH]
         try:
             async with self._hash_lock:
-                password_id = credentials.password_id
-                is_correct = await asyncio.to_thread(credentials.check_password, password)
+                password_id = self._auth.credentials.password_id
+                is_correct = await self._check_password(request, password)
+        except _RateLimitedError as error:
+            status = HTTPStatus.TOO_MANY_REQUESTS
+            return _with_retry_after(self._login_page(request, next_path, str(error), status))
         except UserError as error:
             self._auth.warn_once("nobody can log in to the dashboard", error)
             message = "the password cannot be checked. The arbitrator's log says why"
@@ -131,7 +134,8 @@ class LoginViews:
             self._report.warning(
                 "a login to the dashboard was refused: wrong password", address=principal.address
             )
-            return self._login_page(request, next_path, "wrong password", HTTPStatus.FORBIDDEN)
+            message = f"wrong password{explain_untypable(password)}"
+            return self._login_page(request, next_path, message, HTTPStatus.FORBIDDEN)
         return await self._start_session(request, next_path, password_id)
 
     async def show_setup_link(self, request: Request) -> Response:
@@ -185,7 +189,26 @@ class LoginViews:
             return RedirectResponse("/settings", HTTPStatus.SEE_OTHER)
         # The new password ID has ended all sessions, including any stolen copy of this one.
         notice = FormResult("the password is changed, and all other logins have ended")
-        return await self._start_session(request, "/settings", password_id, notice)
+        return await self._start_session(
+            request, "/settings", password_id, notice, *await self._close_enrolments()
+        )
+
+    async def _close_enrolments(self) -> list[FormResult]:
+        """Close the enrolments and tokens from the dashboard. Return notices that name the rest."""
+        if self._context.is_enrolment_off:
+            return []
+        hint = "you can close them under Connect a cluster"
+        try:
+            response = await self._context.enrolment.request(password_reset.CLOSE_REQUEST)
+        except UserError as error:
+            text = f"{password_reset.MAY_BE_OPEN_TEXT}: {error}"
+            return [FormResult(text, hint=hint, failed=True)]
+        notices = [FormResult(warning, failed=True) for warning in response["warnings"]]
+        if closed := password_reset.describe_closed(response):
+            notices.append(FormResult(closed))
+        if remaining := password_reset.describe_remaining(response):
+            notices.append(FormResult(remaining, hint=hint))
+        return notices
 
     async def _replace_password(self, request: Request) -> str:
         """Store the form's new password and return its ID, or raise `UserError`."""
@@ -194,19 +217,16 @@ class LoginViews:
         fields = await read_form(request)
         if message := _find_password_error(fields):
             raise UserError(message)
-        if not self._acquire_attempt(request):
-            raise UserError(_RATE_LIMITED_TEXT)
 
-        credentials = self._auth.credentials
         current = fields.get("current", "")[:MAX_PASSWORD_LENGTH]
         async with self._hash_lock:
-            if not await asyncio.to_thread(credentials.check_password, current):
+            if not await self._check_password(request, current):
                 raise UserError(
-                    "the current password is wrong",
+                    f"the current password is wrong{explain_untypable(current)}",
                     "if you have forgotten it, log out. The login page says how to reset it",
                 )
             await asyncio.to_thread(set_password, self._data, fields["password"])
-            return credentials.password_id
+            return self._auth.credentials.password_id
 
     async def show_logout(self, request: Request) -> Response:
         """Show the logout form, so that the other pages need only a link."""
@@ -244,18 +264,17 @@ class LoginViews:
         # This reveals nothing about the code, so a mistyped password does not count as an attempt.
         if message := _find_password_error(fields):
             return await show_error(message, HTTPStatus.BAD_REQUEST)
-        if not self._acquire_attempt(request):
-            response = await show_error(_RATE_LIMITED_TEXT, HTTPStatus.TOO_MANY_REQUESTS)
-            return _with_retry_after(response)
 
         try:
             # The lock also ensures that only the first of two concurrent submissions succeeds.
             async with self._hash_lock:
-                if await self._setup_code.is_valid(fields["code"]):
+                if await self._attempt(request, partial(self._setup_code.is_valid, fields["code"])):
                     await asyncio.to_thread(set_password, self._data, fields["password"])
                     return await self._start_first_session(
                         request, self._auth.credentials.password_id
                     )
+        except _RateLimitedError as error:
+            return _with_retry_after(await show_error(str(error), HTTPStatus.TOO_MANY_REQUESTS))
         except UserError as error:
             self._auth.warn_once("the dashboard password cannot be set", error)
             return await show_error(_NOT_SAVED_TEXT, HTTPStatus.SERVICE_UNAVAILABLE)
@@ -270,16 +289,35 @@ class LoginViews:
         message = "this setup code is wrong or has expired. Use the latest code in the log"
         return await show_error(message, HTTPStatus.FORBIDDEN)
 
-    def _acquire_attempt(self, request: Request) -> bool:
-        """Count a login attempt, and return whether the rate limits allow it."""
+    async def _check_password(self, request: Request, password: str) -> bool:
+        check = partial(asyncio.to_thread, self._auth.credentials.check_password, password)
+        return await self._attempt(request, check)
+
+    async def _attempt(self, request: Request, check: Callable[[], Awaitable[bool]]) -> bool:
+        """Run the check of a secret, which uses up an attempt unless it succeeds.
+
+        Hold the hash lock, or simultaneous correct logins would take each other's attempts.
+
+        Raises:
+            _RateLimitedError: If no attempt is left.
+        """
         now = self._auth.now()
-        source = get_source_key(get_client(request).address)
-        if not self._address_limiter.try_acquire(source, now):
-            return False
-        # Clients with and without read access have separate allowances, so that anonymous guessing
-        # cannot lock out an administrator who has the link.
-        allowance_key = get_principal(request).may_read
-        return self._global_limiter.try_acquire(allowance_key, now)
+        allowances = (
+            (self._address_limiter, get_source_key(get_client(request).address)),
+            # Clients with and without read access have separate allowances, so that anonymous
+            # guessing cannot lock out an administrator who has the link.
+            (self._global_limiter, get_principal(request).may_read),
+        )
+        if any(limiter.get_remaining(key, now) < 1 for limiter, key in allowances):
+            raise _RateLimitedError("too many attempts. Wait a minute, then try again")
+        # Count it in advance, or a client could have passwords hashed for free by disconnecting.
+        for limiter, key in allowances:
+            limiter.try_acquire(key, now)
+        is_correct = await check()
+        if is_correct:
+            for limiter, key in allowances:
+                limiter.refund(key)
+        return is_correct
 
     async def _start_first_session(self, request: Request, password_id: str) -> Response:
         """Log in the user who has just set the first password."""
@@ -305,15 +343,7 @@ class LoginViews:
         response = redirect_to_login(next_path, cookie=SESSION_COOKIE)
         secret = self._auth.sessions.start(name, password_id, self._auth.now(), *notices)
         cookies.set(response, SESSION_COOKIE, client.host, secret, secure=client.secure)
-        # Let the user keep reading after the session expires, until they log out.
-        # The login succeeds without this cookie, because the disk may be full.
-        with suppress(UserError):
-            # `principal` may owe its access to the previous session or password.
-            reader = self._auth.authenticate(request.scope, client)
-            if reader.has_read_only_login or not reader.may_read:
-                cookie = self._auth.credentials.issue_read_cookie(password_id, time.time())
-                cookies.set(response, READ_COOKIE, client.host, cookie, secure=client.secure)
-                self._auth.revoke_read_cookies(request.headers, client)
+        self._auth.remember_login(request, response, password_id)
         return response
 
     def _login_page(

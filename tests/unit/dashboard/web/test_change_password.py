@@ -1,5 +1,8 @@
 """Tests for changing the dashboard's password, and for the help with a forgotten one."""
 
+import asyncio
+
+import httpx2
 import pytest
 from starlette.testclient import TestClient
 
@@ -109,3 +112,29 @@ def test_password_file_rules_out_the_form_and_the_command(tmp_path):
     assert not admin.has_stored(NEW_PASSWORD)
     assert "dashboard-password-file" in login_page
     assert "thirdvote dashboard password" not in login_page
+
+
+def test_correct_login_neither_uses_nor_restores_attempts(admin):
+    def attempt(password):
+        browser = TestClient(admin.app, follow_redirects=False)
+        return browser.post("/login", data={"password": password}).status_code
+
+    for _ in range(AUTH_BURST):
+        assert [attempt(DASHBOARD_PASSWORD), attempt(DASHBOARD_PASSWORD)] == [303, 303]
+        assert attempt("wrong") == 403
+    assert attempt(DASHBOARD_PASSWORD) == 429
+
+
+async def test_simultaneous_correct_logins_all_succeed(admin):
+    transport = httpx2.ASGITransport(admin.app)
+    async with httpx2.AsyncClient(transport=transport, base_url="http://testserver") as client:
+        form = {"password": DASHBOARD_PASSWORD}
+        logins = [client.post("/login", data=form) for _ in range(2 * AUTH_BURST)]
+        assert {response.status_code for response in await asyncio.gather(*logins)} == {303}
+
+
+def test_no_break_space_is_named(admin):
+    pasted = DASHBOARD_PASSWORD.replace(" ", "\N{NO-BREAK SPACE}")
+    assert "no-break space" in admin.change(password=pasted, again=pasted)
+    assert "no-break space" in admin.change(current=pasted)
+    assert "no-break space" in TestClient(admin.app).post("/login", data={"password": pasted}).text
