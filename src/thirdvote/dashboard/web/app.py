@@ -18,6 +18,7 @@ from thirdvote.dashboard.web.login import login_routes
 from thirdvote.dashboard.web.pages import routes as pages
 from thirdvote.dashboard.web.pages.manual import manual_routes
 from thirdvote.dashboard.web.path_prefix import mount_at_prefix
+from thirdvote.dashboard.web.read_link import read_link_route
 from thirdvote.dashboard.web.settings_page import settings_routes
 
 
@@ -35,6 +36,7 @@ def make_app(context: DashboardContext, authenticator: Authenticator | None = No
         *health_routes(context),
         metrics_route(context),
         *login_routes(context, authenticator),
+        read_link_route(context, authenticator),
         badge_route(context.live_state, authenticator),
         *api.routes(context),
         *actions.form_routes(context),

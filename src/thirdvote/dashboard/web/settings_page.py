@@ -31,7 +31,7 @@ from thirdvote.common.system.formatting import format_iso
 from thirdvote.core.settings import SAVED_HEARTBEAT_FILE
 from thirdvote.core.settings.options import MIN_SECRET_LENGTH, parse_heartbeat_url
 from thirdvote.dashboard import heartbeat
-from thirdvote.dashboard.access.credentials import Credentials, Session
+from thirdvote.dashboard.access.credentials import Credentials, Session, format_read_link
 from thirdvote.dashboard.access.saved_urls import write_saved
 from thirdvote.dashboard.context import DashboardContext, get_principal, get_session, read_form
 from thirdvote.dashboard.notify import saved_targets
@@ -240,6 +240,8 @@ class SettingsPage:
             heartbeats=self._list_heartbeats(is_logged_in),
             has_password_file=bool(self._settings.dashboard_password_file),
             min_length=MIN_SECRET_LENGTH,
+            read_link=self._build_read_link(request) if is_logged_in else None,
+            chosen_cluster=choice.view and choice.view.name,
             cluster_choice=choice if views and not is_demo else None,
             badge_markdown=self._build_badge(request, choice.view.name) if choice.view else None,
             encryptions=ENCRYPTIONS,
@@ -250,12 +252,21 @@ class SettingsPage:
 
     def _build_badge(self, request: Request, cluster: str) -> str | None:
         """Return the Markdown that embeds the cluster's badge, or None if it would not work."""
+        with suppress(UserError):
+            return build_markdown(self._get_own_url(request), self._credentials.token, cluster)
+        return None
+
+    def _build_read_link(self, request: Request) -> str | None:
+        """Return the read-only link, or None if its token is missing or unreadable."""
+        with suppress(UserError):
+            if token := self._credentials.token:
+                return format_read_link(self._get_own_url(request), token)
+        return None
+
+    def _get_own_url(self, request: Request) -> str:
         client = get_client(request)
         scheme = "https" if client.secure else "http"
-        dashboard_url = self._settings.dashboard_url or f"{scheme}://{client.host}"
-        with suppress(UserError):
-            return build_markdown(dashboard_url, self._credentials.token, cluster)
-        return None
+        return self._settings.dashboard_url or f"{scheme}://{client.host}"
 
     def _list_targets(self, is_logged_in: bool) -> list[TargetRow]:
         """List the valid targets. Every page already shows a notice about invalid ones."""
