@@ -38,11 +38,10 @@ def _decode(annotation: Any, value: Any, path: str) -> Any:
     """Convert one value. `path` locates it in error messages, as in "Status.ledger.state"."""
     if type(value) is annotation:
         return value
-    if is_dataclass(annotation):
+    is_model, origin, arguments = _inspect(annotation)
+    if is_model:
         return _decode_model(annotation, value, path)
 
-    origin = get_origin(annotation)
-    arguments = get_args(annotation)
     if origin is types.UnionType or origin is Union:
         # The only supported union is `X | None`.
         if value is None and type(None) in arguments:
@@ -63,12 +62,22 @@ def _decode(annotation: Any, value: Any, path: str) -> Any:
     raise UserError(f"{path} is {value!r:.80}, which has the wrong type", _VERSION_MISMATCH_HINT)
 
 
+@cache
+def _inspect(annotation: Any) -> tuple[bool, Any, tuple[Any, ...]]:
+    """Return whether a type is a model, its origin and its arguments.
+
+    A snapshot of 500 clusters has tens of thousands of values, but only a few dozen types.
+    """
+    return is_dataclass(annotation), get_origin(annotation), get_args(annotation)
+
+
 def _decode_model(model: Any, value: Any, path: str) -> Any:
     if not isinstance(value, Mapping):
         raise UserError(f"{path} is {value!r:.80}, not an object", _VERSION_MISMATCH_HINT)
     arguments = {}
+    keys = get_keys(model)
     for field, annotation in get_typed_fields(model):
-        key = get_keys(model)[field.name]
+        key = keys[field.name]
         if key in value:
             arguments[field.name] = _decode(annotation, value[key], f"{path}.{key}")
         elif field.default is MISSING:
