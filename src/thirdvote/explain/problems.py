@@ -36,6 +36,8 @@ FINDINGS_BY_CAUSE = {
     ProblemKind.CLUSTER: FindingKind.NODE_NOT_CONNECTED,
 }
 
+_KINDS_WORST_FIRST = tuple(ProblemKind)
+
 
 class ListedProblem(NamedTuple):
     """A problem of the arbitrator, of a rejected peer, or of the cluster in `view`."""
@@ -105,6 +107,16 @@ def classify_problem(view: ClusterView) -> FindingKind | None:
     return FindingKind.CLUSTER_AT_RISK
 
 
+def rank_problem(view: ClusterView) -> tuple[int, bool]:
+    """Return the sort key for clusters of the same health, the worst first.
+
+    A problem that connected nodes report comes before one that is only presumed.
+    """
+    kinds = (problem.kind for problem in view.condition.problems if not problem.planned)
+    rank = min(map(_KINDS_WORST_FIRST.index, kinds), default=len(_KINDS_WORST_FIRST))
+    return rank, view.cluster is None
+
+
 def list_problems(
     status: StatusResponse,
     views: Sequence[ClusterView],
@@ -117,7 +129,7 @@ def list_problems(
         since = f", since {format_time(problem.since)}" if problem.since else ""
         text = ProblemText(f"{problem.text}{since}", problem.hint, problem.reason)
         problems.append(ListedProblem(text, problem.kind.level))
-    problems += _describe_clusters(views)
+    problems += _describe_clusters(sorted(views, key=rank_problem))
 
     # The sentence about an offline cluster gives the reason why its nodes are rejected.
     mentioned = {cluster.refused.text for cluster in offline if cluster.refused}

@@ -52,9 +52,14 @@ def choose_cluster(views: Mapping[str, ClusterView], query: Mapping[str, str]) -
     elif len(matches) == 1:
         chosen = matches[0]
 
+    offered = matches[:MAX_OFFERED_CLUSTERS]
+    if chosen is not None and chosen in matches and chosen not in offered:
+        # Its tab is what shows whose forms follow.
+        offered[-1] = chosen
+
     return ClusterChoice(
         view=None if chosen is None else views[chosen],
-        offered=() if matches == [chosen] else tuple(matches[:MAX_OFFERED_CLUSTERS]),
+        offered=() if matches == [chosen] else tuple(offered),
         omitted=max(0, len(matches) - MAX_OFFERED_CLUSTERS),
         search=search,
         is_searchable=len(views) > MAX_OFFERED_CLUSTERS or bool(search),

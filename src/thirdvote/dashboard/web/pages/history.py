@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
 from math import inf
@@ -32,12 +31,6 @@ UNSETTLED_CACHE_TTL_S = 5.0
 # Enough for a page of the cluster list.
 MAX_CACHED_TIMELINES = 100
 
-# A longer cluster list shows only cached day bars, because each needs all events of its cluster.
-MAX_COMPUTED_DAY_BARS = 24
-
-# How long the cluster list waits for its day bars.
-DAY_BARS_TIMEOUT_S = 0.1
-
 
 class _CacheEntry(NamedTuple):
     # The revision of the cluster's record, and whether the cluster was fully connected.
@@ -54,7 +47,6 @@ class HistoryLoader:
         self._context = context
         # By cluster name, the oldest first.
         self._cache: dict[str, _CacheEntry] = {}
-        self._task: asyncio.Task[None] | None = None
 
     async def load(
         self, view: ClusterView, query: Mapping[str, str] | None = None
@@ -69,26 +61,6 @@ class HistoryLoader:
             timeline = build_timeline(StoredHistory(()), time.time())
             return replace(self._select(view, timeline, query or {}), is_readable=False)
         return self._select(view, timeline, query or {})
-
-    async def load_available(self, views: Sequence[ClusterView]) -> dict[str, ClusterHistory]:
-        """Return the histories by cluster name, leaving out those that are not ready in time.
-
-        The computation continues in the background, for a later refresh of the page.
-        """
-        if len(views) <= MAX_COMPUTED_DAY_BARS:
-            if self._task is None or self._task.done():
-                self._task = asyncio.create_task(self._fill_cache(views))
-            await asyncio.wait({self._task}, timeout=DAY_BARS_TIMEOUT_S)
-        return {
-            view.name: self._select(view, timeline, {})
-            for view in views
-            if (timeline := self._get_cached(view)) is not None
-        }
-
-    async def _fill_cache(self, views: Sequence[ClusterView]) -> None:
-        with suppress(UserError):
-            for view in views:
-                await self._load_timeline(view)
 
     def _select(
         self, view: ClusterView, timeline: Timeline, query: Mapping[str, str]

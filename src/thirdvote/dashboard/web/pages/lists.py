@@ -6,6 +6,7 @@ This module does no I/O.
 from __future__ import annotations
 
 import math
+import re
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -18,12 +19,11 @@ from thirdvote.api.shapes import ClusterView, Health, ProblemKind, Refused, Stat
 from thirdvote.core.model.node_names import format_count, names_by_id
 from thirdvote.dashboard.names import cluster_key, truncate
 from thirdvote.dashboard.web.pages.cluster import build_diagram
-from thirdvote.dashboard.web.pages.history_view import ClusterHistory
 from thirdvote.dashboard.web.pages.svg import draw_small
 from thirdvote.dashboard.web.pages.text import MAX_HEADLINE_NAME_LENGTH
 from thirdvote.explain import banner
 from thirdvote.explain.banner import State, rate_cluster
-from thirdvote.explain.problems import needs_attention
+from thirdvote.explain.problems import needs_attention, rank_problem
 from thirdvote.explain.readiness import Check, ReadinessRating, rate_readiness
 from thirdvote.explain.situation import describe_situation
 from thirdvote.explain.steps import capitalize
@@ -94,7 +94,7 @@ class Row(NamedTuple):
     diagram: Markup
     headline: str
     verdict: ReadinessRating | None
-    # Empty if the history is not cached.
+    # Empty until they are computed.
     days: tuple[Health | None, ...]
 
 
@@ -102,7 +102,7 @@ def build_row(
     view: ClusterView,
     status: Status | None,
     shared_checks: Sequence[Check],
-    history: ClusterHistory | None,
+    days: tuple[Health | None, ...],
 ) -> Row:
     """Describe a cluster for the list."""
     return Row(
@@ -111,9 +111,17 @@ def build_row(
         rate_cluster(view),
         draw_small(build_diagram(view)),
         capitalize(banner.headline(view), names_by_id(view.names)),
-        rate_readiness(view, status, shared_checks),
-        () if history is None else history.days,
+        _rate_for_row(view, status, shared_checks),
+        days,
     )
+
+
+def _rate_for_row(
+    view: ClusterView, status: Status | None, shared_checks: Sequence[Check]
+) -> ReadinessRating | None:
+    verdict = rate_readiness(view, status, shared_checks)
+    is_ready = verdict is not None and verdict.state == "good"
+    return ReadinessRating("good", "Vote ready") if is_ready else verdict
 
 
 def parse_cluster_filter(query: Mapping[str, str]) -> ClusterFilter:
@@ -128,10 +136,17 @@ def parse_cluster_filter(query: Mapping[str, str]) -> ClusterFilter:
     )
 
 
-def overview(views: Collection[ClusterView], cluster_filter: ClusterFilter) -> Overview:
+def overview(
+    views: Collection[ClusterView],
+    cluster_filter: ClusterFilter,
+    status: Status | None = None,
+    shared_checks: Sequence[Check] = (),
+) -> Overview:
     """Return the requested page of matching clusters, the most urgent first."""
+    verdicts = {view.name: _rate_for_row(view, status, shared_checks) for view in views}
     matches = sorted(
-        (view for view in views if _matches_filter(view, cluster_filter)), key=_urgency_key
+        (view for view in views if _matches_filter(view, verdicts[view.name], cluster_filter)),
+        key=lambda view: _urgency_key(view, verdicts[view.name]),
     )
     page_count = max(1, math.ceil(len(matches) / CLUSTERS_PER_PAGE))
     page = min(max(cluster_filter.page, 1), page_count)
@@ -145,25 +160,53 @@ def overview(views: Collection[ClusterView], cluster_filter: ClusterFilter) -> O
     )
 
 
-def _urgency_key(view: ClusterView) -> tuple[bool, bool, int, str]:
-    """Return the sort key that puts the worst news first."""
+def _urgency_key(view: ClusterView, verdict: ReadinessRating | None = None) -> tuple[object, ...]:
+    """Return the sort key that puts the worst news first.
+
+    The verdict orders only healthy clusters, so that the banner always leads to the first row.
+    """
     condition = view.condition
-    health_rank = STATE_RANKS[rate_cluster(view)]
-    return condition.hazard is None, not condition.warning, health_rank, view.name
+    is_unready = verdict is not None and verdict.state == "odd" and not needs_attention(view)
+    return (
+        condition.hazard is None,
+        not condition.warning,
+        STATE_RANKS[rate_cluster(view)],
+        rank_problem(view),
+        not is_unready,
+        view.name,
+    )
 
 
-def _matches_filter(view: ClusterView, cluster_filter: ClusterFilter) -> bool:
-    """Match the health, and search the cluster's name, sentence, node names and addresses."""
+def _matches_filter(
+    view: ClusterView, verdict: ReadinessRating | None, cluster_filter: ClusterFilter
+) -> bool:
+    """Match the health, and search the texts of the cluster's row, its nodes and addresses."""
     if cluster_filter.health not in (None, view.condition.health):
         return False
     if not cluster_filter.text:
         return True
-    searchable = [view.name, view.condition.sentence]
-    searchable += [name.name for name in view.names]
+    names = [view.name, truncate(view.name), *(name.name for name in view.names)]
     if view.cluster is not None:
-        searchable += [node.address for node in view.cluster.nodes]
-    text = " ".join(searchable).casefold()
-    return all(word in text for word in cluster_filter.text.casefold().split())
+        names += [node.address for node in view.cluster.nodes]
+    texts = [banner.STATE_WORDS[rate_cluster(view)], banner.headline(view)]
+    if verdict is not None:
+        texts.append(verdict.text)
+    return _matches_search(cluster_filter.text, " ".join(names), " ".join(texts))
+
+
+def _matches_search(search: str, names: str, text: str) -> bool:
+    """Return whether each word of `search` is a part of `names`, or a word of `text`.
+
+    Otherwise "no quorum" would find "node 1 has quorum". The last word may be incomplete, because
+    the list follows the typing.
+    """
+    words = search.casefold().split()
+    for position, word in enumerate(words, 1):
+        ending = "" if position == len(words) else r"(?!\w)"
+        pattern = rf"(?<!\w){re.escape(word)}{ending}"
+        if word not in names.casefold() and not re.search(pattern, text.casefold()):
+            return False
+    return True
 
 
 def summarize(views: Collection[ClusterView], refused: Sequence[Refused], awaited: int) -> Summary:

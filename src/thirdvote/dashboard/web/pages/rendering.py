@@ -30,6 +30,7 @@ from thirdvote.dashboard.context import get_principal, get_session
 from thirdvote.dashboard.names import (
     cluster_key,
     cluster_path,
+    resolve_cluster_key,
     truncate,
 )
 from thirdvote.dashboard.state.live_state import LiveState
@@ -76,11 +77,13 @@ def render_page(
     template: str,
     nav_path: str,
     status: int = 200,
+    chosen_cluster: str | None = None,
     **values: Any,
 ) -> Response:
     """Render a dashboard page, adding the variables that `base.html` needs.
 
-    `nav_path` is the navigation entry to highlight.
+    `nav_path` is the navigation entry to highlight. The other entries stay on `chosen_cluster`, or
+    else on the cluster in the query.
     """
     # A public path that matches no route, such as /static/a/b, arrives here without a login.
     if not get_principal(request).may_read:
@@ -104,9 +107,27 @@ def render_page(
         "host": _browser_host(request),
         "current_url": request.url.path + (f"?{request.url.query}" if request.url.query else ""),
     }
+    common |= _link_cluster(state, request, nav_path, chosen_cluster)
     html = _environment().get_template(template).render(common | values)
     headers = {"Cache-Control": "no-store", PAGE_VERSION_HEADER: page_version}
     return _compress(request, HTMLResponse(html, status, headers))
+
+
+def _link_cluster(
+    state: LiveState, request: Request, nav_path: str, name: str | None
+) -> dict[str, Any]:
+    """Return the variables that keep the tabs on the chosen one of several clusters."""
+    views = state.all_clusters
+    if name is None and (key := request.query_params.get("cluster")):
+        name = resolve_cluster_key(key, views)
+    if name is None or len(views) == 1:
+        return {}
+    query = f"?cluster={cluster_key(name)}"
+    links = {path: path + query for path in ("/history", "/settings")}
+    # On the cluster's own page, Status leads back to the list.
+    if nav_path != "/":
+        links["/"] = cluster_path(name)
+    return {"cluster_query": query, "cluster_links": links}
 
 
 def unchanged_response(request: Request) -> Response:
@@ -212,6 +233,7 @@ def _environment() -> Environment:
     environment.globals |= {
         # URLs
         "cluster_key": cluster_key,
+        "cluster_links": {},
         "cluster_path": cluster_path,
         "navigation": NAVIGATION,
         "static": _static_url,

@@ -21,6 +21,7 @@ from thirdvote.dashboard.names import (
 )
 from thirdvote.dashboard.web.pages import cluster, lists, readiness, rendering
 from thirdvote.dashboard.web.pages.advice import build_takeover_reminder, load_advice
+from thirdvote.dashboard.web.pages.day_bars import DayBars
 from thirdvote.dashboard.web.pages.enrolment_pages import EnrolmentPages
 from thirdvote.dashboard.web.pages.history import HistoryLoader
 from thirdvote.dashboard.web.pages.history_pages import HistoryPages
@@ -47,6 +48,7 @@ class Pages:
     def __init__(self, context: DashboardContext, histories: HistoryLoader) -> None:
         self._context = context
         self._histories = histories
+        self._day_bars = DayBars(context, histories)
         self._render = partial(rendering.render_page, context.live_state)
 
     def routes(self) -> list[Route]:
@@ -67,9 +69,10 @@ class Pages:
         views = live_state.clusters.values()
         status = live_state.fresh_status
         refused = () if status is None else status.refused
-        overview = lists.overview(views, lists.parse_cluster_filter(request.query_params))
-        histories = await self._histories.load_available(overview.rows)
         checks = await self._run_shared_checks(await load_notification_targets(self._context))
+        cluster_filter = lists.parse_cluster_filter(request.query_params)
+        overview = lists.overview(views, cluster_filter, status, checks)
+        days = await self._day_bars.load(overview.rows)
         return self._render(
             request,
             "overview.html",
@@ -78,10 +81,11 @@ class Pages:
             summary=lists.summarize(views, refused, len(live_state.awaited)),
             awaited=len(live_state.awaited),
             rows=[
-                lists.build_row(view, status, checks, histories.get(view.name))
+                lists.build_row(view, status, checks, days.get(view.name, ()))
                 for view in overview.rows
             ],
             checks=checks,
+            is_enrolment_off=self._context.is_enrolment_off,
         )
 
     async def show_cluster(self, request: Request) -> Response:
@@ -113,6 +117,7 @@ class Pages:
             request,
             "cluster.html",
             "/",
+            chosen_cluster=view.name,
             view=view,
             is_only_cluster=is_only_cluster,
             second_line=banner.second_line(view),

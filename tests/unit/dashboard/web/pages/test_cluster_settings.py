@@ -79,3 +79,25 @@ def test_reader_gets_no_form(tmp_path):
     _, browser = open_dashboard(tmp_path, "office")
     browser.cookies.clear()
     assert "<form" not in browser.get("/settings").text
+
+
+def test_chosen_cluster_has_a_tab_in_a_long_list(tmp_path):
+    _, browser = open_dashboard(tmp_path, *(f"site{number:02}" for number in range(30)))
+    assert "/settings?cluster=site29" in find_links(browser.get("/settings?cluster=site29"))
+    assert "?cluster=site21&amp;q=site2#" in browser.get("/settings?q=site2").text
+
+
+@pytest.mark.parametrize(
+    ("path", "status_path"),
+    [
+        ("/clusters/zulu", "/"),
+        ("/history?cluster=zulu", "/clusters/zulu"),
+        ("/settings?q=zu", "/clusters/zulu"),
+        ("/certificates?cluster=zulu", "/clusters/zulu"),
+    ],
+)
+def test_navigation_stays_on_the_chosen_cluster(tmp_path, path, status_path):
+    _, browser = open_dashboard(tmp_path, "alpha", "zulu")
+    navigation = browser.get(path).text.partition('id="pages"')[2].partition("</nav>")[0]
+    expected = [status_path, "/history?cluster=zulu", "/settings?cluster=zulu", "/help/"]
+    assert re.findall('href="(.+?)"', navigation) == expected

@@ -444,7 +444,6 @@ async def test_cache_lasts_until_the_next_event(tmp_path, store, monkeypatch, is
     await store_events(store, script.cut_power(NOW - 20, 2).events)
 
     assert (await loader.load(view)).days[-1] is today
-    assert (await loader.load_available([view]))["office"].days[-1] is today
 
 
 def test_unreadable_history_claims_nothing(tmp_path):

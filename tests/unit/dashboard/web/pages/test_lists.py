@@ -10,10 +10,12 @@ import pytest
 from tests.support.samples.clusters import (
     build_cluster,
     build_degraded_cluster,
+    build_node,
     build_node_names,
     build_split_cluster,
     build_view,
 )
+from tests.support.servers.dashboard import STATUS
 from thirdvote.api.shapes import Absent, Certificate, ClusterView, Ending, Event, Health, Level
 from thirdvote.dashboard.state.store_file import EventQuery
 from thirdvote.dashboard.web.pages.certificate_list import (
@@ -28,6 +30,7 @@ from thirdvote.dashboard.web.pages.lists import (
     clusters_headline,
     overview,
     parse_cluster_filter,
+    summarize,
 )
 from thirdvote.explain.cluster_health import assess_offline_cluster
 
@@ -64,13 +67,25 @@ def test_critical_clusters_come_first():
     [
         pytest.param(ClusterFilter("SHOP"), "shop", id="name"),
         pytest.param(ClusterFilter("each other"), "b", id="problem"),
+        pytest.param(ClusterFilter("is not conn"), "shop", id="headline, while typing"),
+        pytest.param(ClusterFilter("Warning"), "b c", id="state"),
+        pytest.param(ClusterFilter("no spare vote"), "b c", id="readiness"),
+        pytest.param(ClusterFilter("no quorum"), "", id="no part of another word"),
         pytest.param(ClusterFilter("192.0.2.2"), "b a", id="address"),
         pytest.param(ClusterFilter("192.0.2.2", Health.GOOD), "a", id="address and health"),
         pytest.param(ClusterFilter("nowhere"), "", id="no match"),
     ],
 )
 def test_search_matches_name_problem_and_address(cluster_filter, expected):
-    assert listed_names(overview(VIEWS, cluster_filter)) == expected
+    assert listed_names(overview(VIEWS, cluster_filter, STATUS)) == expected
+
+
+def test_confirmed_loss_of_quorum_comes_before_silence():
+    alone = build_node(1, [1], configured=(1, 2, 3, 4), quorate=False)
+    views = [OFFLINE_VIEW, build_view(build_cluster(alone, name="zulu"))]
+
+    assert listed_names(overview(views, ClusterFilter())) == "zulu shop"
+    assert summarize(views, (), 0).worst.name == "zulu"
 
 
 def test_search_matches_node_names():

@@ -68,8 +68,8 @@ def make_client(directory, *clusters, history=None):
 def test_overview_lists_every_cluster(tmp_path):
     page = make_client(tmp_path).get("/").text
     assert cluster_links(page) == [
-        "/clusters/attic",
         "/clusters/branch",
+        "/clusters/attic",
         "/clusters/office",
     ]
     assert ">2 clusters have warnings</h1>" in page

@@ -270,7 +270,7 @@ async function fetchAndPatch(isAutomatic) {
   if (response.status === 204) return;
   localize(page);
   const focused = document.activeElement;
-  for (const id of ["main", "foot"]) {
+  for (const id of ["pages", "main", "foot"]) {
     patchTree(document.getElementById(id), page.getElementById(id));
   }
   if (hasReadResults && document.title !== page.title) removeResults(".notice.outcome");
