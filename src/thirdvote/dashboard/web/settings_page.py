@@ -241,7 +241,7 @@ class SettingsPage:
             has_password_file=bool(self._settings.dashboard_password_file),
             min_length=MIN_SECRET_LENGTH,
             read_link=self._build_read_link(request) if is_logged_in else None,
-            chosen_cluster=choice.view and choice.view.name,
+            chosen_cluster=choice.view.name if choice.view else None,
             cluster_choice=choice if views and not is_demo else None,
             badge_markdown=self._build_badge(request, choice.view.name) if choice.view else None,
             encryptions=ENCRYPTIONS,
