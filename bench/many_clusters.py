@@ -14,6 +14,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from urllib.error import HTTPError
 from urllib.request import ProxyHandler, Request, build_opener
 
 from bench.crowd import cluster_name
@@ -53,6 +54,11 @@ async def measure(counts: list[int], directory: Path) -> None:
     async with running(server), run_worker("crowd", server.port, server.security) as crowd:
         for count in counts:
             await crowd.call("grow", count, timeout_s=TIMEOUT_S)
+            # On a busy host, the dashboard lags behind.
+            last_url = f"http://{address}/api/v1/clusters/{cluster_name(count - 1)}"
+            async with asyncio.timeout(TIMEOUT_S):
+                while not _is_found(server, last_url):  # noqa: ASYNC110  # polls another process
+                    await asyncio.sleep(1)
             await asyncio.sleep(SETTLE_S)
             for path in PATHS:
                 _report(count, path, partial(_time_request, server, f"http://{address}{path}"))
@@ -63,6 +69,14 @@ async def measure(counts: list[int], directory: Path) -> None:
 def _report(count: int, name: str, time_once: Callable[[], float]) -> None:
     median_s = statistics.median(time_once() for _ in range(REPEATS))
     print(f"{count:>5} clusters  {name:<30}{median_s * 1_000:6.0f} ms", flush=True)
+
+
+def _is_found(server: Server, url: str) -> bool:
+    try:
+        _time_request(server, url)
+    except HTTPError:
+        return False
+    return True
 
 
 def _time_request(server: Server, url: str) -> float:
