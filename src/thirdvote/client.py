@@ -236,9 +236,14 @@ class Client:
             operations.NAME_NODE, name, body=shapes.NameNode(node=node, name=called)
         )
 
-    def set_may_be_off(self, name: str, node: int, allowed: bool = True) -> shapes.MayBeOff:
-        """Set whether a node of cluster `name` may be shut down without an alert."""
-        body = shapes.SetMayBeOff(node=node, allowed=allowed)
+    def set_may_be_off(
+        self, name: str, node: int, allowed: bool = True, for_s: int | None = None
+    ) -> shapes.MayBeOff:
+        """Set whether a node of cluster `name` may be shut down without an alert.
+
+        `for_s` limits how long the node may stay off after each shutdown.
+        """
+        body = shapes.SetMayBeOff(node=node, allowed=allowed, for_s=for_s)
         return self._request(operations.MAY_BE_OFF, name, body=body)
 
     def forget(self, name: str) -> None:

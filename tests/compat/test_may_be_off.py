@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from tests.compat.archives import unpack
-from tests.compat.releases import COMPAT_DIR, RELEASES_SINCE_0_6, release_cases
+from tests.compat.archives import export_source, unpack
+from tests.compat.releases import COMPAT_DIR, LAST_RELEASE, RELEASES_SINCE_0_6, release_cases
 from tests.support.servers.arbitrator_process import arbitrator_process, ring
 from thirdvote.control_client import ControlClient
 
@@ -25,7 +25,7 @@ def directory(tmp_path):
         node.join(b"office", 1, arbitrator.client_context("office"))
         node.send_node_lists(ring(1, 1), configured=(1, 2), members=(1,))
         request(arbitrator, "name-nodes", names=[{"node": 2, "name": "pve2"}])
-        request(arbitrator, "may-be-off", node=2)
+        request(arbitrator, "may-be-off", node=2, for_s=50_400)
     return tmp_path / "a"
 
 
@@ -38,6 +38,7 @@ def test_switch_survives_backup_and_restore(directory, tmp_path):
     with arbitrator_process(tmp_path / "b") as arbitrator:
         (offline,) = request(arbitrator, "snapshot")["snapshot"]["absent"]
     assert offline["may_be_off"] == [2]
+    assert offline["off_limits"] == [{"node": 2, "for_s": 50_400, "exceeded": False}]
 
 
 @pytest.mark.parametrize("release", release_cases(RELEASES_SINCE_0_6))
@@ -46,3 +47,12 @@ def test_switch_survives_upgrade(release, tmp_path):
     with arbitrator_process(tmp_path) as arbitrator:
         (offline,) = request(arbitrator, "snapshot")["snapshot"]["absent"]
     assert offline["may_be_off"] == [2]
+    assert offline["off_limits"] == []
+
+
+def test_switch_with_a_limit_survives_rollback(directory, tmp_path, monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", str(export_source(LAST_RELEASE, tmp_path / "last")))
+    with arbitrator_process(directory) as arbitrator:
+        (offline,) = request(arbitrator, "snapshot")["snapshot"]["absent"]
+    assert offline["may_be_off"] == [2]
+    assert offline["names"][0]["name"] == "pve2"

@@ -12,8 +12,9 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 
 from thirdvote.certificates.worker_client import ServerCredentials
+from thirdvote.core.model.cluster import OffLimit
 from thirdvote.core.model.events import EventKind, LogEvent
-from thirdvote.explain.cluster_state import STATE_EVENTS, LastKnownCluster
+from thirdvote.explain.cluster_state import STATE_EVENTS, LastKnownCluster, LastKnownNode
 from thirdvote.types import strip_port
 
 # The limit for all records together. It is twice the number of nodes that can be connected.
@@ -92,6 +93,16 @@ class KnownClusters:
             for name, record in self._records.items()
             if record.left_at > cutoff and not record.is_removed
         ]
+
+    def check_off_limits(self, cluster: str, limits: Mapping[int, int]) -> tuple[OffLimit, ...]:
+        """Compare how long each node has been off with its limit, which is in seconds."""
+        record = self.get(cluster)
+        checked = []
+        for node_id, for_s in sorted(limits.items()):
+            off_s = self.clock() - record.nodes.get(node_id, LastKnownNode()).off_since
+            is_exceeded = node_id in record.configured and off_s > for_s
+            checked.append(OffLimit(node=node_id, for_s=for_s, exceeded=is_exceeded))
+        return tuple(checked)
 
     def get_node_addresses(self, cluster: str | None) -> dict[int, str]:
         """Return the last known address of each of a cluster's nodes, by node ID."""

@@ -21,8 +21,10 @@ from thirdvote.explain.cluster_state import (
     JOIN_GRACE_S,
     OutageCause,
     find_cause_in_cluster,
-    find_shut_down_nodes,
+    find_confirmed_shutdowns,
+    find_split_off_nodes,
     find_stopping_nodes,
+    find_unexcused_nodes,
 )
 from thirdvote.explain.may_be_off import describe_switch
 from thirdvote.explain.plan.plans import format_nodes_of
@@ -111,7 +113,9 @@ def advise(
 def _offer_switch(cluster: Cluster, problems: Sequence[ClusterProblem]) -> Steps:
     """Return the step that allows the first lost node to be off, if nothing has failed."""
     lost = _find_lost_nodes(problems)
-    are_shutdowns = len(lost) == len(problems) and find_shut_down_nodes(cluster).issuperset(lost)
+    are_shutdowns = len(lost) == len(problems) and _find_voluntary_absences(cluster).issuperset(
+        lost
+    )
     if not are_shutdowns or problems[0].planned:
         return ()
     node = format_nodes_of(cluster, lost[:1])
@@ -124,6 +128,15 @@ def _offer_switch(cluster: Cluster, problems: Sequence[ClusterProblem]) -> Steps
         action=StepAction.MAY_BE_OFF,
     )
     return (step,)
+
+
+def _find_voluntary_absences(cluster: Cluster) -> set[int]:
+    """Return the nodes that the owner has shut down, and probably does not want back yet.
+
+    A node that no other saw leaving was alone. It may have been waiting for quorum, and is then off
+    only because we have advised that.
+    """
+    return find_confirmed_shutdowns(cluster) - find_unexcused_nodes(cluster)
 
 
 def _advise_on_warnings(cluster: Cluster) -> Steps:
@@ -278,10 +291,23 @@ def _advise_on_problem(problem: ClusterProblem, cluster: Cluster) -> Steps:
         return _advise_on_unconnected_node(cluster, node_id, node_name)
 
     cause = find_cause_in_cluster(cluster, node_id, is_reachable=False)
-    if cause is OutageCause.SHUT_DOWN and cluster.ha_guests != "none":
-        survivor = pmxcfs_divergence.format_surviving_node(cluster, [node_id])
-        return node_advice.advise_on_stopped_proxmox_node(cluster, node_name, survivor)
+    if cause is OutageCause.SHUT_DOWN:
+        return _advise_on_stopped_node(cluster, node_id, node_name)
     return node_advice.advise_on_unreachable_node(cause, node_name)
+
+
+def _advise_on_stopped_node(cluster: Cluster, node_id: int, node_name: str) -> Steps:
+    if cluster.ha_guests == "none":
+        start, *checks = node_advice.advise_on_unreachable_node(OutageCause.SHUT_DOWN, node_name)
+    else:
+        survivor = pmxcfs_divergence.format_surviving_node(cluster, [node_id])
+        start, *checks = node_advice.advise_on_stopped_proxmox_node(cluster, node_name, survivor)
+    if node_id in find_split_off_nodes(cluster):
+        title = f"repair the network between the nodes, and start {node_name} or its daemon"
+        start = replace(start, title=title)
+    elif node_id not in _find_voluntary_absences(cluster):
+        start = replace(start, title=f"start {node_name}")
+    return start, *checks
 
 
 def _advise_on_unconnected_node(cluster: Cluster, node_id: int, node_name: str) -> Steps:

@@ -6,7 +6,8 @@ all show it, and none of them assesses a cluster itself. This module does no I/O
 A node is *lost* if it is in no partition that a connected node reports, unless it has just
 connected and has not reported its membership yet. A node that is in such a partition, but is not
 connected to the arbitrator, only has a *device* problem. Either problem is *planned* if the node
-may be off and was shut down cleanly. The health can then be good although a node is missing.
+may be off and was shut down cleanly, outside a split and within its limit. The health can then be
+good although a node is missing.
 
 `assess_cluster` works in four steps:
 
@@ -51,11 +52,14 @@ from thirdvote.explain.cluster_state import (
     OfflineState,
     classify_offline_cluster,
     find_confirmed_shutdowns,
+    find_overdue_nodes,
     find_planned_absences,
     find_shut_down_nodes,
     find_stopping_nodes,
+    find_unexcused_nodes,
 )
 from thirdvote.explain.links import summarize_dead_links
+from thirdvote.explain.may_be_off import describe_overdue_nodes
 from thirdvote.explain.offline_texts import describe_offline_cluster, was_or_were
 from thirdvote.explain.plan.failures import (
     count_tolerated_failures,
@@ -93,6 +97,8 @@ TEST_ALGORITHM_TEXT = (
 UNTRUSTED_LEDGER_TEXT = (
     "The arbitrator's ledger was lost or is outdated, so it cannot tell which node had quorum last"
 )
+
+DECIDING_TEXT = "the arbitrator is choosing a side"
 
 SPLIT_BRAIN_RISK_TEXT = (
     ". If another arbitrator answers at the same address, both sides can get quorum after a split"
@@ -217,6 +223,20 @@ def is_failing_over(
     return all(node.quorate is None and node.last_vote == "wait-for-reply" for node in survivors)
 
 
+def is_deciding_split(cluster: Cluster, partitions: Sequence[PlannedPartition | Partition]) -> bool:
+    """Return whether a split has just begun, and one side still waits for the arbitrator's reply.
+
+    That side keeps its quorum meanwhile, because Corosync waits for the reply too.
+    """
+    sides = ([node for node in cluster.nodes if node.node in side.nodes] for side in partitions)
+    return len(partitions) > 1 and any(all(map(_may_keep_vote, nodes)) for nodes in sides)
+
+
+def _may_keep_vote(node: Node) -> bool:
+    is_waiting = node.quorate is None and node.last_vote == "wait-for-reply"
+    return is_waiting and node.last_ack_or_nack == "ack" and node.why != ReasonCode.LEDGER_FAILS
+
+
 def _is_as_planned(
     cluster: Cluster,
     partitions: Sequence[PlannedPartition],
@@ -319,6 +339,8 @@ def _summarize(
     if is_failing_over(cluster, partitions, lost):
         target = format_nodes_of(cluster, partitions[0].nodes)
         return Health.ODD, f"{', and '.join(failures)}; failing over to {target}"
+    if is_deciding_split(cluster, partitions):
+        return Health.ODD, f"{', and '.join(failures)}; {DECIDING_TEXT}"
 
     sentence = f"{', '.join(failures)}, and the cluster has no quorum"
     holders = pmxcfs_divergence.find_awaited_holders(cluster)
@@ -370,10 +392,13 @@ def describe_failures(
     elif len(partitions) > 1:
         clauses.append("the nodes cannot reach each other")
 
-    unsure = [node for node in lost if node in cluster.unsure]
+    overdue = find_overdue_nodes(cluster)
+    others = [node for node in lost if node not in overdue]
+    unsure = [node for node in others if node in cluster.unsure]
     shut_down = find_confirmed_shutdowns(cluster)
-    stopped = [node for node in lost if node in shut_down and node not in unsure]
-    offline = [node for node in lost if node not in stopped and node not in unsure]
+    stopped = [node for node in others if node in shut_down and node not in unsure]
+    offline = [node for node in others if node not in stopped and node not in unsure]
+    clauses += describe_overdue_nodes(cluster)
     if unsure:
         clauses.append(f"{format_nodes_of(cluster, unsure)} may be down")
     if stopped:
@@ -520,7 +545,8 @@ def _is_planned_stop(cluster: Absent) -> bool:
     # Running nodes whose daemons were stopped look the same, so every node needs the switch.
     all_may_be_off = bool(cluster.nodes) and set(cluster.may_be_off).issuperset(cluster.nodes)
     # The shutdown of the last node must not hide that another one has failed.
-    return all_may_be_off and all(node.stopped_cleanly for node in cluster.unconnected)
+    were_all_stopped = all(node.stopped_cleanly for node in cluster.unconnected)
+    return all_may_be_off and were_all_stopped and not find_unexcused_nodes(cluster)
 
 
 def is_off_as_planned(view: ClusterView, node_id: int) -> bool:

@@ -141,17 +141,38 @@ def find_confirmed_shutdowns(cluster: Cluster) -> set[int]:
 
 def find_planned_absences(cluster: Cluster) -> set[int]:
     """Return the nodes that may be off, and are shutting down, are off or are starting."""
-    absent = find_shut_down_nodes(cluster)
+    absent = find_shut_down_nodes(cluster) - find_unexcused_nodes(cluster)
     just_connected = {node.node for node in cluster.nodes if node.connected_for_s < JOIN_GRACE_S}
     joining = just_connected.intersection(cluster.back_from_shutdown)
     rejected = {rejection.node for rejection in cluster.refused}
     return (absent | joining).intersection(cluster.may_be_off) - rejected
 
 
+def find_overdue_nodes(cluster: Cluster | Absent) -> dict[int, int]:
+    """Return the nodes that have been off for longer than they may, each with its limit."""
+    return {limit.node: limit.for_s for limit in cluster.off_limits if limit.exceeded}
+
+
+def find_split_off_nodes(cluster: Cluster | Absent) -> set[int]:
+    """Return the nodes that disconnected during a split, and have not rejoined the others."""
+    return {node.node for node in cluster.unconnected if node.split_off}
+
+
+def find_unexcused_nodes(cluster: Cluster | Absent) -> set[int]:
+    """Return the nodes whose absence is a problem even if they may be off, and stopped cleanly."""
+    # Stopping a node, or only its daemon, hides a split but does not repair it.
+    return find_split_off_nodes(cluster).union(find_overdue_nodes(cluster))
+
+
 def _is_in_power_cycle(node: KnownNode) -> bool:
     """Return whether a clean shutdown, or the start after it, explains the missing connection."""
     limit_s = MAX_DAEMON_START_S if node.returned else MAX_SHUTDOWN_S
     return node.stopped_cleanly and node.reached_s < limit_s
+
+
+def is_single_node(cluster: Absent) -> bool:
+    """Return whether a cluster is known to have only one node, as while another is replaced."""
+    return len(cluster.nodes) == len(cluster.unconnected) == 1
 
 
 class OfflineState(StrEnum):
@@ -220,10 +241,20 @@ class LastKnownNode:
     is_in_ring: bool = False
     # While it is connected: the ID of its last ring, if a clean stop ended its previous connection.
     ring_id_at_stop: str | None = None
+    # The Unix time at which its last connection ended. Unlike `ended_at`, it stays right if the
+    # arbitrator reads its history before the host's clock is set, as on a Raspberry Pi.
+    left_at: float = inf
+    # Whether it has been in a split, without a majority, and has not met the others since.
+    is_split_off: bool = False
 
     @property
     def is_connected(self) -> bool:
         return self.ring is not None
+
+    @property
+    def off_since(self) -> float:
+        """The Unix time of its shutdown, or `inf` if it may be running or has failed."""
+        return self.left_at if self.stopped_cleanly and not self.is_in_ring else inf
 
     def to_known_node(self, node_id: int, until: float) -> KnownNode:
         """Return the public form of this record. `until` is when the evidence ends."""
@@ -239,6 +270,7 @@ class LastKnownNode:
             returned=has_returned,
             stopped_cleanly=self.stopped_cleanly,
             unwitnessed=self.is_unwitnessed,
+            split_off=self.is_split_off,
         )
 
     def set_in_ring(self, is_in_ring: bool, now: float) -> None:
@@ -280,8 +312,10 @@ class LastKnownCluster:
         self.is_removed = False
         if event.event == EventKind.JOINED:
             was_stopped = _is_in_power_cycle(node.to_known_node(node_id, now))
-            ring_id = node.ring_id if was_stopped else None
-            self.nodes[node_id] = LastKnownNode(host, ring=frozenset(), ring_id_at_stop=ring_id)
+            ring_id = node.ring_id if was_stopped and not node.is_split_off else None
+            self.nodes[node_id] = LastKnownNode(
+                host, ring=frozenset(), ring_id_at_stop=ring_id, is_split_off=node.is_split_off
+            )
             self.has_joined = True
             self.own_address = details.local_address
             self.ending = None
@@ -292,6 +326,7 @@ class LastKnownCluster:
             node.ending = details.likely_ending
             node.stopped_cleanly = node.ending is DisconnectKind.STOPPED
             node.ended_at = self._last_seen_at
+            node.left_at = event.at
             node.reachable_since = node.ended_at if node_id in self._reachable_nodes() else inf
             node.is_unwitnessed = node.reachable_since == inf
             was_last_node = not self._is_connected
@@ -325,8 +360,13 @@ class LastKnownCluster:
             self.nodes[other] = LastKnownNode()
         old = self.nodes[node_id]
         self.nodes[node_id] = LastKnownNode(
-            old.host, members, ring_id, ring_id_at_stop=old.ring_id_at_stop
+            old.host,
+            members,
+            ring_id,
+            ring_id_at_stop=old.ring_id_at_stop,
+            is_split_off=old.is_split_off,
         )
+        self._update_split(members)
         for node in self.nodes.values():
             if ring_id and node.ring_id == ring_id:
                 # It has never left this ring, even if no node was connected to say so.
@@ -342,6 +382,10 @@ class LastKnownCluster:
             for node_id in sorted(self.configured)
             if not self.nodes[node_id].is_connected
         )
+
+    def find_deleted_nodes(self) -> set[int]:
+        """Return the nodes that were in the configuration, and are known to have left it."""
+        return self.nodes.keys() - self.configured if self.configured else set()
 
     def list_back_from_shutdown(self) -> tuple[int, ...]:
         """Return the connected nodes that were shut down. A node in its old ring kept running."""
@@ -369,7 +413,10 @@ class LastKnownCluster:
                 node.is_unwitnessed = old_node.is_unwitnessed
                 node.is_in_ring = node.is_in_ring or old_node.is_in_ring
                 node.ended_at = old_node.ended_at
+                node.left_at = old_node.left_at
                 node.reachable_since = min(node.reachable_since, old_node.reachable_since)
+            has_met_others = node.is_in_ring or len(node.ring or ()) > 1
+            node.is_split_off |= old_node.is_split_off and not has_met_others
         self.configured = self.configured or previous.configured
         if not self.has_joined:
             self.own_address = previous.own_address
@@ -382,6 +429,17 @@ class LastKnownCluster:
     def _reachable_nodes(self) -> set[int]:
         """Return the nodes that are in the ring of a connected node."""
         return set[int]().union(*(node.ring for node in self.nodes.values() if node.ring))
+
+    def _update_split(self, members: frozenset[int]) -> None:
+        """Record whether the ring that a node has just reported begins or ends a split."""
+        rings = {node.ring for node in self.nodes.values() if node.ring}
+        if other_sides := set(filter(members.isdisjoint, rings)):
+            for side in (members, *other_sides):
+                for node_id in side:
+                    self.nodes[node_id].is_split_off = 2 * len(side) <= len(self.configured)
+        elif len(members) > 1:
+            for node_id in members:
+                self.nodes[node_id].is_split_off = False
 
     def _update_reachability(self, now: float) -> None:
         """Record which of the disconnected nodes the connected ones can reach."""

@@ -7,16 +7,42 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from thirdvote.core.model.cluster import Cluster
+from thirdvote.core.model.cluster import Absent, Cluster
+from thirdvote.core.model.durations import format_duration
+from thirdvote.explain.cluster_state import find_overdue_nodes
+from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.risks import count_cluster_votes
 
 # Follows the names of the nodes.
 CONFIRMATION_TEXT = "can now be shut down without an alert"
 
 
-def describe_switch(node: str, *, is_on: bool = False) -> str:
+# The limits that the dashboard offers: a night, a weekend and a holiday, with time to spare.
+LIMIT_CHOICES_S = tuple(3_600 * hours for hours in (1, 8, 10, 12, 14, 16, 20, 24, 72, 168, 504))
+
+
+def format_limit(for_s: int) -> str:
+    """Format a limit without rounding it."""
+    return format_duration(for_s, max_units=4)
+
+
+def describe_limit(for_s: int | None) -> str:
+    """Return the words that follow "may be off", with a leading space, or "" without a limit."""
+    return "" if for_s is None else f" for up to {format_limit(for_s)} at a time"
+
+
+def describe_switch(node: str, *, is_on: bool = False, for_s: int | None = None) -> str:
     """Say what the switch hides. A reboot that never ends looks like a shutdown."""
-    return f"shutdowns and failed reboots of {node} {'send' if is_on else 'then send'} no alert"
+    text = f"shutdowns and failed reboots of {node} {'send' if is_on else 'then send'} no alert"
+    return text if for_s is None else f"{text}, unless it stays off for over {format_limit(for_s)}"
+
+
+def describe_overdue_nodes(cluster: Cluster | Absent) -> list[str]:
+    """Return a clause for each node that has been off for longer than it may."""
+    return [
+        f"{format_nodes_of(cluster, [node])} has been off for more than {format_limit(for_s)}"
+        for node, for_s in find_overdue_nodes(cluster).items()
+    ]
 
 
 def describe_excess(cluster: Cluster, may_be_off: Collection[int]) -> str:

@@ -17,9 +17,12 @@ from thirdvote.explain import manual, node_advice, pmxcfs_divergence
 from thirdvote.explain.cluster_state import (
     OfflineState,
     find_cause,
+    find_overdue_nodes,
+    is_single_node,
     may_be_running,
     was_running,
 )
+from thirdvote.explain.may_be_off import describe_overdue_nodes
 from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.steps import Steps
 
@@ -35,6 +38,12 @@ RESTART_DAEMONS_STEP = Step(
     host="each node",
     command=node_advice.RESTART_DAEMON_COMMAND,
     manual=manual.NOT_CONNECTED,
+)
+
+# Replacing one of two nodes leaves the other without a device until the cluster is reconnected.
+RECONNECT_STEP = Step(
+    title="if you are replacing a node, reconnect the cluster once the new one has joined",
+    manual=manual.REPLACE_NODE,
 )
 
 
@@ -60,7 +69,8 @@ def describe_offline_cluster(cluster: Absent, state: OfflineState) -> Descriptio
             return Description(sentence, _advise_on_node_check(cluster) + start_order)
         if state is OfflineState.OFF:
             first, *others = start_order
-            first = replace(first, title=f"when you need the cluster, {first.title}")
+            if not find_overdue_nodes(cluster):
+                first = replace(first, title=f"when you need the cluster, {first.title}")
             steps = (first, *others, RESTART_DAEMONS_STEP)
             return Description(sentence, steps)
     return Description(sentence, takeover_steps + steps)
@@ -137,16 +147,22 @@ def _describe_running_cluster(cluster: Absent) -> Description:
 
 
 def _describe_stopped_cluster(cluster: Absent) -> Description:
+    sentence = STOPPED_TEXT
     start = Step(title="start the cluster's nodes when you need them")
+    if overdue := describe_overdue_nodes(cluster):
+        sentence = f"{', '.join(overdue)}, and no node is connected"
+        start = Step(title="start the cluster's nodes")
     if cluster.ha_guests != "none":
         start = node_advice.with_return_rule(start, cluster)
+    if is_single_node(cluster):
+        return Description(sentence, (RECONNECT_STEP, RESTART_DAEMONS_STEP, start))
     if not cluster.needed_vote:
         # No node was seen to leave, so perhaps only the daemons have stopped, as in an upgrade.
-        return Description(STOPPED_TEXT, (RESTART_DAEMONS_STEP, start))
+        return Description(sentence, (RESTART_DAEMONS_STEP, start))
     last = format_nodes_of(cluster, cluster.last)
     order = f"first start {last}, which {was_or_were(cluster.last)} shut down last"
     start = replace(start, caution=order)
-    return Description(STOPPED_TEXT, (start, RESTART_DAEMONS_STEP))
+    return Description(sentence, (start, RESTART_DAEMONS_STEP))
 
 
 def _describe_inquorate_cluster(cluster: Absent) -> Description:

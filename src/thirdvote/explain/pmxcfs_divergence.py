@@ -35,7 +35,7 @@ from thirdvote.core.model.reasons import HA_GUEST_REASONS, ReasonCode
 from thirdvote.core.portable.grammar import has_or_have, is_or_are
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.explain import manual, migration_rule
-from thirdvote.explain.cluster_state import find_shut_down_nodes
+from thirdvote.explain.cluster_state import find_shut_down_nodes, is_single_node
 from thirdvote.explain.node_advice import REPAIR_NETWORK_STEP, fallback_step, with_return_rule
 from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.steps import StepAction, Steps, capitalize
@@ -302,11 +302,12 @@ def advise_start_order(cluster: Absent) -> Steps:
     """
     other_nodes = [node for node in cluster.nodes if node not in cluster.last]
     has_guests = cluster.ha_guests != "none" or bool(cluster.released)
-    if not has_guests or not cluster.last or not (other_nodes or cluster.needed_vote):
+    # After a restart without a history, only the nodes in the ledger are known.
+    may_have_others = other_nodes or (cluster.needed_vote and not is_single_node(cluster))
+    if not has_guests or not cluster.last or not may_have_others:
         return ()
 
     newest = format_nodes_of(cluster, cluster.last)
-    # After a restart without a history, only the nodes in the ledger are known.
     others = format_nodes_of(cluster, other_nodes) if other_nodes else "the rest of the cluster"
     first_step = Step(
         title=f"start only {newest}, which had quorum last", manual=manual.START_ORDER

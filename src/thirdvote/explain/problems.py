@@ -61,6 +61,7 @@ def build_view(cluster: Cluster | Absent, seen_at: str = "") -> ClusterView:
         cluster=cluster if isinstance(cluster, Cluster) else None,
         names=cluster.names,
         may_be_off=cluster.may_be_off,
+        off_limits=cluster.off_limits,
         offline_since=None if isinstance(cluster, Cluster) else cluster.since,
     )
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 from thirdvote.api.shapes import Cluster, ClusterView, Health, ProblemKind
 from thirdvote.core.portable.grammar import has_or_have, is_or_are
 from thirdvote.explain.cluster_health import (
+    DECIDING_TEXT,
     describe_failures,
     describe_online_nodes,
     describe_survivors,
+    is_deciding_split,
     is_failing_over,
 )
 from thirdvote.explain.links import summarize_dead_links
@@ -46,6 +48,8 @@ def describe_situation(view: ClusterView) -> str:
         return describe_survivors(cluster, failures, nodes)
     if is_taking_over(view):
         return f"failing over to {format_nodes_of(view, nodes)}"
+    if is_deciding_split(cluster, condition.partitions):
+        return f"{', and '.join(failures)}; {DECIDING_TEXT}"
     if len(condition.partitions) == 1:
         failures.append(f"and {format_nodes_of(view, nodes)} {is_or_are(nodes)} waiting")
     if is_waiting_for_all(cluster):

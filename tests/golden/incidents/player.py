@@ -182,6 +182,7 @@ class IncidentPlayer:
         self._unpolled_events: list[dict[str, Any]] = []
         self._names = NodeNameRegistry(Settings())
         self._may_be_off: dict[str, tuple[int, ...]] = {}
+        self._off_limits: dict[str, dict[int, int]] = {}
         self._disk_error: LedgerError | None = None
         self._warnings: list[CertificateWarning] = []
         self._polled_at = 0.0
@@ -282,7 +283,7 @@ class IncidentPlayer:
             SimpleNamespace(
                 rejections=self._rejections,
                 names=self._names,
-                metadata=SimpleNamespace(may_be_off=self._may_be_off),
+                metadata=SimpleNamespace(may_be_off=self._may_be_off, off_limits=self._off_limits),
                 now=self.wall_time_s,
             ),
             None,
@@ -472,6 +473,9 @@ class IncidentPlayer:
                             unconnected=last_known.list_disconnected(clock_reading.now),
                             back_from_shutdown=last_known.list_back_from_shutdown(),
                             may_be_off=self._may_be_off.get(site.name, ()),
+                            off_limits=self._rejections.known_clusters.check_off_limits(
+                                site.name, self._off_limits.get(site.name, {})
+                            ),
                         )
                     )
                 )
@@ -581,10 +585,13 @@ class IncidentPlayer:
         )
         site.world = World(Schedule(len(self._sites), setup, (), 0.0))
 
-    def allow_off(self, node: str) -> None:
+    def allow_off(self, node: str, minutes: str | None = None) -> None:
         site = next(site for site in self._sites if node in site.nodes)
         allowed = self._may_be_off.get(site.name, ())
         self._may_be_off[site.name] = (*allowed, site.nodes.index(node) + 1)
+        if minutes:
+            limits = self._off_limits.setdefault(site.name, {})
+            limits[site.nodes.index(node) + 1] = 60 * int(minutes)
 
     def use_three_arbitrators(self) -> None:
         self._arbitrator_count = 3
@@ -782,7 +789,7 @@ ACTIONS: tuple[tuple[str, Callable[..., Any]], ...] = (
         r"thirdvote-take-over marks the configuration of (\S+)",
         lambda player, node: player.take_over(node, needs_vote=False),
     ),
-    (r"(\S+) may be off", IncidentPlayer.allow_off),
+    (r"(\S+) may be off(?: for (\d+) minutes)?", IncidentPlayer.allow_off),
     (
         r"the daemon of (\S+) is stopped",
         lambda player, node: player._inject_on_nodes(StopDaemon, node),

@@ -131,6 +131,7 @@ PRESENT = {
     "N has just connected, and has not joined the others yet": is_running,
     "until N is back": lambda truth, node: not is_healthy(truth, node),
     "the nodes cannot reach each other": is_split,
+    "the arbitrator is choosing a side": is_split,
     f"(^|has |have |(?<=^{CLUSTER_NAME}: ))no quorum": has_no_quorum,
     "((is )?probably down: )?N (became unreachable|disconnected)": (
         lambda truth, node: not node.is_quorate or truth.have_contact
@@ -236,6 +237,8 @@ PRESENT_REMARKS = (
     "if you shut down N on purpose, allow it to be off",
     # The cautions of first steps.
     "if it was rebooted instead, check its HA guests, which can stay down",
+    "if guests failed over, this erases their last unreplicated changes on N",
+    "to keep those, read the manual first",
     "a guest may have started twice earlier, and would damage its disk",
     "act at once, because such a guest damages its disk",
     "(if you use replication, )?protect the disks on N before its return",

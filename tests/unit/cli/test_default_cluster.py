@@ -25,7 +25,9 @@ def run(tmp_path, capsys, monkeypatch):
         if fields["command"] in ("may-be-off", "release") and fields["cluster"] != "story":
             raise UserError(f"{fields['cluster']} is not known", "check the name")
         if fields["command"] == "may-be-off":
-            return {"may_be_off": [fields["node"]] if fields.get("allowed") else []}
+            nodes = [fields["node"]] if fields.get("allowed") else []
+            limits = [{"node": node, "for_s": fields["for_s"]} for node in nodes if fields["for_s"]]
+            return {"may_be_off": nodes, "off_limits": limits}
         return send_to_fake(client, fields)
 
     monkeypatch.setattr(ControlClient, "request", request)
@@ -66,6 +68,13 @@ def test_name_is_optional_only_with_one_cluster(run, monkeypatch, short, full):
 def test_may_be_off_is_turned_off_by_no(run):
     assert run("may-be-off pve2").startswith("pve2 may be off\n")
     assert run("may-be-off pve2 --no") == "no node may be off\n"
+
+
+def test_may_be_off_takes_a_limit(run):
+    assert "pve2 may be off for up to 14 h at a time" in run("may-be-off pve2 --for 14h")
+    for arguments in ("--for 14h", "pve2 --for 14h --no", "pve2 --for tonight"):
+        with pytest.raises(UserError, match="--for"):
+            run(f"may-be-off {arguments}")
 
 
 def test_mistyped_cluster_is_not_taken_for_a_node(run):

@@ -6,10 +6,12 @@ import pytest
 
 from tests.support.incident_checks import build_incidents
 from tests.support.samples.clusters import build_cluster, build_node, build_split_cluster
-from thirdvote.api.shapes import Absent, Health, KnownNode, ProblemKind
+from thirdvote.api.shapes import Absent, Health, KnownNode, OffLimit, ProblemKind
+from thirdvote.arbitrator.known_clusters import KnownClusters
 from thirdvote.common.history.replay import replay_events
 from thirdvote.core.model.event_details import DisconnectKind, EventDetails
 from thirdvote.core.model.events import EventKind, LogEvent
+from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.dashboard.notify.alerts import find_alert_periods
 from thirdvote.explain.cluster_health import (
     assess_cluster,
@@ -17,6 +19,8 @@ from thirdvote.explain.cluster_health import (
 )
 from thirdvote.explain.cluster_state import LastKnownCluster
 from thirdvote.explain.may_be_off import describe_excess
+from thirdvote.explain.problems import build_view
+from thirdvote.explain.situation import describe_situation
 from thirdvote.types import LogLevel, NodeId
 
 BOTH = (1, 2)
@@ -63,6 +67,7 @@ def assess(events, now):
 
 
 SHUTDOWN = [left(10), ring(20, ALONE)]
+SPLIT = [ring(5, (2,), node_id=2), ring(5, ALONE)]
 
 PLANNED = {
     "shutting down": ([left(10)], 500),
@@ -70,6 +75,10 @@ PLANNED = {
     "arbitrator restarted": ([*SHUTDOWN, *restart(5_000)], NIGHT_S),
     "stopped as an echo was due": (
         [left(10, DisconnectKind.GAVE_UP, probably_stopped=True), ring(20, ALONE)],
+        NIGHT_S,
+    ),
+    "shut down after a split has healed": (
+        [*SPLIT, ring(7, BOTH), ring(7, BOTH, node_id=2), *SHUTDOWN],
         NIGHT_S,
     ),
     "starting": ([*SHUTDOWN, ring(NIGHT_S, BOTH)], NIGHT_S + 30),
@@ -83,6 +92,11 @@ UNPLANNED = {
     "daemon stopped, and a power cut later": ([left(10), ring(700, ALONE)], 800),
     "started without its daemon": ([*SHUTDOWN, ring(NIGHT_S, BOTH)], NIGHT_S + 70),
     "failed while starting": ([*SHUTDOWN, ring(900, BOTH), ring(910, ALONE)], 920),
+    "stopped in a split": ([*SPLIT, left(10), *restart(100)], 200),
+    "started and stopped again in a split": (
+        [*SPLIT, left(10), joined(50, 2), ring(50, (2,), node_id=2), left(60), *restart(100)],
+        200,
+    ),
     "shut down unseen": (restart(100), 200),
     "daemon stopped, and lost during a restart": ([left(10), *restart(900)], 1_000),
     "killed, as without TLS": ([left(10, DisconnectKind.KILLED), ring(20, ALONE)], 30),
@@ -152,6 +166,58 @@ def test_all_nodes_are_shut_down(events, may_be_off, is_problem):
 def test_last_shutdown_does_not_hide_a_power_cut():
     power_cut = [left(10, DisconnectKind.SILENT), ring(20, ALONE)]
     assert assess_offline(power_cut, may_be_off=BOTH).health is not Health.GOOD
+
+
+def test_last_shutdown_does_not_hide_a_split():
+    assert assess_offline([*SPLIT, left(10)], may_be_off=BOTH).health is not Health.GOOD
+
+
+def test_node_stopped_in_a_split_needs_a_repair():
+    steps = assess(*UNPLANNED["stopped in a split"]).steps
+    assert steps[0].title.startswith("repair the network")
+
+
+@pytest.mark.parametrize(("previous_vote", "health"), [("ack", Health.ODD), (None, Health.BAD)])
+def test_undecided_split_has_not_cost_quorum_yet(previous_vote, health):
+    fields = {"has_vote": False, "last_vote": "wait-for-reply", "last_ack_or_nack": previous_vote}
+    nodes = [build_node(node, members=(node,), ring=f"{node}.d", **fields) for node in BOTH]
+    view = build_view(build_cluster(*nodes))
+    assert view.condition.health is health
+    assert ("no quorum" in describe_situation(view)) is (health is Health.BAD)
+
+
+def check_limit(events, now, clock_offset_s=0.0):
+    """Return node 2's limit of 1,000 s, as an arbitrator sees it that has restarted."""
+    known_clusters = KnownClusters(lambda: now)
+    for live_event in (joined(now, 1), ring(now, events[-1].details.members)):
+        known_clusters.on_event(live_event, now + clock_offset_s)
+    known_clusters.restore(replay_events([*START, *events], clock_offset_s), now + clock_offset_s)
+    (limit,) = known_clusters.check_off_limits("office", {2: 1_000})
+    return limit
+
+
+@pytest.mark.parametrize("clock_offset_s", [0.0, 1e6])
+@pytest.mark.parametrize(("now", "is_exceeded"), [(1_005, False), (1_015, True)])
+def test_limit_counts_from_the_shutdown(now, is_exceeded, clock_offset_s):
+    assert check_limit([*SHUTDOWN, *restart(900)], now, clock_offset_s).exceeded is is_exceeded
+
+
+def test_starting_node_is_not_overdue():
+    assert not check_limit([*SHUTDOWN, ring(1_005, BOTH)], 1_015).exceeded
+
+
+def test_overdue_node_is_named_while_all_are_off():
+    cluster = Absent(
+        name="office",
+        stopped=True,
+        nodes=BOTH,
+        unconnected=shut_down(*BOTH),
+        may_be_off=BOTH,
+        off_limits=(OffLimit(node=2, for_s=50_400, exceeded=True),),
+    )
+    condition = assess_offline_cluster(cluster)
+    assert condition.health is Health.ODD
+    assert condition.sentence.startswith("node 2 has been off for more than 14 h")
 
 
 def shut_down(*node_ids):
@@ -265,10 +331,12 @@ ROUTINE = PLANNED | {
     "slow start": ([*SHUTDOWN, *boot(900, 950)], NIGHT_S),
 }
 del ROUTINE["both were shut down together"]
+del ROUTINE["shut down after a split has healed"]
 NOTABLE = UNPLANNED | {
     "very slow start": ([*SHUTDOWN, *boot(900, 990)], NIGHT_S),
     "daemon restarted": ([left(10), *boot(100, 100)], NIGHT_S),
 }
+del NOTABLE["started and stopped again in a split"]
 
 
 def with_quorum_reports(events):
@@ -296,3 +364,26 @@ def test_other_absence_is_an_incident(name):
     events, now = NOTABLE[name]
     (incident,) = build_incidents(with_quorum_reports(events), now)
     assert not incident.is_routine(may_be_off=(2,))
+
+
+@pytest.mark.parametrize(("for_s", "periods"), [(1_000, [(1_010, None)]), (NIGHT_S, [])])
+def test_new_leader_dates_an_overdue_node(for_s, periods):
+    incidents = build_incidents(with_quorum_reports(SHUTDOWN), NIGHT_S)
+    limits = [OffLimit(node=2, for_s=for_s)]
+    assert list(find_alert_periods("office", incidents, (2,), limits).values()) == periods
+
+
+@pytest.mark.parametrize("is_back", [False, True])
+def test_replacing_a_node_is_no_outage(is_back):
+    def report(at, members, configured, ring_id):
+        reason = Reason(ReasonCode.RING, members, detail=ring_id)
+        return event(
+            at, EventKind.CHANGED, 1, members=members, configured=configured, reason=reason
+        )
+
+    failure = [left(10, DisconnectKind.SILENT), report(20, ALONE, BOTH, "1.d")]
+    removal = [report(80, ALONE, ALONE, "1.d"), left(93, node_id=1)]
+    reconnection = [joined(250, 1), report(250, BOTH, BOTH, "1.11"), *boot(251, 251)[1:]]
+    events = [*failure, *removal, *(reconnection if is_back else ())]
+    incidents = build_incidents(with_quorum_reports(events), 400)
+    assert not any(incident.outages for incident in incidents)

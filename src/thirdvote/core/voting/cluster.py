@@ -282,7 +282,11 @@ class Cluster:
         self._outbox.send_reply(node, verdict, reply)
 
     def _handle_config_list(self, node: Node, message: NodeList) -> Verdict:
+        previous_ids = node.view.config_list or frozenset()
         node.on_config(message.nodes, message.config_version)
+        if node.membership_list and previous_ids.difference(node.view.config_list or ()):
+            # Deleting a node that is off forms no new ring, so reports would keep expecting it.
+            self._emit_ring_change(node)
         self.holders.on_config(node, has_version=message.config_version is not None)
         self._update_configured()
         self._presume_holders_if_needed()

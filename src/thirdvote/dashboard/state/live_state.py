@@ -21,7 +21,16 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from thirdvote.api.codec import from_json
-from thirdvote.api.shapes import Absent, Cluster, ClusterView, Event, Group, NodeName, Status
+from thirdvote.api.shapes import (
+    Absent,
+    Cluster,
+    ClusterView,
+    Event,
+    Group,
+    MayBeOff,
+    NodeName,
+    Status,
+)
 from thirdvote.common.system.formatting import format_iso
 from thirdvote.core.model.events import EventKind
 from thirdvote.core.model.reasons import ReasonCode
@@ -179,10 +188,10 @@ class LiveState:
         if previous is not None and previous.names != names:
             self._amend_view(name, names=names)
 
-    def set_may_be_off(self, name: str, node_ids: tuple[int, ...]) -> None:
+    def set_may_be_off(self, name: str, switches: MayBeOff) -> None:
         """Apply the switches at once. An offline cluster is assessed with the next snapshot."""
         if name in self.clusters:
-            self._amend_view(name, may_be_off=node_ids)
+            self._amend_view(name, may_be_off=switches.may_be_off, off_limits=switches.off_limits)
 
     def _amend_view(self, name: str, **fields: Any) -> None:
         previous = self.clusters[name]
@@ -222,6 +231,7 @@ class LiveState:
                 nodes=tuple(list_nodes_by_id(previous)),
                 names=previous.names,
                 may_be_off=previous.may_be_off,
+                off_limits=previous.off_limits,
                 ha_guests=previous.cluster.ha_guests,
                 is_without_ha=previous.cluster.is_without_ha,
             )

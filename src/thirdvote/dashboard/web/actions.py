@@ -51,7 +51,7 @@ from thirdvote.dashboard.state.arbitrator_client import ControlRequestError
 from thirdvote.dashboard.state.enrolment_progress import EnrolmentProgress
 from thirdvote.errors import NotFound, UsageError, UserError
 from thirdvote.explain.cluster_health import list_nodes_by_id
-from thirdvote.explain.may_be_off import CONFIRMATION_TEXT
+from thirdvote.explain.may_be_off import CONFIRMATION_TEXT, describe_limit
 from thirdvote.explain.pmxcfs_divergence import advise_after_release
 
 
@@ -156,7 +156,7 @@ class ActionHandlers:
     async def set_may_be_off(
         self, principal: Principal, cluster: str, body: shapes.SetMayBeOff
     ) -> shapes.MayBeOff:
-        rule = "may be off" if body.allowed else "must be on"
+        rule = f"may be off{describe_limit(body.for_s)}" if body.allowed else "must be on"
         async with self._audit(principal, f"record that node {body.node} {rule}", cluster):
             self._require_cluster(cluster)
             request = {
@@ -164,10 +164,11 @@ class ActionHandlers:
                 "cluster": cluster,
                 "node": body.node,
                 "allowed": body.allowed,
+                "for_s": body.for_s,
                 "by": f"{principal.name} ({principal.address})",
             }
             result = from_json(shapes.MayBeOff, await self._context.arbitrator.request(request))
-        self._context.live_state.set_may_be_off(cluster, result.may_be_off)
+        self._context.live_state.set_may_be_off(cluster, result)
         return result
 
     async def revoke(self, principal: Principal, body: shapes.Revoke) -> shapes.Revoked:
@@ -269,10 +270,12 @@ class Action:
     # An unbound method of `ActionHandlers`.
     handler: Callable[..., Awaitable[Any]]
     # Converts the handler's result to the notice for the page, or to None if it needs no notice.
-    notice: Callable[[Any], FormResult | None]
+    notice: Callable[..., FormResult | None]
     # For an irreversible action, takes the handlers and the operation's arguments, and returns what
     # has to be typed into the form's `confirmation` fields.
     confirmations: Callable[..., list[str]] | None = None
+    # Whether `notice` also takes the request's body, because the result omits what has changed.
+    notice_needs_body: bool = False
 
 
 def _release_confirmations(
@@ -293,10 +296,9 @@ def _released_notice(result: shapes.Released) -> FormResult:
     return FormResult(text, result.nodes, hint=result.to_do)
 
 
-def _may_be_off_notice(result: shapes.MayBeOff) -> FormResult:
-    if not result.may_be_off:
-        return FormResult("all nodes must be on")
-    return FormResult(CONFIRMATION_TEXT, result.may_be_off, hint="; ".join(result.warnings))
+def _may_be_off_notice(result: shapes.MayBeOff, body: shapes.SetMayBeOff) -> FormResult:
+    text = f"{CONFIRMATION_TEXT}{describe_limit(body.for_s)}" if body.allowed else "must be on"
+    return FormResult(text, (body.node,), hint="; ".join(result.warnings))
 
 
 def _revoked_notice(result: shapes.Revoked) -> FormResult:
@@ -346,7 +348,11 @@ ACTIONS = (
         lambda _: FormResult("the name is saved"),
     ),
     Action(
-        operations.MAY_BE_OFF, "/act/may-be-off", ActionHandlers.set_may_be_off, _may_be_off_notice
+        operations.MAY_BE_OFF,
+        "/act/may-be-off",
+        ActionHandlers.set_may_be_off,
+        _may_be_off_notice,
+        notice_needs_body=True,
     ),
     Action(
         operations.REVOKE,
@@ -401,7 +407,8 @@ def _form_route(handlers: ActionHandlers, action: Action) -> Route:
             if action.confirmations is not None and checks_confirmation:
                 _require_confirmations(form, action.confirmations(handlers, **arguments))
             result = await action.handler(handlers, get_principal(request), **arguments)
-            notice = action.notice(result)
+            bodies = [arguments["body"]] if action.notice_needs_body else []
+            notice = action.notice(result, *bodies)
             if session is not None and isinstance(result, shapes.OpenedWindow):
                 session.enrolment = handlers.follow_enrolment(result)
         except UserError as error:
@@ -463,12 +470,12 @@ def _parse_field(form: Mapping[str, list[str]], name: str, kind: Any) -> Any:
     if kind is bool:
         # Browsers submit a checkbox only if it is ticked.
         return bool(texts)
-    if kind in (int, tuple[int, ...]):
+    if kind in (int, int | None, tuple[int, ...]):
         texts = [text for text in texts if text]
         if not all(text.isascii() and text.isdigit() and len(text) < 12 for text in texts):
             raise UsageError(f"{name} is not a number", "write it with digits only")
         numbers = tuple(map(int, texts))
-        if kind is int:
+        if kind in (int, int | None):
             return numbers[0] if numbers else None
         return numbers
     text = texts[0] if texts else ""

@@ -162,9 +162,12 @@ def _judge_blind_period(
     quorum = _judge_quorum(earlier, blind, seen_again, has_same_ring=bool(survivors))
     has_new_ring = bool(new_reports) and not survivors and all(ring_id for _, ring_id in old_rings)
     were_all_absent = any(NOT_ABSENT.isdisjoint(state.nodes.values()) for state in blind.states)
+    # While a node is replaced, the only one left runs without the device, and its ring then grows.
+    is_rebuilt = len(before.nodes) == 1 and bool(stopped)
+    has_doubt = (has_new_ring or were_all_absent) and not is_rebuilt
     for state in blind.states:
         state.quorum = quorum
-        state.is_in_doubt = quorum is Quorum.UNKNOWN and (has_new_ring or were_all_absent)
+        state.is_in_doubt = quorum is Quorum.UNKNOWN and has_doubt
         if quorum is Quorum.YES:
             state.quorate = survivors
 

@@ -32,6 +32,29 @@ async def test_switch_of_a_deleted_node_can_be_turned_off(tmp_path):
         assert (await set_switch(client))["may_be_off"] == []
 
 
+async def test_each_request_replaces_the_limit(tmp_path):
+    async with run_control_server(tmp_path) as harness:
+        client = await harness.connect()
+        configure(harness, 1, 2)
+        await set_switch(client, node=2, for_s=50_400)
+        await set_switch(client, node=2, for_s=90)
+        await set_switch(client, node=1)
+        limits = (await set_switch(client))["off_limits"]
+        assert limits == [{"node": 2, "for_s": 90, "exceeded": False}]
+        assert (await set_switch(client, node=2))["off_limits"] == []
+
+        await set_switch(client, node=2, for_s=90)
+        assert (await set_switch(client, node=2, allowed=False, for_s=90))["off_limits"] == []
+
+
+@pytest.mark.parametrize("for_s", [0, -1, 1.5, True, "14h", 10**9])
+async def test_invalid_limit_is_rejected(tmp_path, for_s):
+    async with run_control_server(tmp_path) as harness:
+        configure(harness, 1, 2)
+        assert not (await set_switch(await harness.connect(), node=2, for_s=for_s))["ok"]
+        assert not harness.server.metadata.may_be_off
+
+
 @pytest.mark.parametrize(
     "fields",
     [{"node": 3}, {"node": "2"}, {"node": True}, {"node": 2, "allowed": "no"}, {"cluster": "typo"}],

@@ -136,6 +136,12 @@ def test_goodbye_after_invalid_list_is_not_a_clean_stop():
             EventDetails(members=(1,), configured=(1, 2), detection_s=pytest.approx(6.09)),
         ),
         (
+            node_list(NodeListType.CHANGED_CONFIG, 1),
+            EventKind.CHANGED,
+            Reason(ReasonCode.RING, (1, 2), detail=str(RING)),
+            EventDetails(members=(1, 2), configured=(1,), detection_s=pytest.approx(6.09)),
+        ),
+        (
             node_list(NodeListType.QUORUM, quorate=True),
             EventKind.QUORUM,
             Reason(ReasonCode.QUORUM),
@@ -154,7 +160,7 @@ def test_goodbye_after_invalid_list_is_not_a_clean_stop():
             NO_DETAILS,
         ),
     ],
-    ids=["ring", "quorum", "no quorum", "heuristics"],
+    ids=["ring", "deleted node", "quorum", "no quorum", "heuristics"],
 )
 def test_report_is_logged_with_details(message, kind, reason, details):
     world, node1, _ = make_connected_pair()

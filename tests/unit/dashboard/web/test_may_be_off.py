@@ -25,7 +25,10 @@ def admin(tmp_path, monkeypatch):
     async def respond(self, request):
         if request["command"] != "may-be-off":
             raise UserError("the arbitrator does not answer", "see its log")
-        return {"may_be_off": [request["node"]] if request["allowed"] else []}
+        if not request["allowed"]:
+            return {"may_be_off": []}
+        limit = {"node": request["node"], "for_s": request["for_s"]}
+        return {"may_be_off": [request["node"]], "off_limits": [limit] if limit["for_s"] else []}
 
     monkeypatch.setattr(AsyncControlClient, "request", respond)
     admin = AdminBrowser(tmp_path)
@@ -53,12 +56,22 @@ def test_form_turns_the_switch_on_and_off(admin):
     assert 'class="moon"' in page
     assert "Node 2 can now be shut down without an alert" in page
     assert "failed reboots of node 2 send no alert" in page
-    assert page.count('name="allowed"') == 1
+    assert page.count("to be off</button>") == 1
     assert "are online" not in page + admin.browser.get("/").text
 
     page = submit(admin)
     assert 'class="banner odd"' in page
     assert 'class="moon"' not in page
+    assert "Node 2 must be on" in page
+
+
+def test_form_sets_and_removes_a_limit(admin):
+    page = submit(admin, allowed="on", for_s="5400")
+    assert "Node 2 can now be shut down without an alert for up to 1 h 30 min" in page
+    assert "May be off: 1 h 30 min" in page
+    assert '<option value="5400" selected>' in page
+
+    assert "May be off: yes" in submit(admin, allowed="on", for_s="")
 
 
 def read_steps(page):
@@ -66,11 +79,11 @@ def read_steps(page):
 
 
 def test_first_night_has_at_most_85_words_of_steps(admin):
-    """Commands are copied rather than read, so they do not count."""
+    """Commands are copied rather than read, so they do not count, and nor does a menu."""
     live_state = admin.dashboard.context.live_state
     live_state.set_node_names("office", build_node_names("pve1", "pve2"))
     steps = read_steps(admin.browser.get(PAGE).text)
-    text = re.sub(r'(?s)<div class="command">.*?</div>|<.*?>', " ", steps)
+    text = re.sub(r'(?s)<div class="command">.*?</div>|<select.*?</select>|<.*?>', " ", steps)
 
     assert "unreplicated changes" in text
     assert len(text.split()) <= 85
@@ -91,7 +104,7 @@ def test_first_night_needs_a_login_and_one_button(admin):
 
 
 def test_form_and_api_pass_on_the_warning(admin, tmp_path, monkeypatch):
-    response = {"may_be_off": [2], "warnings": ["the others lose quorum"]}
+    response = {"may_be_off": [2], "warnings": ["the others lose quorum"], "off_limits": []}
 
     async def respond(self, request):
         return response
@@ -120,7 +133,7 @@ def test_form_needs_the_csrf_token(admin):
 def test_api_call_reaches_badge_and_metrics(admin, tmp_path):
     headers = {"Authorization": f"Bearer {create_write_token(tmp_path)}"}
     response = admin.browser.post(f"/api/v1{PAGE}/may-be-off", json={"node": 2}, headers=headers)
-    assert response.json() == {"may_be_off": [2], "warnings": []}
+    assert response.json() == {"may_be_off": [2], "warnings": [], "off_limits": []}
 
     metrics = admin.browser.get("/metrics", headers=headers).text
     assert 'thirdvote_node_planned_off{cluster="office",node="1"} 0' in metrics

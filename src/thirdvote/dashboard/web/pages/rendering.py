@@ -36,7 +36,7 @@ from thirdvote.dashboard.names import (
 from thirdvote.dashboard.state.live_state import LiveState
 from thirdvote.dashboard.web.pages import charts, cluster, svg, text
 from thirdvote.explain import banner, node_commands, readiness, split_trailing_command
-from thirdvote.explain.may_be_off import describe_switch
+from thirdvote.explain.may_be_off import LIMIT_CHOICES_S, describe_switch, format_limit
 from thirdvote.explain.pmxcfs_divergence import (
     is_proxmox,
 )
@@ -241,6 +241,8 @@ def _environment() -> Environment:
         "bind_units": text.bind_units,
         "capitalize": capitalize,
         "duration": duration,
+        "format_limit": format_limit,
+        "off_limit_choices_s": LIMIT_CHOICES_S,
         "format_count": format_count,
         "format_iso": format_iso,
         "format_utc": text.format_utc,
