@@ -130,8 +130,8 @@ def test_heartbeat_stops_while_voting_process_hangs(tmp_path):
         arbitrator_process(tmp_path, "--dashboard", f"127.0.0.1:{port}") as arbitrator,
     ):
         submit(arbitrator, port, "heartbeat", url=monitor.url())
-        # The test request, and the first regular one.
-        monitor.wait(2)
+        # The test request counts as the first regular one.
+        monitor.assert_no_more_than(1, 2 * heartbeat.POLL_INTERVAL_S)
 
         arbitrator.kill(signal.SIGSTOP)
         try:

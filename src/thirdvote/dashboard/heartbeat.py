@@ -58,10 +58,17 @@ async def run(context: DashboardContext) -> None:
         )
 
         if urls and context.live_state.not_ready_reason is None:
+            requests = [send(context, url) for url in urls if not _was_just_tested(context, url)]
             # Sleep during the requests, so that a slow server does not stretch the interval.
-            await asyncio.gather(asyncio.sleep(INTERVAL_S), *(send(context, url) for url in urls))
+            await asyncio.gather(asyncio.sleep(INTERVAL_S), *requests)
         else:
             await asyncio.sleep(POLL_INTERVAL_S)
+
+
+def _was_just_tested(context: DashboardContext, url: str) -> bool:
+    """Return whether the Settings page has requested `url` since about the last poll."""
+    result = context.heartbeat_results.get(url)
+    return result is not None and 0 <= time.time() - result.requested_at < 2 * POLL_INTERVAL_S
 
 
 async def send(context: DashboardContext, url: str) -> str:

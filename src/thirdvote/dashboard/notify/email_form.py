@@ -5,10 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from typing import NamedTuple
-from urllib.parse import parse_qs, quote, urlencode
+from urllib.parse import quote, urlencode
 
 from thirdvote.common.children.dashboard_settings import parse_ip_address
 from thirdvote.core.settings.options import parse_port
+from thirdvote.dashboard.notify.apprise_urls import get_options
 from thirdvote.errors import UsageError
 
 
@@ -32,7 +33,7 @@ _LABEL_PATTERN = r"[A-Za-z0-9](?:[A-Za-z0-9-]{0,61}[A-Za-z0-9])?"
 _DOMAIN_PATTERN = rf"{_LABEL_PATTERN}(?:\.{_LABEL_PATTERN}){{0,20}}"
 
 # This omits "%", because Apprise decodes addresses twice.
-_ADDRESS_RE = re.compile(rf"[A-Za-z0-9_][A-Za-z0-9._+=-]{{0,63}}@{_DOMAIN_PATTERN}")
+_ADDRESS_RE = re.compile(rf"[A-Za-z0-9_][A-Za-z0-9._+='-]{{0,63}}@{_DOMAIN_PATTERN}")
 
 # The options that `build_email_url` writes, in its order.
 _FORM_URL_RE = re.compile(r"mailtos?://[^?]+\?to=[^&]+&from=thirdvote%20%3C[^&]+&smtp=")
@@ -69,7 +70,8 @@ def build_email_url(fields: Mapping[str, str]) -> str:
     sender = senders[0] if senders else default_sender
 
     options = {
-        "to": ",".join(recipients),
+        # After a rollback, an old Apprise would send mail for a bare o'brien@ to brien@.
+        "to": ",".join(f"<{address}>" if "'" in address else address for address in recipients),
         "from": f"thirdvote <{sender}>",
         # Otherwise, Apprise substitutes its own settings for the domains of well-known providers.
         "smtp": server,
@@ -88,14 +90,13 @@ def is_from_email_form(url: str) -> bool:
 
 
 def find_recipients(url: str) -> list[str]:
-    """Return the addresses in the `to` option of an email URL, or [] for another service."""
+    """Return the addresses to which an email URL sends, or [] for another service."""
     if not url.lower().startswith("mailto"):
         return []
-    _, _, query = url.partition("?")
-    # Apprise also separates options with ";". Without this, a password could follow an address.
-    values = parse_qs(query.replace(";", "&")).get("to", [])
-    candidates = [candidate for value in values for candidate in value.split(",")]
-    return [candidate for candidate in candidates if _ADDRESS_RE.fullmatch(candidate)]
+    options = get_options(url)
+    # The path is left out, because it has the rest of a password with an unescaped slash.
+    text = ",".join(options.get(name, "") for name in ("to", "cc", "bcc"))
+    return [word for word in re.split(r"[\s,<>]+", text) if _ADDRESS_RE.fullmatch(word)]
 
 
 def _is_ipv6_address(text: str) -> bool:

@@ -49,8 +49,8 @@ class Cause(Enum):
     )
     UNTRUSTED_CERTIFICATE = (
         Retry.WAIT,
-        "If you trust this server, end the URL with ?verify=no, or with &verify=no after other "
-        "options",
+        'If you trust this server, add it with "Accept any certificate", or give its Apprise URL '
+        "the option verify=no",
         "Check that Server is the name in the certificate. If the certificate is self-signed and "
         'you trust this server, select "Accept any certificate"',
     )

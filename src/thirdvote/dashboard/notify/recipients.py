@@ -23,8 +23,7 @@ def find_recipient_error(url: str, service: Any) -> str | None:
     if service.service_name == "Telegram" and not service.targets:
         # apprise would look for a chat among the bot's updates, which Telegram keeps for a day.
         return "the URL has no valid chat ID. Write tgram://BOT-TOKEN/CHAT-ID"
-    if service.service_name == "ntfy" and service.mode == "cloud" and service.port:
-        # apprise would take the host's name for a topic on ntfy.sh.
+    if service.service_name == "ntfy" and not service.topics:
         return "the URL has no topic. Write ntfy://HOST:PORT/TOPIC, or ntfys:// for HTTPS"
     return None
 

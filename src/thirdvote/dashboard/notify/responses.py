@@ -25,6 +25,7 @@ import apprise
 from requests import ConnectTimeout, PreparedRequest, Response
 from requests.adapters import HTTPAdapter
 
+from thirdvote.dashboard.notify.error_details import find_reason
 from thirdvote.dashboard.notify.failures import Cause, Failure
 
 REDIRECT_TO_HTTPS_TEXT = (
@@ -161,7 +162,8 @@ def _send(self: HTTPAdapter, request: PreparedRequest, *args: Any, **kwargs: Any
     response = _original_send(self, request, *args, **kwargs)
     attempt = get_attempt()
     if response.status_code != HTTPStatus.OK and not response.is_redirect:
-        attempt.errors.append(Failure(_classify_status(attempt.service_name, response)))
+        cause = _classify_status(attempt.service_name, response)
+        attempt.errors.append(Failure(cause, find_reason(response.content)))
     # A request without a body only looks something up, or follows a redirect.
     if request.body and attempt.false_success is None:
         attempt.false_success = _find_false_success(attempt.service_name, response)

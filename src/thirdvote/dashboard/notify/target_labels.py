@@ -21,7 +21,7 @@ _SERVICES = {
     r"discord|discord(app)?\.com/.*": "Discord",
     r"slack|hooks\.slack\.com/.*": "Slack",
     r"gchat|chat\.googleapis\.com/.*": "Google Chat",
-    r"msteams|workflows?|[^/]+\.(office|azure|powerplatform)\.com(:\d+)?/.*": "Microsoft Teams",
+    r"msteams|workflows?|[^/]+\.(office|logic\.azure|powerplatform)\.com[:/].*": "Microsoft Teams",
     r"wxteams|webex|(api\.ciscospark|webexapis)\.com/.*": "Webex",
     r"ifttt|maker\.ifttt\.com/.*": "IFTTT",
     r"matrixs?|webhooks\.t2bot\.io/.*": "Matrix",

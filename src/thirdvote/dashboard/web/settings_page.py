@@ -35,11 +35,12 @@ from thirdvote.dashboard.access.credentials import Credentials, Session, format_
 from thirdvote.dashboard.access.saved_urls import write_saved
 from thirdvote.dashboard.context import DashboardContext, get_principal, get_session, read_form
 from thirdvote.dashboard.notify import saved_targets
+from thirdvote.dashboard.notify.addresses import build_url
+from thirdvote.dashboard.notify.apprise_urls import add_options
 from thirdvote.dashboard.notify.email_form import ENCRYPTIONS, build_email_url
 from thirdvote.dashboard.notify.outbox import Outbox, run_sender
 from thirdvote.dashboard.notify.target_labels import shorten_address
 from thirdvote.dashboard.notify.targets import Target, collect_targets
-from thirdvote.dashboard.notify.web_addresses import convert_address
 from thirdvote.dashboard.web.actions import FormResult, audit
 from thirdvote.dashboard.web.auth import get_client
 from thirdvote.dashboard.web.badge import build_markdown
@@ -68,6 +69,7 @@ class TargetRow:
     errors: tuple[str, ...] = ()
     sent_at: str | None = None
     retry_at: str | None = None
+    waiting: int = 0
     # Identifies a notification target in its "Remove" form.
     handle: str = ""
 
@@ -103,6 +105,9 @@ class SettingsPage:
         self._handle_key = secrets.token_bytes(32)
         self._forms = {
             "email": Form("add an email target", self._add_email),
+            "ntfy": Form("add an ntfy target", self._add_service),
+            "gotify": Form("add a Gotify target", self._add_service),
+            "webhook": Form("add a webhook", self._add_service),
             "service": Form("add a notification target", self._add_service),
             "remove-target": Form("remove a notification target", self._remove_target),
             "heartbeat": Form("save the heartbeat URL", self._save_heartbeat),
@@ -156,39 +161,27 @@ class SettingsPage:
         }
 
     async def _add_email(self, fields: Fields) -> str:
-        await self._test_and_save(build_email_url(fields))
+        await self._test_and_save(build_email_url(fields), fields)
         return "the test email was sent, and the target is saved. Check that the email has arrived"
 
     async def _add_service(self, fields: Fields) -> str:
-        url, failure = await self._choose_url(fields.get("url", "").strip())
-        # If the test fails, its hints refer to the converted URL, so the form must show that.
-        fields["url"] = url
-        await self._test_and_save(url, failure)
+        url = build_url(fields["form"], fields.get("url", "").strip())
+        if "accept_any_certificate" in fields:
+            url = add_options(url, {"verify": "no"})
+        await self._test_and_save(url, fields)
         return "the test message was sent, and the target is saved. Check that it has arrived"
 
-    async def _choose_url(self, text: str) -> tuple[str, str]:
-        """Return the Apprise URL for the entered text, and what to say if its test fails."""
-        conversion = convert_address(text)
-        if conversion is None:
-            return text, TEST_FAILED_TEXT
-        # Apprise knows some addresses of this form: those of ntfy.sh, but also of other services.
-        web_url = text if "://" in text else f"https://{text}"
-        (result,) = await run_sender(self._settings, "check_web_address", web_url)
-        if result.error is None:
-            return web_url, TEST_FAILED_TEXT
-        failure = f"the address was taken for {conversion.description}, but {TEST_FAILED_TEXT}"
-        return conversion.url, failure
-
-    async def _test_and_save(self, url: str, failure: str = TEST_FAILED_TEXT) -> None:
-        """Send a test message to `url` and save it, or raise `UserError`."""
-        await asyncio.to_thread(saved_targets.check_new_url, self._settings, url)
+    async def _test_and_save(self, url: str, fields: Fields) -> None:
+        """Send a test message to `url` and save it under the form's name, or raise `UserError`."""
+        name = " ".join(fields.get("name", "").split())
+        await asyncio.to_thread(saved_targets.check_new_target, self._settings, url, name)
         (result,) = await run_sender(self._settings, "deliver_test_to_new_url", url)
         if result.error:
             # The error can name a recipient. As a hint, it stays out of the audit event, which
             # read-only visitors see.
-            raise UserError(failure, hint=result.error)
+            raise UserError(TEST_FAILED_TEXT, hint=result.error)
         async with self._write_lock:
-            await asyncio.to_thread(saved_targets.add_target, self._settings, url)
+            await asyncio.to_thread(saved_targets.add_target, self._settings, url, name)
         self._context.live_state.publish_targets_change()
 
     async def _remove_target(self, fields: Fields) -> str:
@@ -286,6 +279,7 @@ class SettingsPage:
             errors=tuple(filter(None, (state.problem, state.dropped))),
             sent_at=state.sent_at,
             retry_at=state.next_try,
+            waiting=state.waiting,
             handle=self._get_handle(target),
         )
 

@@ -20,7 +20,9 @@ from tests.support.admin_browser import AdminBrowser
 from tests.support.fakes.notification_servers import FakeSmtpServer
 from tests.support.html_text import extract_text_lines
 from thirdvote.dashboard.notify import apprise_client, responses
-from thirdvote.dashboard.notify.apprise_client import find_url_error, redact, send
+from thirdvote.dashboard.notify.apprise_client import find_url_error, send
+from thirdvote.dashboard.notify.apprise_urls import WEBHOOK_OPTIONS_RE
+from thirdvote.dashboard.notify.error_details import redact
 from thirdvote.dashboard.notify.failures import Cause, Retry
 from thirdvote.dashboard.notify.messages import MessageItem, render
 
@@ -76,6 +78,17 @@ CONFIRMATIONS = {
     "email": ("mailto://127.0.0.1:{port}?from=me@example.org&to=Jo@Example.org", 250, "ok"),
 }
 
+# The forms in which these are entered. The others are Apprise URLs.
+FORMS = {
+    "ntfy.sh": "ntfy",
+    "ntfy": "ntfy",
+    "ntfy with a login": "ntfy",
+    "Gotify": "gotify",
+    "Home Assistant webhook": "webhook",
+    "n8n": "webhook",
+    "Discord": "webhook",
+}
+
 
 class FakeInternet:
     """Takes the place of the network. `respond` returns a request's status, headers and body."""
@@ -114,7 +127,7 @@ def test_confirmed_message_is_delivered_once(internet, in_process_sender, tmp_pa
     admin = AdminBrowser(tmp_path)
     with FakeSmtpServer() as smtp:
         received = smtp.messages if service == "email" else internet.requests
-        response = admin.submit("service", url=address.format(port=smtp.port))
+        response = admin.submit(FORMS.get(service, "service"), url=address.format(port=smtp.port))
         assert response.status_code == 200, "\n".join(extract_text_lines(response.text))
         assert len(received) == 1
 
@@ -127,6 +140,145 @@ def test_confirmed_message_is_delivered_once(internet, in_process_sender, tmp_pa
     is_self_hosted = ".example.org" in address
     if is_self_hosted:
         assert f"{urlsplit(received[0].url).netloc}/" in address
+
+
+@pytest.fixture
+def paste(internet, in_process_sender, tmp_path):
+    """Return a function that saves an address with a form, and returns the request of an alert."""
+
+    def paste(form, address):
+        admin = AdminBrowser(tmp_path)
+        response = admin.submit(form, url=address)
+        assert response.status_code == 200, "\n".join(extract_text_lines(response.text))
+        (url,) = admin.target_urls()
+        return internet.receive(url, URGENT)
+
+    return paste
+
+
+def basic(login):
+    return f"Basic {b64encode(login.encode()).decode()}"
+
+
+@pytest.mark.parametrize(
+    "address",
+    [
+        "http://nas/alerts",
+        "http://nas/hook/",
+        "http://[::1]:5678/hooks/TOKEN",
+        "https://nas/hook/?token=abc",
+        "https://nas/?a=1&a=2&flag&b=x+y%20z%2B%2541;c/",
+        "https://nas/hook?user=u&format=json&method=GET&verify=no&template=t",
+        "https://nas/a%2Fb//c:run;v=1,syslog://x@y",
+        "https://nas/notify/key",
+        "https://vm.westeurope.cloudapp.azure.com/hook",
+    ],
+)
+def test_webhook_gets_its_exact_address(paste, address):
+    request = paste("webhook", address)
+    assert (request.method, request.url) == ("POST", address)
+    assert "Authorization" not in request.headers
+
+
+@pytest.mark.parametrize(
+    ("form", "path"), [("webhook", "hook"), ("ntfy", "topic"), ("gotify", "message?token=Ab1")]
+)
+def test_login_in_an_address_is_sent(paste, form, path):
+    request = paste(form, f"http://me:p@ss:%2Fword@nas/{path}")
+    assert request.headers["Authorization"] == basic("me:p@ss:/word")
+
+
+@pytest.mark.parametrize(
+    "address",
+    [
+        "https://tk_abc@nas/topic",
+        "https://:tk_abc@nas/topic/publish",
+        "nas/topic?auth=QmVhcmVyIHRrX2FiYw",
+        f"https://nas/topic?auth={b64encode(basic(':tk_abc').encode()).decode()}",
+        "ntfys://tk_abc@nas/topic",
+    ],
+)
+def test_ntfy_gets_its_token(paste, address):
+    request = paste("ntfy", address)
+
+    assert request.headers["Authorization"] in ("Bearer tk_abc", basic(":tk_abc"))
+    assert (urlsplit(request.url).hostname, json.loads(request.body)["topic"]) == ("nas", "topic")
+
+
+def test_gotify_keeps_its_directory_and_priority(paste):
+    request = paste("gotify", "https://nas/gotify/message?token=Ab.1&priority=5")
+
+    assert request.url == "https://nas/gotify/message"
+    assert (request.headers["X-Gotify-Key"], json.loads(request.body)["priority"]) == ("Ab.1", 5)
+
+
+@pytest.mark.parametrize(
+    ("query", "method", "sent"),
+    [("token=abc", "POST", "?token=abc"), ("-a=b&c=d&Method=PUT&+X-Key=e", "PUT", "?a=b&c=d")],
+)
+def test_json_url_keeps_its_parameters(internet, query, method, sent):
+    request = internet.receive(f"{WEBHOOK}?{query}", URGENT)
+    assert (request.method, request.url) == (method, f"https://hooks.example.org/path{sent}")
+
+
+@pytest.mark.parametrize("scheme", ["json", "xml", "form"])
+def test_apprises_options_are_no_parameters(scheme):
+    options = apprise.Apprise.instantiate(f"{scheme}://nas").template_args
+    assert [name for name in options if not WEBHOOK_OPTIONS_RE.fullmatch(name)] == []
+
+
+@pytest.mark.parametrize(
+    ("url", "hosts"),
+    [
+        ("ntfy://nas/?to=alerts", ["nas"]),
+        ("ntfy://nas:8080", []),
+        ("ntfy://me:secret@nas", []),
+        ("ntfy://192.168.1.1000/alerts", []),
+        ("ntfy://büro.lan/alerts?mode=", []),
+        ("ntfy://topic", ["ntfy.sh"]),
+        ("ntfy://topic/other?mode=cloud", ["ntfy.sh", "ntfy.sh"]),
+    ],
+)
+def test_own_ntfy_server_never_means_the_public_one(internet, url, hosts):
+    send(url, MESSAGE)
+    assert [urlsplit(request.url).hostname for request in internet.requests] == hosts
+
+
+def test_apostrophe_stays_in_an_email_address(in_process_sender, tmp_path):
+    with FakeSmtpServer() as smtp:
+        recipients = "o'brien@example.org, jo@example.org"
+        AdminBrowser(tmp_path).add_email(smtp, user="", password="", recipients=recipients)
+
+    assert sorted(mail["to"] for mail in smtp.messages) == ["jo@example.org", "o'brien@example.org"]
+    assert smtp.messages[0]["from"] == "thirdvote <o'brien@example.org>"
+
+
+@pytest.mark.parametrize(
+    ("url", "reply", "reason"),
+    [
+        (PUSHOVER, '{"user":"invalid","errors":["user key is invalid"]}', "user key is invalid"),
+        (GOTIFY, '{"error":"Bad Request","errorDescription":"no such app"}', "no such app"),
+        (f"{WEBHOOK}?token=abc", '{"error":{"message":"bad token abc"}}', "bad token …"),
+        (f"{WEBHOOK}?+X-Key=Key%20s3cret", "s3cret has\nexpired\x1b", "… has expired"),
+        (WEBHOOK, WEB_PAGE, "error=400"),
+    ],
+)
+def test_error_has_the_services_reason(internet, url, reply, reason):
+    internet.respond = lambda request: (400, {}, reply)
+    text = send(url, MESSAGE).text
+
+    assert reason in text
+    assert text.isprintable()
+    assert "Log in" not in text
+
+
+def test_error_names_the_refused_recipient():
+    with FakeSmtpServer() as smtp:
+        smtp.unknown_recipients = {"gone@example.org"}
+        error = send(smtp.url().replace("to=", "to=gone@example.org,"), MESSAGE)
+
+    assert "gone@example.org" in error.text
+    assert "admin@" not in error.text
 
 
 def find_compared_service_names():

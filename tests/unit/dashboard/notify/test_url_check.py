@@ -20,7 +20,6 @@ EXAMPLES = {
     "=ADDRESS": "=admin@example.com",
     "BOT-TOKEN": "123456789:ABCdefGHIjklMNOpqrsTUVwxyz1234567890",
     "CHAT-ID": "42",
-    "PORT": "8065",
     "WEBHOOK-ID": "123456789012345678",
     "WEBHOOK-TOKEN": "a" * 68,
     "TOKEN-A": "T12345678",
@@ -34,13 +33,7 @@ EXAMPLES = {
 @pytest.mark.parametrize(
     ("url", "form"),
     [
-        ("https://ntfy.example.com/my-topic", "ntfys://HOST/TOPIC"),
-        ("http://ntfy.lan/my-topic", "ntfy://HOST/TOPIC"),
-        ("https://push.example.com/message?token=secret", "gotifys://HOST/TOKEN"),
-        (
-            "https://api.telegram.org/bot12:secret/sendMessage?chat_id=42",
-            "tgram://BOT-TOKEN/CHAT-ID",
-        ),
+        ("ntfy://büro.lan/my-topic", "ntfys://HOST/TOPIC"),
         ("telegram://12:secret@telegram?chats=42", "tgram://BOT-TOKEN/CHAT-ID"),
         ("discord://secret@42", "discord://WEBHOOK-ID/WEBHOOK-TOKEN"),
         ("slack://hook:secret@webhook", "slack://TOKEN-A/TOKEN-B/TOKEN-C"),
@@ -48,21 +41,14 @@ EXAMPLES = {
             "smtp://me:secret@mail.example.com:587/?to=you@example.com",
             "mailtos://USER:PASSWORD@HOST:587?to=ADDRESS&from=ADDRESS",
         ),
-        ("https://apprise.example.com/notify/secret", "apprises://HOST/KEY"),
-        (f"http://chat.lan/hooks/{'a' * 26}", "mmost://HOST:PORT/TOKEN for Mattermost"),
+        ("generic+https://example.com/alerts?token=secret", "jsons://HOST/PATH"),
     ],
 )
 def test_foreign_url_format_gets_apprise_hint(url, form):
     assert suggest_url_format(url) == f"Write {form}"
 
 
-@pytest.mark.parametrize("scheme", ["https", "generic+https"])
-def test_webhook_parameters_get_a_minus_sign(scheme):
-    hint = suggest_url_format(f"{scheme}://example.com/alerts/pve?token=secret")
-    assert hint.endswith("jsons://HOST/PATH?-NAME=VALUE")
-
-
-@pytest.mark.parametrize("form", URL_HINTS.values())
+@pytest.mark.parametrize("form", [hint for hint in URL_HINTS.values() if hint.startswith("Write")])
 def test_apprise_accepts_every_hinted_format(form):
     for url in form.split():
         if "://" in url:
@@ -113,7 +99,7 @@ async def test_invalid_url_is_reported_until_corrected(tmp_path, in_process_send
     await wait_until(lambda: len(dashboard.events) == 2)
     report, log_entry = dashboard.events
     assert report["text"].startswith("https (notify-file, line 1): ")
-    assert report["text"].endswith("Write ntfys://HOST/TOPIC")
+    assert "with its own form under Settings" in report["text"]
     assert log_entry["level"] == "warning"
 
     # Correcting it clears the report.

@@ -193,8 +193,8 @@ def test_invalid_email_field_is_named(admin, fields, message):
 @pytest.mark.parametrize(
     ("url", "message"),
     [
-        ("json://127.0.0.1:1/a?TEMPL%41TE=x", "The option template cannot be used"),
-        ("json://127.0.0.1:1/a?x=1;keyfile=/etc/passwd", "The option *file cannot be used"),
+        ("gotify://127.0.0.1:1/a?TEMPL%41TE=x", "The option template cannot be used"),
+        ("gotify://127.0.0.1:1/a?x=1;keyfile=/etc/passwd", "The option *file cannot be used"),
         ("mailto://127.0.0.1:1?to=a@example.org&pgpkey=/x", "The option pgp* cannot be used"),
         ("json://127.0.0.1:1/a,syslog://", "not a single complete URL"),
         ("json://127.0.0.1:1/a;syslog://", "more than one URL"),
@@ -232,7 +232,7 @@ def test_saved_target_is_added_to_those_from_settings(tmp_path):
     assert [post["path"] for post in webhook.messages] == ["/secret-token"]
     assert "already in the list" in form_error(duplicate)
     assert admin.target_urls() == [webhook.url("configured"), webhook.url()]
-    assert page.count(">Remove</button>") == 1
+    assert page.count(">Remove</summary>") == 1
 
     assert "The target is removed" in admin.remove_first_target().text
     assert admin.target_urls() == [webhook.url("configured")]
@@ -245,7 +245,7 @@ def test_removal_keeps_what_was_added_by_hand(admin, tmp_path):
     )
 
     admin.remove_first_target()
-    assert file.read_text() == "# was json://h/a\nonly=urgent json://h/b\ntypo\n"
+    assert file.read_text().startswith("# was json://h/a\nonly=urgent json://h/b\ntypo\n# name ")
     admin.remove_first_target()
     assert file.read_text() == "# was json://h/a\ntypo\n"
     assert "no longer in the list" in form_error(admin.submit("remove-target", target="stale"))
@@ -373,6 +373,7 @@ def test_only_an_administrator_sees_why_a_target_fails(tmp_path):
     page = admin.browser.get("/settings").text
     readers_page = TestClient(admin.app).get("/settings").text
 
+    assert "1 message is waiting." in extract_text_lines(page)
     assert "mx7.example.org refuses. Next try at" in " ".join(extract_text_lines(page))
     assert "Sending has failed" in readers_page
     assert "example.org" not in readers_page
@@ -477,7 +478,10 @@ def test_page_and_api_use_the_same_names(admin):
     assert set(names) <= set(extract_text_lines(reader.get("/settings").text))
 
 
-@pytest.mark.parametrize(("form", "scheme"), [("service", "json"), ("heartbeat", "http")])
+@pytest.mark.parametrize(
+    ("form", "scheme"),
+    [("service", "json"), ("webhook", "http"), ("ntfy", "http"), ("heartbeat", "http")],
+)
 def test_rejected_url_is_kept_only_in_its_field(admin, form, scheme):
     url = f"{scheme}://127.0.0.1:{free_port()}/secret-token"
     response = admin.submit(form, url=url)
@@ -490,64 +494,22 @@ def test_rejected_url_is_kept_only_in_its_field(admin, form, scheme):
 
 
 @pytest.mark.parametrize(
-    ("path", "service"),
+    ("form", "address", "hint"),
     [
-        ("secret-token", "an ntfy topic"),
-        ("api/webhook/secret-token", "a webhook"),
-        ("message?token=secret-token", "a Gotify server"),
+        ("ntfy", "secret-token", "https://HOST/TOPIC"),
+        ("ntfy", "http://127.0.0.1:1/ntfy/secret-token", "https://HOST/TOPIC"),
+        ("gotify", "http://127.0.0.1:1/secret-token", "?token=TOKEN"),
+        ("webhook", "http://127.0.0.1:1/secret-token http://127.0.0.1:1/b", "one address"),
+        ("webhook", "http://me:secret-token/1@127.0.0.1:1/", "%2F"),
+        ("webhook", "http://[secret-token/", "https://HOST/PATH"),
+        ("service", "http://127.0.0.1:1/secret-token", "with its own form"),
     ],
 )
-def test_error_says_which_service_was_assumed(admin, path, service):
-    error = form_error(admin.submit("service", url=f"http://127.0.0.1:{free_port()}/{path}"))
+def test_unusable_address_gets_a_hint(admin, form, address, hint):
+    error = form_error(admin.submit(form, url=address))
 
-    assert f"taken for {service}" in error
-    assert admin.target_urls() == []
+    assert hint in error
     assert_no_secrets(error, str(admin.dashboard.events))
-
-
-@pytest.mark.parametrize(
-    ("path", "hint"),
-    [
-        ("webhook-test/abc", "production URL"),
-        ("webhook/abc?token=def", "jsons://HOST/PATH"),
-        ("api/webhook/", "jsons://HOST/PATH"),
-        ("alerts/pve?key=abc", "jsons://HOST/PATH?-NAME=VALUE"),
-        (f"hooks/{'a' * 26}", "mmosts://"),
-        (f"hooks/{'a' * 24}/{'b' * 48}", "rockets://"),
-        ("webapi/entry.cgi?api=SYNO.Chat.External&token=%22abc%22", "synologys://"),
-        ("api/push/aB3dE6gH9j", "heartbeat URL"),
-        ("ping/5bf66975-d4c7-4bf5-bcc8-b8d8a82ea278", "heartbeat URL"),
-        ("ntfy/pve", "no sub-path"),
-        ("pve/publish", "ntfys://HOST/TOPIC"),
-        ("message?token=abc&priority=5", "gotifys://HOST/TOKEN"),
-        ("webhook/abc,syslog://", "one service at a time"),
-    ],
-)
-def test_unclear_address_gets_a_hint(admin, monkeypatch, path, hint):
-    monkeypatch.setattr(delivery, "send", lambda url, message: None)
-    assert hint in form_error(admin.submit("service", url=f"https://nas/{path}"))
-    assert admin.target_urls() == []
-
-
-@pytest.mark.parametrize(
-    ("url", "hint"),
-    [
-        ("https://hc-ping.com/5bf66975-d4c7-4bf5-bcc8-b8d8a82ea278", "heartbeat URL"),
-        (f"https://api.day.app/{'a' * 22}/", "barks://"),
-        ("https://maker.ifttt.com/trigger/pve/with/key/abc", "ifttt://"),
-        ("https://example.org/alerts/pve", "jsons://HOST/PATH"),
-        ("https://example.org:443/alerts/pve", "jsons://HOST/PATH"),
-    ],
-)
-def test_public_service_gets_a_hint(admin, monkeypatch, url, hint):
-    monkeypatch.setattr(delivery, "send", lambda url, message: None)
-    assert hint in form_error(admin.submit("service", url=url))
-
-
-def test_webhook_that_is_taken_for_ntfy_gets_a_hint(admin):
-    with FakeWebhookServer() as webhook:
-        error = form_error(admin.submit("service", url=f"http://127.0.0.1:{webhook.port}/alerts"))
-    assert "json://HOST/PATH" in error
 
 
 def test_hint_comes_before_the_librarys_error(admin):
@@ -555,27 +517,67 @@ def test_hint_comes_before_the_librarys_error(admin):
     assert error.index("Check the host") < error.index("Connection refused")
 
 
+@pytest.fixture
+def accept_all(monkeypatch):
+    monkeypatch.setattr(delivery, "send", lambda url, message: None)
+
+
+def list_names(admin):
+    return [target.name for target in load_targets(admin.dashboard.context.settings)]
+
+
+@pytest.mark.usefixtures("accept_all")
+def test_any_certificate_is_accepted_only_on_request(admin):
+    admin.submit("webhook", url="https://nas/a?verify=no")
+    admin.submit("webhook", url="https://nas/b", accept_any_certificate="on")
+
+    services = [apprise.Apprise.instantiate(url) for url in admin.target_urls()]
+    assert [service.verify_certificate for service in services] == [True, False]
+
+
+@pytest.mark.usefixtures("accept_all")
 @pytest.mark.parametrize(
-    ("entered", "saved"),
+    ("saved", "form", "entered", "is_same"),
     [
-        ("ntfy.sh/pve", "https://ntfy.sh/pve"),
-        ("push.example.org/pve", "ntfys://push.example.org/pve?mode=private"),
-        ("https://push.example.org/pve/", "ntfys://push.example.org/pve?mode=private"),
-        ("http://nas:8080/pve", "ntfy://nas:8080/pve?mode=private"),
-        ("https://ntfy.sh/pve", "https://ntfy.sh/pve"),
-        ("ntfy://pve/other", "ntfy://pve/other"),
-        ("https://notica.us/?abc123", "https://notica.us/?abc123"),
-        ("http://nas:8123/api/webhook/-Ab_1", "json://nas:8123/api/webhook/-Ab_1"),
-        ("HTTP://[::1]:5678/webhook/a/b", "json://[::1]:5678/webhook/a/b"),
-        ("example.org/n8n/webhook/pve", "jsons://example.org/n8n/webhook/pve"),
-        ("http://nas/message?token=Ab.1_-x", "gotify://nas/Ab.1_-x"),
-        ("https://nas/gotify/message?token=Ab1", "gotifys://nas/gotify/Ab1"),
-        ("https://nas/webhook", "ntfys://nas/webhook?mode=private"),
-        ("https://nas/message", "ntfys://nas/message?mode=private"),
-        ("https://ntfy.sh/message?token=tk_1", "https://ntfy.sh/message?token=tk_1"),
+        ("https://ntfy.sh/pve", "ntfy", "ntfy.sh/pve/", True),
+        ("ntfy://pve", "ntfy", "https://NTFY.sh:443/pve", True),
+        ("ntfy://nas:8080/pve", "ntfy", "http://nas:8080/pve?priority=high", True),
+        ("ntfy://nas/pve", "service", "ntfy://nas?to=pve", True),
+        ("json://nas/hook?token=abc", "webhook", "http://nas/hook?token=abc", True),
+        ("json://nas/hook?token=abc", "webhook", "http://nas/hook?token=def", False),
+        ("ntfy://pve", "ntfy", "http://nas/pve", False),
+        ("ntfy://tk_old@nas/pve", "ntfy", "http://tk_new@nas/pve", False),
     ],
 )
-def test_only_an_unknown_address_is_converted(admin, monkeypatch, entered, saved):
-    monkeypatch.setattr(delivery, "send", lambda url, message: None)
-    admin.submit("service", url=entered)
-    assert admin.target_urls() == [saved]
+def test_target_is_saved_in_one_spelling(admin, saved, form, entered, is_same):
+    add_target(admin.dashboard.context.settings, saved)
+    assert ("already in the list" in admin.submit(form, url=entered).text) is is_same
+
+
+@pytest.mark.usefixtures("accept_all")
+def test_names_last_when_a_target_is_removed(admin, tmp_path):
+    # An older release has stored no names.
+    (tmp_path / "dashboard/notify").write_text("json://nas/a\njson://nas/b\n")
+    admin.remove_first_target()
+    admin.submit("webhook", url="http://nas/c")
+    admin.submit("webhook", url="http://nas/d", name=" Jo's  phone ")
+    assert list_names(admin) == ["Webhook 2", "Webhook 3", "Jo's phone"]
+
+    admin.remove_first_target()
+    assert list_names(admin) == ["Webhook 3", "Jo's phone"]
+
+
+@pytest.mark.parametrize("name", ["webhook", "nas/secret-token", "a" * 41])
+def test_name_must_be_new_and_no_address(admin, name):
+    add_target(admin.dashboard.context.settings, "json://127.0.0.1:1/a")
+    error = form_error(admin.submit("webhook", url="http://127.0.0.1:1/b", name=name))
+
+    assert "this name" in error.lower()
+    assert_no_secrets(str(admin.dashboard.events))
+
+
+def test_names_do_not_overfill_an_old_file(admin, tmp_path):
+    urls = [f"json://h/{number:0>317}" for number in range(MAX_TARGETS)]
+    (tmp_path / "dashboard/notify").write_text("\n".join(urls))
+    admin.remove_first_target()
+    assert admin.target_urls() == urls[1:]

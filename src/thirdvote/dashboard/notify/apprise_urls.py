@@ -1,0 +1,79 @@
+"""Read and amend Apprise URLs. The dashboard's process cannot afford to import Apprise for that."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from urllib.parse import parse_qsl, quote, unquote, urlencode
+
+PUBLIC_NTFY_HOST = "ntfy.sh"
+
+# Our own options, with a webhook's path and query as they were pasted. Apprise would re-encode
+# both, and drop repeated parameters. It ignores these options, so an older release still delivers.
+EXACT_PATH = "exact-path"
+EXACT_QUERY = "exact-query"
+
+# The options that Apprise, or we, read in a webhook's URL.
+WEBHOOK_OPTIONS_RE = re.compile(
+    r"[-+: ].*|method|format|overflow|verify|redirect|[cr]to|user|pass|password|port|tag|emojis"
+    rf"|store|tz|retry|wait|optional|attach[-_]as|{EXACT_PATH}|{EXACT_QUERY}",
+    re.IGNORECASE,
+)
+
+_NTFY_RE = re.compile(
+    r"(?:ntfys?://|https?://(?=ntfy\.sh/))(?:([^/?]*)@)?([^/?]*)([^?]*).*", re.IGNORECASE
+)
+
+
+def get_options(url: str) -> dict[str, str]:
+    """Return a URL's options. Like Apprise, split at ";" too, and keep each "+"."""
+    query = url.partition("?")[2].replace(";", "&").replace("+", "%2B")
+    return {name.lower(): value for name, value in parse_qsl(query)}
+
+
+def add_options(url: str, options: Mapping[str, str]) -> str:
+    """Return `url` with default options. Apprise uses the last value of a repeated option."""
+    address, _, query = url.partition("?")
+    query = "&".join(filter(None, (urlencode(options, quote_via=quote), query)))
+    return f"{address}?{query}" if query else address
+
+
+def make_explicit(url: str) -> str:
+    """Return a URL that Apprise cannot mistake, with the meaning that its author had in mind."""
+    address, separator, query = url.partition("?")
+    if re.match(r"(json|xml|form)s?://", url, re.IGNORECASE):
+        # Apprise silently drops a webhook's parameters that lack the minus sign.
+        return address + separator + re.sub(r"(?<![^&;])[^=&;]+", _mark_parameter, query)
+    if (ntfy := _NTFY_RE.fullmatch(url)) and "mode" not in get_options(url):
+        login, host, path = ntfy.groups()
+        # Only in ntfy://TOPIC is the first word a topic. If Apprise finds a server's name invalid,
+        # or sees no topic in the path, it would send to the public server instead.
+        has_topic = path.strip("/") or "to" in get_options(url)
+        is_server = login or has_topic or re.search(r"[.:]", host)
+        if is_server and host.lower() not in ("", PUBLIC_NTFY_HOST):
+            return f"{url}{'&' if separator else '?'}mode=private"
+    return url
+
+
+def _mark_parameter(name: re.Match[str]) -> str:
+    return name[0] if WEBHOOK_OPTIONS_RE.fullmatch(unquote(name[0])) else f"-{name[0]}"
+
+
+def identify(url: str) -> object:
+    """Return a value that is equal for the spellings of one target.
+
+    A different login makes a new target, because the owner adds that before removing the old one.
+    """
+    url = make_explicit(url)
+    options = get_options(url)
+    if ntfy := _NTFY_RE.fullmatch(url):
+        login, host, path = ntfy.groups("")
+        topics = set(re.findall(r"[^/,]+", f"{path}/{options.get('to', '')}"))
+        if options.get("mode") != "private":
+            topics |= {host} - {"", PUBLIC_NTFY_HOST}
+            host = PUBLIC_NTFY_HOST
+        server = re.sub(r":(80|443)$", "", host.lower())
+        return server, topics, options.get("token", unquote(login))
+    return url.partition("?")[0], {
+        name: value for name, value in options.items() if name not in (EXACT_PATH, EXACT_QUERY)
+    }
