@@ -14,7 +14,12 @@ from tests.support.ports import free_port
 from tests.support.servers.arbitrator_process import arbitrator_process
 from tests.support.servers.dashboard import DASHBOARD_PASSWORD, write_password_file
 from tests.support.servers.group_members import NOTIFICATION_TIMEOUT_S
-from tests.support.servers.receivers import RealMailServer, RealNtfy, needs_receivers
+from tests.support.servers.receivers import (
+    RealMailServer,
+    RealNtfy,
+    needs_receivers,
+    wait_until_listening,
+)
 
 pytestmark = [
     pytest.mark.slow,
@@ -71,7 +76,7 @@ def test_targets_from_a_browser_get_the_test_message(tmp_path):
         arbitrator_process(tmp_path, "--dashboard", f"127.0.0.1:{port}") as arbitrator,
     ):
         write_password_file(arbitrator.data)
-        wait_for_dashboard(port)
+        wait_until_listening(port)
         with open_settings(port) as page:
             form = open_form(page, "Add a webhook")
             form.get_by_label("Webhook URL").fill(f"http://127.0.0.1:{webhook.port}{WEBHOOK_PATH}")
@@ -91,6 +96,7 @@ def test_targets_from_a_browser_get_the_test_message(tmp_path):
 
             labels = page.locator("#targets p.label").all_inner_texts()
 
+        assert len(webhook.messages) == 1, webhook.messages
         (request,) = webhook.messages
         assert request["path"] == WEBHOOK_PATH
         assert ntfy.fetch_titles("alerts") == [request["title"]]

@@ -24,16 +24,20 @@ MAILPIT = shutil.which("mailpit", path=SEARCH_PATH)
 needs_receivers = pytest.mark.skipif(not (NTFY and MAILPIT), reason="needs ntfy and mailpit")
 
 
-def _is_listening(port):
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
+def wait_until_listening(port):
+    def can_connect():
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) == 0
+
+    poll_until(can_connect, f"a server listens on port {port}")
 
 
 @contextmanager
 def _run_server(command, log_path, *ports):
     with log_path.open("ab") as log, subprocess.Popen(command, stdout=log, stderr=log) as process:
         try:
-            poll_until(lambda: all(map(_is_listening, ports)), f"{command[0]} listens")
+            for port in ports:
+                wait_until_listening(port)
             yield
         finally:
             process.terminate()

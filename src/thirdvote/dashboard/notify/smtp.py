@@ -180,4 +180,7 @@ def _describe_error(error: OSError) -> str:
     if code == -1:
         # The greeting of another kind of server is not shown, as it could be anything.
         return "the reply is not SMTP"
+    if isinstance(error, smtplib.SMTPRecipientsRefused):
+        # apprise's warning names only the main recipient, and a reply may name none.
+        reply += f" (for {', '.join(error.recipients)})"
     return f"{code} {reply}" if code else reply

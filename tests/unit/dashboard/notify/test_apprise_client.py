@@ -272,13 +272,20 @@ def test_error_has_the_services_reason(internet, url, reply, reason):
     assert "Log in" not in text
 
 
-def test_error_names_the_refused_recipient():
+@pytest.mark.parametrize("options", ["to=gone@example.org,", "cc=gone@example.org&to="])
+def test_error_names_the_refused_recipient(options):
     with FakeSmtpServer() as smtp:
         smtp.unknown_recipients = {"gone@example.org"}
-        error = send(smtp.url().replace("to=", "to=gone@example.org,"), MESSAGE)
+        error = send(smtp.url().replace("to=", options), MESSAGE)
 
     assert "gone@example.org" in error.text
     assert "admin@" not in error.text
+
+
+def test_skipped_recipient_is_not_named_in_public():
+    url = f"{MAIL}&to=admin@example.org,root@nas"
+    assert "root@nas" in find_url_error(url)
+    assert "root" not in find_url_error(url, is_public=True)
 
 
 def find_compared_service_names():
