@@ -96,7 +96,6 @@ def test_targets_from_a_browser_get_the_test_message(tmp_path):
 
             labels = page.locator("#targets p.label").all_inner_texts()
 
-        assert len(webhook.messages) == 1, webhook.messages
         (request,) = webhook.messages
         assert request["path"] == WEBHOOK_PATH
         assert ntfy.fetch_titles("alerts") == [request["title"]]

@@ -207,6 +207,8 @@ def write_password_file(data):
     """Store `DASHBOARD_PASSWORD` in a data directory, with a weak hash that is fast to check."""
     directory = data / "dashboard"
     directory.mkdir(mode=0o700, exist_ok=True)
+    # A running arbitrator would send an alert about a file that other users can read.
+    (directory / "password").touch(0o600)
     (directory / "password").write_text(
         PasswordHasher(time_cost=1, memory_cost=8, parallelism=1).hash(DASHBOARD_PASSWORD)
     )

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import re
 from base64 import b64decode
-from urllib.parse import unquote
+from urllib.parse import quote, unquote
 
 from thirdvote.core.portable.quoting import escape_unprintable
 from thirdvote.dashboard.notify.apprise_urls import get_options, make_explicit
@@ -71,9 +71,9 @@ def redact(line: str, url: str) -> str:
     if login := _PASSWORD_RE.match(url):
         passwords.append(unquote(login["password"]))
     for password in passwords:
-        # A password is hidden however short it is, and also as it appears in a repr.
+        # A password is hidden however short it is, and also as it appears in a repr or a URL.
         escaped = repr(password)[1:-1]
-        secrets |= {password, escaped, escaped.replace("'", r"\'")}
+        secrets |= {password, escaped, escaped.replace("'", r"\'"), quote(password, safe="")}
     # SMTP and HTTP send a login in base64, and a server may quote that in its refusal.
     line = _BASE64_RE.sub(lambda word: "…" if _encodes_any(word[0], secrets) else word[0], line)
     patterns = {secret: re.escape(secret) for secret in secrets}

@@ -282,6 +282,14 @@ def test_error_names_the_refused_recipient(options):
     assert "admin@" not in error.text
 
 
+def test_login_for_gotifys_proxy_is_redacted(internet):
+    def respond(request):
+        raise requests.ConnectionError
+
+    internet.respond = respond
+    assert "word" not in send("gotify://me:pass!word@nas/token", MESSAGE).text
+
+
 def test_skipped_recipient_is_not_named_in_public():
     url = f"{MAIL}&to=admin@example.org,root@nas"
     assert "root@nas" in find_url_error(url)

@@ -232,7 +232,7 @@ def test_saved_target_is_added_to_those_from_settings(tmp_path):
     assert [post["path"] for post in webhook.messages] == ["/secret-token"]
     assert "already in the list" in form_error(duplicate)
     assert admin.target_urls() == [webhook.url("configured"), webhook.url()]
-    assert page.count(">Remove</summary>") == 1
+    assert page.count(">Remove</span>") == 1
 
     assert "The target is removed" in admin.remove_first_target().text
     assert admin.target_urls() == [webhook.url("configured")]
