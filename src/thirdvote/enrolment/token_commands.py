@@ -105,7 +105,7 @@ class TokenCommands:
         """Log a new token, and return its entry for the control response."""
         cluster = issued.owner or ""
         until = format_iso(issued.until)
-        self._context.report.info(
+        self._context.report.audit(
             f"a token lets the cluster {quoted(cluster)} connect until {format_datetime(until)}",
             cluster,
         )
@@ -134,7 +134,7 @@ class TokenCommands:
         token = self._context.new_token()
         (issued,) = self._windows.issue([(token, None)], ttl_s, of_arbitrator=True)
         until = format_iso(issued.until)
-        self._context.report.info(
+        self._context.report.audit(
             f"a token lets another arbitrator join until {format_datetime(until)}"
         )
         url = JoinUrl(

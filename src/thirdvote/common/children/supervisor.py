@@ -368,4 +368,5 @@ def parse_event(line: bytes) -> LogEvent | None:
         address=None if address is None else str(address),
         # `EventReporter.warning` sends its hint under this key.
         hint=str(fields.get("remedy", "")),
+        is_audit="audit" in fields,
     )

@@ -335,7 +335,7 @@ class LoginViews:
         client = get_client(request)
         cookies = self._auth.cookies
         name = principal.name or OPERATOR_PRINCIPAL_NAME
-        self._report.info(f"{name} has logged in to the dashboard", address=principal.address)
+        self._report.audit(f"{name} has logged in to the dashboard", address=principal.address)
         record_login_origin(self._data, client.host, secure=client.secure)
         record_login_zone(self._data, (await read_form(request)).get("zone", ""))
 
