@@ -250,6 +250,10 @@ class Client:
         """Remove a cluster that has no connected nodes from the list of clusters."""
         self._request(operations.FORGET, name)
 
+    def dismiss(self, name: str) -> None:
+        """End the warning about the refused nodes of a revoked or removed cluster."""
+        self._request(operations.DISMISS, name)
+
     def forget_arbitrator(self, number: str) -> None:
         """Remove a retired arbitrator from the group's list. `number` is its `id` in the status."""
         self._request(operations.FORGET_ARBITRATOR, number)

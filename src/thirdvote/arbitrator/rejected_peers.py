@@ -185,7 +185,7 @@ class RejectionTracker:
         reason = event.details.reason
         if reason is None or all(part.code != ReasonCode.HEARTBEAT_LIMIT for part in reason.parts):
             return False
-        if self.known_clusters.get(event.cluster).is_removed:
+        if self.known_clusters.is_removed(event.cluster):
             return False
         addresses = self.known_clusters.get_node_addresses(event.cluster)
         return strip_port(event.address) in addresses.values()

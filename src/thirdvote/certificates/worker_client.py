@@ -92,6 +92,14 @@ def record_uses(data_dir: Path, control_socket: Path) -> None:
     _call_worker("thirdvote.certificates.worker:record_uses", data_dir, control_socket)
 
 
+def revoke(data_dir: Path, control_socket: Path, request: Mapping[str, Any]) -> dict[str, Any]:
+    """Handle a `revoke` request. As in `record_uses`, the child queries the arbitrator."""
+    response: dict[str, Any] = _call_worker(
+        "thirdvote.certificates.revoke_request:handle_revoke", data_dir, control_socket, request
+    )
+    return response
+
+
 def _call_worker(function: str, *arguments: object) -> Any:
     # The worker imports this module too, and starts sooner without asyncio.
     from thirdvote.common.children import child_process

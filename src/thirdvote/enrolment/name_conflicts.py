@@ -23,8 +23,8 @@ from thirdvote.common.system.formatting import get_zone_suffix
 from thirdvote.control_client import ControlClient
 from thirdvote.core.model.node_names import join_words
 from thirdvote.core.portable.quoting import format_command, quoted
-from thirdvote.core.settings.text import did_you_mean
 from thirdvote.errors import UserError
+from thirdvote.explain.causes import CLUSTER_PLACEHOLDER
 
 TIMEOUT_S = 10.0
 
@@ -131,7 +131,7 @@ def describe_offline_clusters(data: Path, control: Path) -> str:
     else:
         subject = f"the clusters {join_words(map(quoted, offline))} are"
         pronoun = "one of them"
-        argument = "NAME"
+        argument = CLUSTER_PLACEHOLDER
     command = format_command("thirdvote", "enroll", "open", "--cluster", argument, "--replace")
     return (
         f"{subject} known here, and not connected. To connect {pronoun} again, run instead: "
@@ -159,16 +159,6 @@ def _filter_valid(data: Path, certificates: Iterable[IssuedCertificate]) -> list
         and certificate.valid_until > now
         and certificate.authority in trusted
     ]
-
-
-def check_known(data: Path, control: Path, cluster: str) -> None:
-    """Raise `UserError` if the cluster has no certificate or node on record, as after a typo."""
-    names = {certificate.cluster for certificate in _list_certificates(data)}
-    if cluster not in names and not _query_nodes(control, cluster):
-        hint = (
-            f"{did_you_mean(cluster, names)}To refuse unknown certificates of this name, force it"
-        )
-        raise UserError(f"nothing was revoked: no cluster {quoted(cluster)} is known", hint)
 
 
 def describe_name_conflict(data: Path, control: Path, cluster: str) -> str:

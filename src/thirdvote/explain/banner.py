@@ -8,7 +8,7 @@ from math import inf
 from thirdvote.api.shapes import ClusterView, Health
 from thirdvote.explain import migration_rule
 from thirdvote.explain.failover_estimates import describe_next_failure
-from thirdvote.explain.offline_texts import OUTAGE_PREFIX
+from thirdvote.explain.offline_texts import OUTAGE_PREFIX, REVOKED_TEXT
 from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.pmxcfs_divergence import (
     find_awaited_holders,
@@ -59,7 +59,7 @@ def second_line(view: ClusterView) -> str:
     if condition.warning or is_probably_down(view):
         return describe_situation(view)
     if view.cluster is None:
-        return condition.sentence
+        return condition.sentence.removeprefix(f"{REVOKED_TEXT}. ")
     if condition.health is Health.GOOD:
         return ""
     has_failure = bool(condition.lost) or len(condition.partitions) > 1

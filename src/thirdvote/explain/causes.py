@@ -10,6 +10,9 @@ from collections.abc import Mapping
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.explain.cluster_state import OutageCause
 
+# Stands for the name in a command that applies to several clusters.
+CLUSTER_PLACEHOLDER = "NAME"
+
 # A description of the most likely cause.
 CAUSE_SUMMARIES: Mapping[OutageCause, str] = {
     OutageCause.SHUT_DOWN: "it was shut down, or its daemon was stopped",
@@ -23,9 +26,14 @@ CAUSE_SUMMARIES: Mapping[OutageCause, str] = {
 }
 
 
+def format_reconnect_command(cluster: str) -> str:
+    """Return the arbitrator's command that lets a cluster replace its certificates."""
+    return format_command("thirdvote", "enroll", "open", "--cluster", cluster, "--replace")
+
+
 def advise_reenrolment(cluster: str) -> str:
     """Return the advice for a cluster that needs a new certificate."""
-    command = format_command("thirdvote", "enroll", "open", "--cluster", cluster, "--replace")
+    command = format_reconnect_command(cluster)
     return (
         f"run `{command}` on the arbitrator, and paste the printed command on a node of the cluster"
     )

@@ -532,7 +532,7 @@ def _rate_offline_cluster(
             return Health.ODD, None
         case OfflineState.OFF:
             return Health.GOOD if _is_planned_stop(cluster) else Health.ODD, ProblemKind.CLUSTER
-        case OfflineState.REFUSED:
+        case OfflineState.REVOKED | OfflineState.REFUSED:
             return Health.BAD if cluster.needed_vote else Health.ODD, ProblemKind.VOTE
         case OfflineState.NO_QUORUM:
             return Health.BAD, ProblemKind.QUORUM

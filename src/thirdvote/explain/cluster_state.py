@@ -21,6 +21,7 @@ from math import inf
 from thirdvote.core.model.cluster import Absent, Cluster, KnownNode
 from thirdvote.core.model.event_details import DisconnectKind
 from thirdvote.core.model.events import EventKind, LogEvent
+from thirdvote.core.model.reasons import ReasonCode
 
 # A host that shuts down stops the daemon first, then its guests, and Corosync last. If other nodes
 # can reach it for longer than this, it is not shutting down.
@@ -178,6 +179,8 @@ def is_single_node(cluster: Absent) -> bool:
 class OfflineState(StrEnum):
     """What is known about a cluster that has no connected node."""
 
+    # A revocation has disconnected its last node.
+    REVOKED = auto()
     # One of its nodes is trying to connect, and is being rejected.
     REFUSED = auto()
     # The arbitrator has just started.
@@ -196,6 +199,8 @@ class OfflineState(StrEnum):
 
 def classify_offline_cluster(cluster: Absent) -> OfflineState:
     """Return the first `OfflineState` for which there is evidence."""
+    if cluster.revoked:
+        return OfflineState.REVOKED
     if cluster.refused is not None:
         return OfflineState.REFUSED
     if cluster.awaited:
@@ -209,6 +214,14 @@ def classify_offline_cluster(cluster: Absent) -> OfflineState:
     if cluster.needed_vote:
         return OfflineState.NO_QUORUM
     return OfflineState.AWAY
+
+
+def is_revocation(event: LogEvent) -> bool:
+    """Return whether the event says that a node was disconnected for its revoked certificate."""
+    reason = event.details.reason
+    if event.event != EventKind.LEFT or reason is None:
+        return False
+    return any(cause.code is ReasonCode.CERTIFICATE_REVOKED for cause in reason.parts)
 
 
 # The events from which a `LastKnownCluster` is built.
@@ -329,7 +342,7 @@ class LastKnownCluster:
             node.left_at = event.at
             node.reachable_since = node.ended_at if node_id in self._reachable_nodes() else inf
             node.is_unwitnessed = node.reachable_since == inf
-            was_last_node = not self._is_connected
+            was_last_node = not self.is_connected
             self.ending = node.ending if was_last_node else None
             self.left_at = event.at if was_last_node else inf
             if was_last_node:
@@ -376,7 +389,7 @@ class LastKnownCluster:
     def list_disconnected(self, now: float) -> tuple[KnownNode, ...]:
         """Return what is known about each configured node that is not connected."""
         # Only a connected node can vouch for the others, so the evidence ends with the last one.
-        until = now if self._is_connected else self._last_seen_at
+        until = now if self.is_connected else self._last_seen_at
         return tuple(
             self.nodes[node_id].to_known_node(node_id, until)
             for node_id in sorted(self.configured)
@@ -423,7 +436,7 @@ class LastKnownCluster:
         self._update_reachability(now)
 
     @property
-    def _is_connected(self) -> bool:
+    def is_connected(self) -> bool:
         return any(node.is_connected for node in self.nodes.values())
 
     def _reachable_nodes(self) -> set[int]:

@@ -13,7 +13,9 @@ from typing import NamedTuple
 from thirdvote.api.shapes import Absent, Step
 from thirdvote.core.model.event_details import DisconnectKind
 from thirdvote.core.model.node_names import join_words
+from thirdvote.core.portable.quoting import format_command
 from thirdvote.explain import manual, node_advice, pmxcfs_divergence
+from thirdvote.explain.causes import format_reconnect_command
 from thirdvote.explain.cluster_state import (
     OfflineState,
     find_cause,
@@ -24,11 +26,12 @@ from thirdvote.explain.cluster_state import (
 )
 from thirdvote.explain.may_be_off import describe_overdue_nodes
 from thirdvote.explain.plan.plans import format_nodes_of
-from thirdvote.explain.steps import Steps
+from thirdvote.explain.steps import StepAction, Steps
 
 NO_NODES_TEXT = "no node is connected. The nodes may be down, or it may be only the network"
 STOPPED_TEXT = "no node is connected, because the last one was shut down, or its daemon was stopped"
 RECONNECTING_TEXT = "no node has connected again yet, because the arbitrator has just started"
+REVOKED_TEXT = "the cluster is revoked, and has no third vote"
 OUTAGE_PREFIX = "probably down: "
 
 # For a cluster that seems to be shut down, in case only its daemons were stopped.
@@ -78,6 +81,8 @@ def describe_offline_cluster(cluster: Absent, state: OfflineState) -> Descriptio
 
 def _describe_state(cluster: Absent, state: OfflineState) -> Description:
     match state:
+        case OfflineState.REVOKED:
+            return _describe_revoked_cluster(cluster)
         case OfflineState.REFUSED:
             return _describe_rejection(cluster)
         case OfflineState.AWAITED:
@@ -95,6 +100,27 @@ def _describe_state(cluster: Absent, state: OfflineState) -> Description:
             if cluster.ha_guests != "none":
                 start = node_advice.with_return_rule(start, cluster)
             return Description(NO_NODES_TEXT, (start, *_advise_on_connection(cluster)))
+
+
+def _describe_revoked_cluster(cluster: Absent) -> Description:
+    reconnect = Step(
+        title="to give it the vote again, reconnect the cluster",
+        text="all its nodes must be up. Paste the command that you get on one of them",
+        command=format_reconnect_command(cluster.name),
+        action=StepAction.RECONNECT,
+    )
+    remove = Step(
+        title="if it no longer needs this arbitrator, remove the cluster",
+        text="its nodes keep trying to connect until you remove their quorum device. "
+        "The arbitrator forgets their names and reports, and which of them may be off",
+        command=format_command("thirdvote", "ca", "revoke", cluster.name),
+        action=StepAction.REMOVE,
+    )
+    if cluster.needed_vote:
+        effect = f"Without it, {format_nodes_of(cluster, cluster.last)} cannot have quorum"
+    else:
+        effect = "It keeps its quorum while enough of its nodes are up"
+    return Description(f"{REVOKED_TEXT}. {effect}", (reconnect, remove))
 
 
 def _describe_rejection(cluster: Absent) -> Description:

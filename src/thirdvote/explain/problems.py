@@ -63,6 +63,7 @@ def build_view(cluster: Cluster | Absent, seen_at: str = "") -> ClusterView:
         may_be_off=cluster.may_be_off,
         off_limits=cluster.off_limits,
         offline_since=None if isinstance(cluster, Cluster) else cluster.since,
+        revoked=isinstance(cluster, Absent) and cluster.revoked,
     )
 
 
@@ -132,8 +133,11 @@ def list_problems(
         problems.append(ListedProblem(text, problem.kind.level))
     problems += _describe_clusters(sorted(views, key=rank_problem))
 
-    # The sentence about an offline cluster gives the reason why its nodes are rejected.
-    mentioned = {cluster.refused.text for cluster in offline if cluster.refused}
+    # The sentence about an offline cluster gives the reason why its nodes are rejected. That about
+    # a revoked one names no address, so it would hide a thief.
+    mentioned = {
+        cluster.refused.text for cluster in offline if cluster.refused and not cluster.revoked
+    }
     for entry in status.get("refused", ()):
         refused = from_json(Refused, entry)
         if refused.text not in mentioned:

@@ -20,6 +20,11 @@ UNKNOWN_MACHINE_HINT = (
 )
 
 
+def drop_dismissed(rejections: Sequence[Refused]) -> list[Refused]:
+    """Return the rejections that deserve a warning in the dashboard, and an alert."""
+    return [rejection for rejection in rejections if not rejection.dismissed]
+
+
 def describe_rejection(refused: Refused) -> ProblemText:
     """Describe the rejection of one peer."""
     peer = f"{refused.address} of {refused.cluster}" if refused.cluster else refused.address

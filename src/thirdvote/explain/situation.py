@@ -13,6 +13,7 @@ from thirdvote.explain.cluster_health import (
     is_failing_over,
 )
 from thirdvote.explain.links import summarize_dead_links
+from thirdvote.explain.offline_texts import REVOKED_TEXT
 from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.pmxcfs_divergence import is_newest_copy_unknown
 from thirdvote.explain.readiness import has_quorum
@@ -61,6 +62,8 @@ def describe_situation(view: ClusterView) -> str:
 
 def _describe_offline_cluster(view: ClusterView) -> str:
     problems = view.condition.problems
+    if view.revoked:
+        return REVOKED_TEXT
     if not problems:
         return "waiting for the nodes to reconnect"
     if problems[0].kind is ProblemKind.QUORUM:

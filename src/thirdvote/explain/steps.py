@@ -30,6 +30,8 @@ class StepAction(StrEnum):
     RELEASE = "release"
     TAKE_OVER = "take-over"
     MAY_BE_OFF = "may-be-off"
+    RECONNECT = "reconnect"
+    REMOVE = "remove"
     # The dashboard can do these itself, so it shows a link instead of the command.
     OPEN_ENROLMENT = "open-enrolment"
     SHOW_PROBLEMS = "show-problems"

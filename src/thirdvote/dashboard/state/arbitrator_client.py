@@ -16,7 +16,9 @@ from pathlib import Path
 from typing import Any
 
 from thirdvote.api.codec import from_json
-from thirdvote.api.shapes import Absent, Certificate, Cluster, Group
+from thirdvote.api.shapes import Absent, Certificate, Cluster, Group, Revoke, Revoked
+from thirdvote.certificates.worker_client import WORKER_TIMEOUT_S
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.errors import TransientError, UserError, describe_error
 from thirdvote.explain.status_response import StatusResponse
 
@@ -139,6 +141,10 @@ class ArbitratorClient(AsyncControlClient):
             if index % DECODE_BATCH_SIZE == 0:
                 await asyncio.sleep(0)
         return clusters, [from_json(Absent, offline) for offline in snapshot["absent"]]
+
+    async def revoke(self, body: Revoke) -> Revoked:
+        client = AsyncControlClient(self._path, WORKER_TIMEOUT_S)
+        return from_json(Revoked, await client.request({"command": "revoke", **to_json(body)}))
 
     async def certificates(self) -> tuple[Certificate, ...]:
         """Return the certificates of the arbitrator and its connected nodes, by expiry date."""

@@ -40,6 +40,8 @@ class EnrolmentProgress:
             names = {self.cluster}
         elif self.is_open:
             return None
+        elif self.opened.window.cluster is not None:
+            names = {self.opened.window.cluster}
         else:
             # A hidden tab is not refreshed, so it may have missed which cluster used the window.
             names = views.keys() - self.previous_views.keys()

@@ -173,8 +173,13 @@ class ActionHandlers:
 
     async def revoke(self, principal: Principal, body: shapes.Revoke) -> shapes.Revoked:
         async with self._audit(principal, f"revoke the certificate {body.certificate!a:.100}"):
-            request = {"command": "revoke", **to_json(body)}
-            return from_json(shapes.Revoked, await self._context.enrolment.request(request))
+            return await self._context.arbitrator.revoke(body)
+
+    async def dismiss(self, principal: Principal, cluster: str) -> dict[str, Any]:
+        async with self._audit(principal, "dismiss the warning about refused nodes", cluster):
+            await self._context.arbitrator.request({"command": "dismiss", "cluster": cluster})
+            self._context.live_state.set_status(await self._context.arbitrator.status())
+        return {}
 
     async def forget(self, principal: Principal, cluster: str) -> dict[str, Any]:
         async with self._audit(principal, "remove the cluster from the list", cluster):
@@ -251,6 +256,8 @@ class FormResult:
     failed: bool = False
     # A newly created token. Its URL is never displayed again.
     token: shapes.JoinToken | None = None
+    # A revocation that has failed. Its form is displayed again, with the reason filled in.
+    revocation: shapes.Revoke | None = None
     # The node names that may occur in `text`.
     names: NodeNames = field(default_factory=dict)
 
@@ -302,6 +309,8 @@ def _may_be_off_notice(result: shapes.MayBeOff, body: shapes.SetMayBeOff) -> For
 
 
 def _revoked_notice(result: shapes.Revoked) -> FormResult:
+    if not result.revoked:
+        return FormResult("no valid certificate was left to revoke")
     if len(result.revoked) == 1:
         return FormResult("the certificate is revoked")
     return FormResult(f"{len(result.revoked)} certificates are revoked")
@@ -365,7 +374,16 @@ ACTIONS = (
         operations.FORGET,
         "/act/forget",
         ActionHandlers.forget,
-        lambda _: FormResult("the cluster is no longer listed"),
+        lambda _: FormResult(
+            "the cluster is no longer listed",
+            hint="its certificates stay valid unless they are revoked",
+        ),
+    ),
+    Action(
+        operations.DISMISS,
+        "/act/dismiss",
+        ActionHandlers.dismiss,
+        lambda _: FormResult("the warning is dismissed"),
     ),
     Action(
         operations.FORGET_ARBITRATOR,
@@ -402,6 +420,7 @@ def _form_route(handlers: ActionHandlers, action: Action) -> Route:
         session = get_session(request)
         # Only a program with the write token has no session. As in the API, it need not confirm.
         checks_confirmation = session is not None or "confirmation" in form
+        arguments: dict[str, Any] = {}
         try:
             arguments = parse_form(action.operation, form)
             if action.confirmations is not None and checks_confirmation:
@@ -413,6 +432,8 @@ def _form_route(handlers: ActionHandlers, action: Action) -> Route:
                 session.enrolment = handlers.follow_enrolment(result)
         except UserError as error:
             notice = FormResult(str(error), hint=error.hint or "", failed=True)
+            if isinstance(body := arguments.get("body"), shapes.Revoke):
+                notice = replace(notice, revocation=body)
 
         if session is not None and notice is not None:
             names = handlers.node_names(form.get("cluster", [""])[0])

@@ -25,6 +25,7 @@ from thirdvote.explain.cluster_state import (
     LastKnownCluster,
     OutageCause,
     find_cause,
+    is_revocation,
     was_running,
 )
 from thirdvote.explain.history import hindsight
@@ -205,6 +206,15 @@ def _cut_into_stretches(
             stretch[:] = [event for event in stretch if event.at > gaps[index]]
 
     for event in events:
+        if is_revocation(event):
+            connected = {node for node, (_, is_connected) in last_known.items() if is_connected}
+            if connected <= {event.node}:
+                # The administrator has disconnected the cluster, which is no outage.
+                since = event.at - SETTLE_TIME_S
+                yield [old for old in stretch if old.at < since or not is_revocation(old)], event.at
+                stretch.clear()
+                last_known.clear()
+                continue
         if event.event == EventKind.REMOVED:
             # The daemons are stopped around this time to remove the device, which is no failure.
             recent = {old.node: old for old in stretch if old.at >= event.at - SETTLE_TIME_S}

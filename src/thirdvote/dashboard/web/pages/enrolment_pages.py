@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from datetime import UTC, datetime
 from functools import partial
 
@@ -11,6 +12,7 @@ from starlette.routing import Route
 
 from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Enrolment
+from thirdvote.certificates import inventory, paths
 from thirdvote.dashboard.context import DashboardContext, get_session
 from thirdvote.dashboard.web.pages import certificate_list, lists, rendering
 from thirdvote.dashboard.web.pages.targets import load_notification_targets
@@ -38,11 +40,21 @@ class EnrolmentPages:
         except UserError:
             certificates = ()
             problem = "the arbitrator does not answer. Its log says why"
+        try:
+            issued = await asyncio.to_thread(
+                inventory.load, paths.pki_layout(self._context.data).path
+            )
+        except UserError as error:
+            issued = []
+            problem = error.with_hint
         warnings = () if status is None else status.certificates.warnings
-        rows = certificate_list.certificate_rows(certificates, warnings, datetime.now(UTC))
+        listed = self._context.live_state.all_clusters
+        now = datetime.now(UTC)
+        rows = certificate_list.certificate_rows(certificates, warnings, now, issued, listed)
         cluster_rows = [row for row in rows if row.cluster is not None]
         search = request.query_params.get("q", "").strip()[: lists.MAX_QUERY_LENGTH]
         matches = certificate_list.filter_certificates(cluster_rows, search)
+        shown = matches[: certificate_list.CERTIFICATES_PER_PAGE]
         headline = certificate_list.certificates_headline(rows)
         return self._render(
             request,
@@ -50,7 +62,8 @@ class EnrolmentPages:
             "/settings",
             headline="The certificates cannot be checked" if problem else headline,
             arbitrator_rows=[row for row in rows if row.cluster is None],
-            rows=matches[: certificate_list.CERTIFICATES_PER_PAGE],
+            rows=shown,
+            revocable=certificate_list.find_revocation_offers(shown, listed),
             match_count=len(matches),
             total=len(cluster_rows),
             text=search,

@@ -277,7 +277,9 @@ def _health_headline(views: Collection[ClusterView]) -> str | None:
         if affected:
             view = affected[0]
             predicate = "is not connected" if view.cluster is None else singular
-            if any(problem.kind is ProblemKind.QUORUM for problem in view.condition.problems):
+            if view.revoked:
+                predicate = "is revoked"
+            elif any(problem.kind is ProblemKind.QUORUM for problem in view.condition.problems):
                 predicate = "has no quorum"
             return f"{truncate(view.name, MAX_HEADLINE_NAME_LENGTH)} {predicate}"
     return None

@@ -34,14 +34,18 @@ from thirdvote.dashboard.names import (
     truncate,
 )
 from thirdvote.dashboard.state.live_state import LiveState
-from thirdvote.dashboard.web.pages import charts, cluster, svg, text
+from thirdvote.dashboard.web.pages import charts, cluster, reconnect, svg, text
 from thirdvote.explain import banner, node_commands, readiness, split_trailing_command
 from thirdvote.explain.may_be_off import LIMIT_CHOICES_S, describe_switch, format_limit
 from thirdvote.explain.pmxcfs_divergence import (
     is_proxmox,
 )
 from thirdvote.explain.readiness import has_quorum
-from thirdvote.explain.rejections import describe_rejection, describe_unauthenticated_peers
+from thirdvote.explain.rejections import (
+    describe_rejection,
+    describe_unauthenticated_peers,
+    drop_dismissed,
+)
 from thirdvote.explain.risks import advise_on_proxy
 from thirdvote.explain.steps import capitalize
 
@@ -101,6 +105,8 @@ def render_page(
         "status": arbitrator_status,
         "problems": () if arbitrator_status is None else state.problems,
         "tune_command": state.tune_command,
+        "is_enrolment_off": state.is_enrolment_off,
+        "listed_clusters": state.all_clusters,
         "answered_at": state.answered_at,
         # An application that wraps this one can put its own HTML at the top of each page.
         "render_top": getattr(request.state, "render_top", None),
@@ -272,6 +278,8 @@ def _environment() -> Environment:
         "describe_rejection": describe_rejection,
         "describe_switch": describe_switch,
         "describe_unauthenticated_peers": describe_unauthenticated_peers,
+        "drop_dismissed": drop_dismissed,
+        "offer_reconnect": reconnect.offer_reconnect,
         # Commands to run on nodes
         "advise_on_dashboard_address": node_commands.advise_on_dashboard_address,
         "build_check_command": node_commands.build_check_command,

@@ -31,6 +31,7 @@ from thirdvote.dashboard.web.pages.window import TimeWindow
 from thirdvote.errors import UserError
 from thirdvote.explain import banner
 from thirdvote.explain.readiness import Check, assess_readiness, check_group, is_safe_to_disturb
+from thirdvote.explain.rejections import drop_dismissed
 
 # About one point for every two pixels of a latency plot.
 PLOT_POINTS = 120
@@ -68,7 +69,7 @@ class Pages:
 
         views = live_state.clusters.values()
         status = live_state.fresh_status
-        refused = () if status is None else status.refused
+        refused = () if status is None else drop_dismissed(status.refused)
         checks = await self._run_shared_checks(await load_notification_targets(self._context))
         cluster_filter = lists.parse_cluster_filter(request.query_params)
         overview = lists.overview(views, cluster_filter, status, checks)
@@ -121,7 +122,7 @@ class Pages:
             view=view,
             is_only_cluster=is_only_cluster,
             second_line=banner.second_line(view),
-            is_long_gone=now - last_seen_at >= REMOVAL_OFFER_DELAY,
+            is_long_gone=now - last_seen_at >= REMOVAL_OFFER_DELAY and not view.revoked,
             has_targets=bool(targets),
             advice=await load_advice(self._context, request, history),
             takeover_reminder=build_takeover_reminder(history),

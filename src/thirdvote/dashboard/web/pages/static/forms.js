@@ -20,6 +20,10 @@ window.addEventListener("pagehide", () => {
   for (const form of document.forms) form.removeAttribute("aria-busy");
 });
 
+// After a failed revocation, the server fills in the reason only once. Assigning a field's value
+// makes it count as typed, so that a refresh keeps it.
+for (const field of document.getElementsByName("because")) field.value = field.defaultValue;
+
 // A login reports the browser's time zone, for the times in notifications.
 for (const field of document.getElementsByName("zone")) {
   field.value = Intl.DateTimeFormat().resolvedOptions().timeZone;
