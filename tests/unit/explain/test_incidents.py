@@ -1,5 +1,6 @@
 """Incidents built from hand-written and random events. tests/unit/sim has the simulated ones."""
 
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -15,7 +16,7 @@ from tests.support.samples.clusters import build_log_event
 from thirdvote.common.history.legacy_details import recover_details
 from thirdvote.core.model.event_details import DisconnectKind, EventDetails, deserialize
 from thirdvote.core.model.events import EventKind
-from thirdvote.core.model.reasons import Reason, ReasonCode
+from thirdvote.core.model.reasons import Reason, ReasonCode, make_reason
 from thirdvote.explain.history.incidents import IncidentKind, TimelineEntry
 from thirdvote.explain.history.texts import format_entry
 
@@ -158,6 +159,16 @@ def test_deliberate_removal_is_not_an_incident(removed_at):
         build_log_event(removed_at, EventKind.REMOVED),
     ]
     events.sort(key=lambda event: event.at)
+
+    assert build_incidents(events, 600.0) == ()
+
+
+def test_revocation_of_a_cluster_is_not_an_incident():
+    reason = make_reason(ReasonCode.GONE, Reason(ReasonCode.CERTIFICATE_REVOKED))
+    events = [ring(0.0, node, members=BOTH) for node in BOTH]
+    for node in BOTH:
+        event = left(100.0, node)
+        events.append(replace(event, details=replace(event.details, reason=reason)))
 
     assert build_incidents(events, 600.0) == ()
 

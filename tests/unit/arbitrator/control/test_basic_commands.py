@@ -50,7 +50,8 @@ async def test_unknown_command_lists_known_commands(client):
     response = await client.call(command="x")
 
     assert response["hint"] == (
-        "known are addresses, certificates, forget-arbitrator, forget-names, history, marked, "
+        "known are addresses, certificates, dismiss, forget-arbitrator, forget-names, history, "
+        "marked, "
         "may-be-off, name-nodes, node-report, release, reload-certificates, shutdown, snapshot, "
         "status, subscribe, tell-times"
     )

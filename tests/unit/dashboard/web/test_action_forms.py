@@ -58,7 +58,12 @@ def test_closed_windows_are_counted(admin, responses, count, notice):
 
 
 @pytest.mark.parametrize(
-    ("count", "notice"), [(1, "The certificate is revoked"), (2, "2 certificates are revoked")]
+    ("count", "notice"),
+    [
+        (0, "No valid certificate was left"),
+        (1, "The certificate is revoked"),
+        (2, "2 certificates are revoked"),
+    ],
 )
 def test_revoked_certificates_are_counted(admin, responses, count, notice):
     responses["revoke"] = {"revoked": (CERTIFICATE,) * count, "ended": 0}
@@ -68,6 +73,14 @@ def test_revoked_certificates_are_counted(admin, responses, count, notice):
 @pytest.mark.parametrize("fields", [{}, {"confirmation": ""}, {"confirmation": "branch"}])
 def test_unconfirmed_revocation_sends_no_request(admin, responses, fields):
     assert "Nothing was changed" in submit(admin, "/act/revoke", certificate="office", **fields)
+
+
+def test_failed_revocation_keeps_its_reason(admin, responses):
+    fields = {"certificate": "office", "confirmation": "ofice", "because": "sold"}
+    page = submit(admin, "/act/revoke", **fields, next="/settings?cluster=office")
+
+    assert 'id="revoke" open' in page
+    assert 'value="sold"' in page
 
 
 def test_forgetting_an_arbitrator_refreshes_the_status(admin, responses):

@@ -75,6 +75,15 @@ def test_offline_cluster_can_be_removed_or_revoked(tmp_path):
     assert find_revocable(browser.get("/settings")) == ["office"]
 
 
+def test_reconnecting_needs_enrolment(tmp_path):
+    dashboard, browser = open_dashboard(tmp_path, "office")
+    assert "Reconnect <bdi>office</bdi></button>" in browser.get("/settings").text
+
+    dashboard.context.live_state.is_enrolment_off = True
+    assert "/act/open-window" not in browser.get("/settings").text
+    assert "first turn on" in browser.get("/settings").text
+
+
 def test_reader_gets_no_form(tmp_path):
     _, browser = open_dashboard(tmp_path, "office")
     browser.cookies.clear()
