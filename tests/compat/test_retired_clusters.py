@@ -27,7 +27,7 @@ def test_mark_does_not_damage_the_file_after_a_rollback(tmp_path):
     cluster = metadata_file.ClusterMetadata("office", NO_LEARNED_NAMES, None, retirement=retirement)
     path = tmp_path / "names.jsonl"
     path.write_text("".join(metadata_file._serialize([cluster])))
-    source = export_source(LAST_RELEASE.rpartition("-")[2], tmp_path)
+    source = export_source(LAST_RELEASE, tmp_path)
 
     environment = os.environ | {"PYTHONPATH": str(source)}
     subprocess.run([sys.executable, "-c", READ_SCRIPT, path], env=environment, check=True)

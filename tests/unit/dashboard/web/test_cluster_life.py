@@ -10,6 +10,7 @@ from starlette.testclient import TestClient
 from tests.support.servers.arbitrator_process import arbitrator_process, ring
 from tests.support.servers.dashboard import NOW, create_dashboard, log_in
 from tests.support.waiting import poll_until
+from thirdvote.certificates.arbitrator_client import fetch_and_record_certificates
 from thirdvote.control_client import ControlClient
 from thirdvote.dashboard.notify.alerts import find_arbitrator_alerts
 from thirdvote.dashboard.web.app import make_app
@@ -122,6 +123,7 @@ def test_revoking_one_certificate_removes_no_cluster(office):
 
 def test_removed_cluster_can_still_be_revoked(office):
     with office.connected():
+        fetch_and_record_certificates(office.arbitrator.data, office.arbitrator.control_path)
         assert "still uses this arbitrator" in office.submit("dismiss", cluster="office")
     poll_until(office.poll, "the cluster is offline")
     page = office.submit("forget", cluster="office", next="/certificates")
