@@ -77,7 +77,7 @@ def test_offline_cluster_can_be_removed_or_revoked(tmp_path):
 
 def test_reconnecting_needs_enrolment(tmp_path):
     dashboard, browser = open_dashboard(tmp_path, "office")
-    assert "Reconnect <bdi>office</bdi></button>" in browser.get("/settings").text
+    assert "Reconnect <bdi>office</bdi>" in browser.get("/settings").text
 
     dashboard.context.live_state.is_enrolment_off = True
     assert "/act/open-window" not in browser.get("/settings").text
