@@ -95,7 +95,6 @@ class LiveState:
     # The arbitrator's problems, as of its last response.
     problems: tuple[ArbitratorProblem, ...] = ()
     tune_command: str | None = None
-    is_enrolment_off: bool = False
     _listeners: list[Listener] = field(default_factory=list)
 
     def subscribe(self, listener: Listener) -> Callable[[], None]:
@@ -138,7 +137,6 @@ class LiveState:
             status = from_json(Status, response)
             self.problems = tuple(find_problems(response))
             self.tune_command = response.get("tune_command")
-            self.is_enrolment_off = response.get("enrolment", {}) is None
             self.answered_at = format_iso(time.time())
             self._answered_at_s = self.now()
         if status is not None or self.status is not None:

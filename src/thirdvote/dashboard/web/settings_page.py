@@ -224,7 +224,7 @@ class SettingsPage:
         views = self._context.live_state.all_clusters
         choice = choose_cluster(views, request.query_params)
         return render_page(
-            self._context.live_state,
+            self._context,
             request,
             "settings.html",
             SETTINGS_PATH,

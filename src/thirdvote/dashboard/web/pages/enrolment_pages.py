@@ -24,7 +24,7 @@ class EnrolmentPages:
 
     def __init__(self, context: DashboardContext) -> None:
         self._context = context
-        self._render = partial(rendering.render_page, context.live_state)
+        self._render = partial(rendering.render_page, context)
 
     def routes(self) -> list[Route]:
         return [

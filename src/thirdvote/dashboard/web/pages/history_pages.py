@@ -49,7 +49,7 @@ class HistoryPages:
     def __init__(self, context: DashboardContext, histories: HistoryLoader) -> None:
         self._histories = histories
         self._context = context
-        self._render = partial(rendering.render_page, context.live_state)
+        self._render = partial(rendering.render_page, context)
 
     def routes(self) -> list[Route]:
         return [

@@ -26,7 +26,7 @@ from thirdvote.core.model.node_names import (
     format_node,
     names_by_id,
 )
-from thirdvote.dashboard.context import get_principal, get_session
+from thirdvote.dashboard.context import DashboardContext, get_principal, get_session
 from thirdvote.dashboard.names import (
     cluster_key,
     cluster_path,
@@ -76,7 +76,7 @@ MIN_COMPRESS_BYTES = 2_000
 
 
 def render_page(
-    state: LiveState,
+    context: DashboardContext,
     request: Request,
     template: str,
     nav_path: str,
@@ -93,6 +93,7 @@ def render_page(
     if not get_principal(request).may_read:
         return render_public("refused.html", 404, message="there is no such page", hint=None)
 
+    state = context.live_state
     arbitrator_status = state.fresh_status
     page_version = _page_version(request)
     common = {
@@ -105,7 +106,7 @@ def render_page(
         "status": arbitrator_status,
         "problems": () if arbitrator_status is None else state.problems,
         "tune_command": state.tune_command,
-        "is_enrolment_off": state.is_enrolment_off,
+        "is_enrolment_off": context.is_enrolment_off,
         "listed_clusters": state.all_clusters,
         "answered_at": state.answered_at,
         # An application that wraps this one can put its own HTML at the top of each page.

@@ -50,7 +50,7 @@ class Pages:
         self._context = context
         self._histories = histories
         self._day_bars = DayBars(context, histories)
-        self._render = partial(rendering.render_page, context.live_state)
+        self._render = partial(rendering.render_page, context)
 
     def routes(self) -> list[Route]:
         return [
@@ -86,7 +86,6 @@ class Pages:
                 for view in overview.rows
             ],
             checks=checks,
-            is_enrolment_off=self._context.is_enrolment_off,
         )
 
     async def show_cluster(self, request: Request) -> Response:

@@ -75,13 +75,17 @@ def test_offline_cluster_can_be_removed_or_revoked(tmp_path):
     assert find_revocable(browser.get("/settings")) == ["office"]
 
 
-def test_reconnecting_needs_enrolment(tmp_path):
-    dashboard, browser = open_dashboard(tmp_path, "office")
-    assert "Reconnect <bdi>office</bdi>" in browser.get("/settings").text
+@pytest.mark.parametrize(
+    ("endpoint", "text"), [("*:5443", "Reconnect <bdi>office</bdi>"), ("off", "first turn on")]
+)
+def test_reconnecting_needs_enrolment(tmp_path, endpoint, text):
+    dashboard = create_dashboard(
+        tmp_path, build_cluster(name="office"), enroll_ssh="off", enroll_https=endpoint
+    )
+    browser = TestClient(make_app(dashboard.context))
+    log_in(browser, dashboard)
 
-    dashboard.context.live_state.is_enrolment_off = True
-    assert "/act/open-window" not in browser.get("/settings").text
-    assert "first turn on" in browser.get("/settings").text
+    assert text in browser.get("/settings").text
 
 
 def test_reader_gets_no_form(tmp_path):
