@@ -38,7 +38,7 @@ import tarfile
 import zlib
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing, nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from pathlib import Path
 from typing import IO, BinaryIO, NamedTuple, cast
@@ -50,6 +50,7 @@ from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 from thirdvote import __version__
 from thirdvote.backup.atomic_swap import is_unfinished
 from thirdvote.certificates import files, paths
+from thirdvote.common.children.dashboard_settings import OUTBOX_FILE
 from thirdvote.common.storage.database import sqlite_uri
 from thirdvote.core.settings import (
     ETCD_DIRECTORY,
@@ -64,6 +65,9 @@ from thirdvote.errors import UserError
 
 # The dashboard follows the arbitrator's history. It is copied first, so its copy cannot be ahead.
 HISTORY_FILES = ("dashboard.db", "history.db")
+
+# The name of `OUTBOX_FILE` in a backup. Earlier versions refuse other new names at the top level.
+OUTBOX_MEMBER = f"dashboard/{OUTBOX_FILE}"
 
 # The CA key may be kept elsewhere. A backup includes it only if it, or a link to it, is present.
 AUTHORITY_KEY = f"{paths.PKI_DIRECTORY}/ca.key"
@@ -175,6 +179,8 @@ def collect_members(data_dir: Path, include_local_state: bool = True) -> list[Ar
             etcd_files = _list_directories(data_dir, [ETCD_DIRECTORY])
             local_files = [GROUP_KEY_FILE, GROUP_FILE, *etcd_files, *HISTORY_FILES]
             members += _read_members(data_dir, local_files)
+            outboxes = _read_members(data_dir, [OUTBOX_FILE])
+            members += [replace(outbox, name=OUTBOX_MEMBER) for outbox in outboxes]
             members.append(ArchiveMember(GENERATION_FILE, files.KEY_MODE, LOST_LEDGER_GENERATION))
     return members
 
@@ -186,7 +192,7 @@ def _list_directories(data_dir: Path, subdirectories: Iterable[str]) -> list[str
         directory = data_dir / subdirectory
         if directory.is_dir():
             names += [f"{subdirectory}/{path.name}" for path in sorted(directory.iterdir())]
-    return [name for name in names if is_allowed_member(name)]
+    return [name for name in names if is_allowed_member(name) and name != OUTBOX_MEMBER]
 
 
 def _read_members(data_dir: Path, names: Iterable[str]) -> list[ArchiveMember]:

@@ -181,9 +181,11 @@ class _SmtpHandler(socketserver.StreamRequestHandler):
         self._reply("220 mail.example.org")
         while line := self.rfile.readline():
             verb = line.split()[0].upper().decode()
+            if verb == "MAIL":
+                self._recipients = []
             if verb in ("MAIL", "DATA") and self._needs_login:
                 self._reply("530 5.7.0 authentication required")
-            elif verb == "RCPT" and self._is_unknown_recipient(line):
+            elif verb == "RCPT" and not self._add_recipient(line):
                 self._reply("550 5.1.1 no such user")
             elif verb == "DATA":
                 self._receive_mail()
@@ -194,9 +196,12 @@ class _SmtpHandler(socketserver.StreamRequestHandler):
             if verb == "STARTTLS" and not self._start_tls():
                 return
 
-    def _is_unknown_recipient(self, line):
+    def _add_recipient(self, line):
         address = line.decode().partition("<")[2].partition(">")[0]
-        return address in self.server.receiver.unknown_recipients
+        is_known = address not in self.server.receiver.unknown_recipients
+        if is_known:
+            self._recipients.append(address)
+        return is_known
 
     def _check_login(self, line):
         _, user, password = b64decode(line.split()[2]).decode().split("\0")
@@ -219,7 +224,9 @@ class _SmtpHandler(socketserver.StreamRequestHandler):
             self._reply(receiver.replies["END"])
         else:
             headers = {"subject": mail["Subject"], "from": mail["From"], "to": mail["To"]}
-            receiver.on_message({**headers, "text": text, "mail": mail})
+            receiver.on_message(
+                {**headers, "text": text, "mail": mail, "recipients": self._recipients}
+            )
             self._reply("250 ok")
 
     def _start_tls(self):

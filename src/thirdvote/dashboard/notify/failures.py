@@ -11,12 +11,14 @@ class Retry(IntEnum):
 
     # The service has not seen the message. More attempts could get the account locked.
     WAIT = auto()
-    # The error probably applies to all messages, but a waiting alert must not depend on that.
-    WAIT_UNLESS_BLOCKING = auto()
-    # The error usually ends soon, so the message is only suspected when it happens again.
-    WAIT_ONCE = auto()
-    # The message may have caused the error.
+    # The service has seen the message, but the error is not known to be about its text.
+    REPEAT = auto()
+    # The same, but there was no response at all.
+    HUNG = auto()
+    # The service has refused the text.
     SHORTEN = auto()
+    # The service forbids repeating the request.
+    HOLD = auto()
     # Somebody may have the message. Retries would repeat it, and keep later ones from them.
     NEVER = auto()
 
@@ -33,8 +35,10 @@ class Cause(Enum):
         self.hint = hint
         self.form_hint = form_hint or hint
 
-    UNKNOWN = Retry.SHORTEN
-    OUTAGE = Retry.WAIT_ONCE
+    UNKNOWN = Retry.REPEAT
+    NO_RESPONSE = Retry.HUNG
+    TEXT_REFUSED = Retry.SHORTEN
+    UNAVAILABLE = (Retry.WAIT, "The service accepts no messages at the moment")
     MAY_HAVE_ARRIVED = Retry.NEVER
     INVALID_URL = Retry.WAIT
     UNKNOWN_HOST = (
@@ -56,21 +60,21 @@ class Cause(Enum):
     )
 
     # These concern services that use HTTP.
-    UNAVAILABLE = Retry.WAIT_UNLESS_BLOCKING
+    REQUEST_REFUSED = Retry.HOLD
     NO_TLS = (
-        Retry.WAIT_ONCE,
+        Retry.WAIT,
         "If the server has no TLS on this port, remove the s before ://, as in ntfy://",
     )
-    TOKEN_REFUSED = (Retry.WAIT_UNLESS_BLOCKING, "Check the token or the password in the URL")
+    TOKEN_REFUSED = (Retry.REPEAT, "Check the token or the password in the URL")
     # This can also be a filter that rejects the text.
     FORBIDDEN = (Retry.SHORTEN, "Check the token or the password in the URL")
     NOT_FOUND = (
-        Retry.WAIT_UNLESS_BLOCKING,
+        Retry.REPEAT,
         "Check that the URL is complete, and its token still exists",
     )
     # An Apprise API server reports this if any of its services has failed, or even all of them.
     RELAY_FAILED = (Retry.NEVER, "At least one of this server's services failed, so check its log")
-    OLD_RELAY = (Retry.SHORTEN, "If the server runs Apprise API 1.x, add ?v=1 to the URL")
+    OLD_RELAY = (Retry.REPEAT, "If the server runs Apprise API 1.x, add ?v=1 to the URL")
 
     # These concern mail servers.
     NOT_SMTP = (
@@ -130,3 +134,7 @@ class Failure(NamedTuple):
 
     cause: Cause
     text: str = ""
+    # How long the service wants no further request.
+    retry_after_s: float = 0.0
+    # The IDs of the mail recipients who have not got the message, if others have.
+    missed_recipients: frozenset[str] = frozenset()

@@ -1,18 +1,16 @@
-"""The three forms in which a message can be sent. `attempts.py` chooses among them."""
+"""The short form of a message, for a service that refuses its full text."""
 
 from __future__ import annotations
 
 import re
 import unicodedata
 from collections.abc import Sequence
-from enum import IntEnum
 
 from thirdvote.dashboard.names import truncate
 from thirdvote.dashboard.notify.messages import (
     MAX_NAME_LENGTH,
     TITLE_PREFIX,
     MessageItem,
-    NotifyType,
     RenderedMessage,
     render,
 )
@@ -22,21 +20,6 @@ MAX_TITLE_LENGTH = 52
 MAX_HEADLINE_LENGTH = 119
 
 SHORTENED_TEXT = "Shortened. See the dashboard."
-
-# This contains nothing of the message, so a service that rejects it would reject any message.
-NOTICE = RenderedMessage(
-    f"{TITLE_PREFIX}A notification could not be delivered",
-    "This service rejected a notification. Open the dashboard to see what happened.",
-    NotifyType.WARNING,
-)
-
-
-class Form(IntEnum):
-    """The forms of a message, in the order in which they are tried. The values are stored."""
-
-    FULL = 0
-    HEADLINE = 3
-    NOTICE = 4
 
 
 def render_headline(items: Sequence[MessageItem]) -> RenderedMessage:

@@ -15,14 +15,17 @@ import re
 import socket
 import ssl
 import sys
+import time
+from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from email.utils import parsedate_to_datetime
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import urlsplit
 
 import apprise
-from requests import ConnectTimeout, PreparedRequest, Response
+from requests import ConnectTimeout, PreparedRequest, RequestException, Response
 from requests.adapters import HTTPAdapter
 
 from thirdvote.dashboard.notify.error_details import find_reason
@@ -46,7 +49,7 @@ UNCONFIRMED_TEXT = (
 )
 NO_DEVICE_TEXT = "the Pushover account has no active device. Log in to the Pushover app"
 
-# Services that never confirm a message with a web page or a redirect, by apprise's name.
+# Services that never confirm a message with a redirect, by apprise's name.
 API_SERVICES = frozenset({"ntfy", "Gotify", "HomeAssistant", "Mattermost", "Apprise API"})
 
 # Services that confirm each message with a JSON object. A proxy that does not know the host name
@@ -65,13 +68,16 @@ _WEB_PAGE_RE = re.compile(rb"<(!doctype html|html|head|body|meta|script|form)[\s
 # Pushover has no error code for this, and responds with status 200.
 _PUSHOVER_NO_DEVICE = b"no active devices"
 
+# Pushover asks for this pause after a server error, and for no retry at all after a client error.
+PUSHOVER_PAUSE_S = 5.0
+
 _CAUSES_BY_STATUS = {
     401: Cause.TOKEN_REFUSED,
     403: Cause.FORBIDDEN,
     404: Cause.NOT_FOUND,
     # These are a rate limit, and Cloudflare's status for a tunnel that is down.
     **dict.fromkeys((429, 530), Cause.UNAVAILABLE),
-    **dict.fromkeys((502, 503, 504), Cause.OUTAGE),
+    **dict.fromkeys((400, 406, 413, 414, 415, 422, 431, 451), Cause.TEXT_REFUSED),
 }
 
 _UNREACHABLE_ERRNOS = (errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH)
@@ -89,6 +95,14 @@ class Attempt:
     # Set if apprise may take a response for a success, although it does not confirm the message.
     false_success: Failure | None = None
     has_reached_somebody: bool = False
+    retry_after_s: float = 0.0
+    # Which mail recipients are to get the message, and which of them have. Both use their IDs.
+    is_for: Callable[[str], bool] = bool
+    is_reached: dict[str, bool] = field(default_factory=dict)
+
+
+class _RateLimitError(RequestException):
+    """Ends a request, because apprise would sleep and repeat it, which looks like a hang."""
 
 
 class _LogHandler(logging.Handler):
@@ -97,6 +111,9 @@ class _LogHandler(logging.Handler):
         message = record.getMessage()
         if record.levelno < logging.WARNING:
             attempt.has_reached_somebody |= message.startswith("Sent ")
+            return
+        if isinstance(sys.exception(), _RateLimitError):
+            attempt.warnings.append("too many requests (status 429)")
             return
         if attempt.warnings and record.exc_info:
             # apprise 1 reuses a failed connection, which raises a second, misleading exception.
@@ -139,7 +156,7 @@ def _classify_connection_error(error: OSError) -> Failure:
         if isinstance(wrapped, OSError):
             origin = wrapped
 
-    cause = Cause.OUTAGE
+    cause = Cause.NO_RESPONSE if isinstance(origin, TimeoutError) else Cause.UNKNOWN
     if isinstance(origin, ssl.SSLCertVerificationError):
         cause = Cause.UNTRUSTED_CERTIFICATE
     elif type(origin) is ssl.SSLError:
@@ -164,6 +181,10 @@ def _send(self: HTTPAdapter, request: PreparedRequest, *args: Any, **kwargs: Any
     if response.status_code != HTTPStatus.OK and not response.is_redirect:
         cause = _classify_status(attempt.service_name, response)
         attempt.errors.append(Failure(cause, find_reason(response.content)))
+        min_pause_s = PUSHOVER_PAUSE_S if attempt.service_name == "Pushover" else 0.0
+        attempt.retry_after_s = max(attempt.retry_after_s, min_pause_s, _read_retry_after(response))
+    if response.status_code == HTTPStatus.TOO_MANY_REQUESTS:
+        raise _RateLimitError
     # A request without a body only looks something up, or follows a redirect.
     if request.body and attempt.false_success is None:
         attempt.false_success = _find_false_success(attempt.service_name, response)
@@ -174,28 +195,46 @@ def _send(self: HTTPAdapter, request: PreparedRequest, *args: Any, **kwargs: Any
     return response
 
 
+def _read_retry_after(response: Response) -> float:
+    """Return the seconds in the header, which may also have a date, or 0 if it is invalid."""
+    value = response.headers.get("Retry-After", "").strip()
+    if re.fullmatch(r"[0-9]+(\.[0-9]+)?", value):
+        return float(value)
+    try:
+        return max(0.0, parsedate_to_datetime(value).timestamp() - time.time())
+    except (ValueError, OverflowError):
+        return 0.0
+
+
 def _classify_status(service_name: str, response: Response) -> Cause:
     status = response.status_code
+    is_json = response.content.startswith(b"{")
+    is_client_error = HTTPStatus.BAD_REQUEST <= status < HTTPStatus.INTERNAL_SERVER_ERROR
+    if service_name == "Pushover" and is_json and is_client_error:
+        return Cause.REQUEST_REFUSED
     if service_name == "Apprise API" and status == HTTPStatus.FAILED_DEPENDENCY:
         return Cause.RELAY_FAILED
-    is_from_ntfy = service_name == "ntfy" and response.content.startswith(b"{")
-    if is_from_ntfy and status == HTTPStatus.FORBIDDEN:
+    if _read_retry_after(response):
+        return Cause.UNAVAILABLE
+    if service_name == "ntfy" and is_json and status == HTTPStatus.FORBIDDEN:
         return Cause.TOKEN_REFUSED
     # apprise 2 sends the key in this header instead of the path, and older servers do not read it.
     needs_new_relay = "X-Apprise-Config-ID" in response.request.headers
-    return _CAUSES_BY_STATUS.get(status, Cause.OLD_RELAY if needs_new_relay else Cause.UNKNOWN)
+    if needs_new_relay and status in (HTTPStatus.NO_CONTENT, HTTPStatus.BAD_REQUEST):
+        return Cause.OLD_RELAY
+    return _CAUSES_BY_STATUS.get(status, Cause.UNKNOWN)
 
 
 def _find_false_success(service_name: str, response: Response) -> Failure | None:
     address = urlsplit(response.url)
     if address.hostname == _EXEMPT_HOST:
         return None
-    # A webhook may have processed the message before it responded, so each retry could repeat it.
-    cause = Cause.UNKNOWN if service_name in API_SERVICES else Cause.MAY_HAVE_ARRIVED
     if response.status_code in _LOSSY_REDIRECTS:
         location = response.headers.get("Location", "").lower()
         if address.scheme == "http" and location.startswith(f"https://{address.hostname}"):
             return Failure(Cause.UNKNOWN, REDIRECT_TO_HTTPS_TEXT)
+        # A webhook may have processed the message first, so each retry could repeat it.
+        cause = Cause.UNKNOWN if service_name in API_SERVICES else Cause.MAY_HAVE_ARRIVED
         return Failure(cause, REDIRECT_TEXT)
     if not HTTPStatus.OK <= response.status_code < HTTPStatus.MULTIPLE_CHOICES:
         return None
@@ -205,7 +244,7 @@ def _find_false_success(service_name: str, response: Response) -> Failure | None
         has_no_device = service_name == "Pushover" and _PUSHOVER_NO_DEVICE in response.content
         return Failure(Cause.UNKNOWN, NO_DEVICE_TEXT) if has_no_device else None
     if _WEB_PAGE_RE.search(response.content):
-        return Failure(cause, WEB_PAGE_TEXT)
+        return Failure(Cause.UNKNOWN, WEB_PAGE_TEXT)
     # A program that only imitates the service may have delivered the message, so do not repeat it.
     if service_name in _JSON_SERVICES:
         return Failure(Cause.MAY_HAVE_ARRIVED, UNCONFIRMED_TEXT)

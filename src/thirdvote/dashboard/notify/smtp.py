@@ -7,11 +7,13 @@ ambiguous: a server may hang up because the port is wrong, or because the passwo
 
 from __future__ import annotations
 
+import hashlib
 import smtplib
 import socket
 import ssl
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from email.utils import parseaddr
 from typing import Any
 
 from thirdvote.dashboard.notify.failures import Cause, Failure
@@ -73,18 +75,31 @@ class _SMTP(smtplib.SMTP):
         self._is_logged_in = True
         return reply
 
-    def sendmail(self, *args: Any, **kwargs: Any) -> dict[str, tuple[int, bytes]]:
+    def sendmail(
+        self, from_addr: str, to_addrs: Any, *args: Any, **kwargs: Any
+    ) -> dict[str, tuple[int, bytes]]:
+        """Send to those recipients who still need the message, and record who has got it."""
+        attempt = get_attempt()
+        due = {
+            address: recipient
+            for address in to_addrs
+            if attempt.is_for(recipient := _identify(address))
+            if not attempt.is_reached.setdefault(recipient, False)
+        }
+        if not due:
+            return {}
         if self.sock is None:
             # The server has hung up on an earlier recipient, whose error is the one to report.
             raise smtplib.SMTPServerDisconnected
         with _record(self._find_rejection_cause):
-            refused = super().sendmail(*args, **kwargs)
-        attempt = get_attempt()
-        attempt.has_reached_somebody = True
+            refused = super().sendmail(from_addr, list(due), *args, **kwargs)
+        attempt.is_reached |= {due[address]: True for address in due.keys() - refused.keys()}
         # smtplib raises this only if all recipients are refused. apprise 1 ignores the others.
         if refused:
-            text = _describe_error(smtplib.SMTPRecipientsRefused(refused))
-            attempt.errors.append(Failure(Cause.MAY_HAVE_ARRIVED, text))
+            error = smtplib.SMTPRecipientsRefused(refused)
+            attempt.errors.append(
+                Failure(self._find_rejection_cause(error), _describe_error(error))
+            )
         return refused
 
     def _find_connection_cause(self, error: OSError) -> Cause:
@@ -94,7 +109,7 @@ class _SMTP(smtplib.SMTP):
             return Cause.NEEDS_STARTTLS
         if isinstance(error, smtplib.SMTPConnectError):
             # -1 is smtplib's code for a line that is not an SMTP reply.
-            return Cause.NOT_SMTP if error.smtp_code == -1 else Cause.OUTAGE
+            return Cause.NOT_SMTP if error.smtp_code == -1 else Cause.UNAVAILABLE
         if isinstance(error, smtplib.SMTPServerDisconnected):
             # A server that expects TLS from the start never sends a greeting in plain text.
             return Cause.NOT_SMTP if isinstance(self, smtplib.SMTP_SSL) else Cause.NEEDS_SSL
@@ -110,14 +125,18 @@ class _SMTP(smtplib.SMTP):
 
     def _find_rejection_cause(self, error: OSError) -> Cause:
         code, reply = _get_reply(error)
+        if isinstance(error.__context__, TimeoutError):
+            return Cause.NO_RESPONSE
         if code < 500:
-            return Cause.OUTAGE
+            # Greylisting refuses a recipient, before the server has seen the text.
+            is_early = isinstance(error, smtplib.SMTPRecipientsRefused | smtplib.SMTPSenderRefused)
+            return Cause.UNAVAILABLE if is_early else Cause.UNKNOWN
         text = reply.lower()
         names_sender = any(word in text for word in ("sender", "sendas", "from address"))
         if isinstance(error, smtplib.SMTPDataError) or code == _TOO_LARGE_CODE:
             # A spam filter can reply with any code and words. A cause that only waits would block
             # the queue for good.
-            return Cause.SENDER_REFUSED if names_sender else Cause.UNKNOWN
+            return Cause.SENDER_REFUSED if names_sender else Cause.TEXT_REFUSED
 
         # Servers often postpone their checks until they know the recipient, so the step alone does
         # not identify the cause.
@@ -136,6 +155,11 @@ class _SMTPS(smtplib.SMTP_SSL, _SMTP):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         kwargs.setdefault("context", _create_ssl_context())
         super().__init__(*args, **kwargs)
+
+
+def _identify(address: str) -> str:
+    """Return the ID under which the outbox stores a recipient."""
+    return hashlib.sha256(parseaddr(address)[1].lower().encode()).hexdigest()[:16]
 
 
 def _create_ssl_context() -> ssl.SSLContext:
@@ -159,7 +183,9 @@ def _record(find_cause: Callable[[OSError], Cause]) -> Iterator[None]:
 
 
 def _find_starttls_cause(error: OSError) -> Cause:
-    return Cause.NO_STARTTLS if isinstance(error, smtplib.SMTPNotSupportedError) else Cause.OUTAGE
+    return (
+        Cause.NO_STARTTLS if isinstance(error, smtplib.SMTPNotSupportedError) else Cause.UNAVAILABLE
+    )
 
 
 def _get_reply(error: OSError) -> tuple[int, str]:

@@ -8,6 +8,7 @@ import ssl
 from base64 import b64encode
 from dataclasses import replace
 from importlib import import_module
+from types import SimpleNamespace
 from urllib.parse import parse_qsl, urlsplit
 
 import apprise
@@ -385,8 +386,7 @@ def test_web_page_is_no_confirmation(internet, url, page):
     error = send(url, MESSAGE)
 
     assert error.text == responses.WEB_PAGE_TEXT
-    # A webhook may have processed the message, so a retry could repeat it.
-    assert (error.cause.retry is Retry.NEVER) is (url == WEBHOOK)
+    assert error.cause.retry is Retry.REPEAT
 
 
 @pytest.mark.parametrize("body", ["", "ok", '{"echo": "<html>"}'])
@@ -405,16 +405,41 @@ def test_default_response_of_a_proxy_is_no_confirmation(internet, url, body):
 @pytest.mark.parametrize(
     ("url", "status", "retry"),
     [
-        (NTFY, 429, Retry.WAIT_UNLESS_BLOCKING),
-        (NTFY, 403, Retry.WAIT_UNLESS_BLOCKING),
+        (NTFY, 429, Retry.WAIT),
+        (NTFY, 403, Retry.REPEAT),
         (RELAY, 424, Retry.NEVER),
-        (RELAY, 503, Retry.WAIT_ONCE),
-        (WEBHOOK, 424, Retry.SHORTEN),
+        (RELAY, 503, Retry.REPEAT),
+        (WEBHOOK, 424, Retry.REPEAT),
+        (WEBHOOK, 500, Retry.REPEAT),
+        (WEBHOOK, 413, Retry.SHORTEN),
+        (PUSHOVER, 400, Retry.HOLD),
+        (PUSHOVER, 429, Retry.HOLD),
     ],
 )
 def test_status_decides_the_retry(internet, url, status, retry):
     internet.respond = lambda request: (status, {}, '{"code": 42901, "error": "unreachable"}')
     assert send(url, MESSAGE).cause.retry is retry
+
+
+@pytest.mark.parametrize(
+    ("url", "status", "header", "pause_s"),
+    [
+        (CONFIRMATIONS["Discord"][0], 429, "120", 120),
+        (WEBHOOK, 503, "Thu, 01 Jan 1970 00:10:00 GMT", 500),
+        (WEBHOOK, 503, "soon", 0),
+        (PUSHOVER, 500, "", 5),
+    ],
+)
+def test_demanded_pause_is_returned_without_a_retry(
+    internet, monkeypatch, url, status, header, pause_s
+):
+    monkeypatch.setattr(responses, "time", SimpleNamespace(time=lambda: 100.0))
+    internet.respond = lambda request: (status, {"Retry-After": header}, "{}")
+    failure = send(url, MESSAGE)
+
+    assert failure.retry_after_s == pause_s
+    assert str(status) in failure.text
+    assert len(internet.requests) == 1
 
 
 @pytest.mark.parametrize("status", [204, 400])
@@ -432,8 +457,8 @@ def test_hint_for_an_old_relay_works(internet, status):
     [
         (requests.ConnectionError, socket.gaierror(-2, "Unknown"), Cause.UNKNOWN_HOST, ": Unknown"),
         (requests.ConnectTimeout, TimeoutError(), Cause.NO_CONNECTION, ": timed out"),
-        (requests.ReadTimeout, TimeoutError(), Cause.OUTAGE, ": timed out"),
-        (requests.ConnectionError, OSError("secret", "secret"), Cause.OUTAGE, "error"),
+        (requests.ReadTimeout, TimeoutError(), Cause.NO_RESPONSE, ": timed out"),
+        (requests.ConnectionError, OSError("secret", "secret"), Cause.UNKNOWN, "error"),
         (
             requests.ConnectionError,
             ssl.SSLCertVerificationError(1, "[SSL: FAILED] self-signed (_ssl.c:1006)"),
@@ -494,14 +519,14 @@ def test_failure_is_final_if_another_channel_succeeds(internet, channels, is_fin
         "to=gone@example.org&bcc=admin@example.org",
     ],
 )
-def test_failure_is_final_if_another_mailbox_succeeds(recipients):
+def test_failure_names_the_mailbox_that_was_missed(recipients):
     with FakeSmtpServer() as smtp:
         smtp.unknown_recipients = {"gone@example.org"}
         error = send(f"mailto://127.0.0.1:{smtp.port}?from=me@example.org&{recipients}", MESSAGE)
 
     assert len(smtp.messages) == 1
     assert "550" in error.text
-    assert error.cause.retry is Retry.NEVER
+    assert len(error.missed_recipients) == 1
 
 
 @pytest.mark.parametrize(

@@ -116,6 +116,24 @@ async def test_crash_is_reported_even_if_the_node_is_then_shut_down(tmp_path):
     assert message.items[0].title == "office: node 2 was offline for 35 s"
 
 
+async def test_recovery_includes_the_failures_that_were_missed(tmp_path):
+    office = Office(tmp_path)
+    await office.start()
+    office._log(EventKind.LEFT, 2, disconnect_kind=DisconnectKind.SILENT)
+    office.form_ring((1,), "1.d")
+    office.context.live_state.set_clusters([build_degraded_cluster()], NOW)
+    assert len(await office.wait(120)) == 1
+    office._log(EventKind.LEFT, 1, disconnect_kind=DisconnectKind.SILENT)
+    office.context.live_state.set_clusters([], NOW, [Absent(name="office", nodes=(1, 2))])
+    await office.wait(50)
+
+    office.form_ring((1, 2), "1.20")
+
+    [_, recovery] = await office.wait(300)
+    assert recovery.items[0].title == "office is healthy again"
+    assert "was offline" in recovery.items[0].lines[0]
+
+
 async def test_postponed_report_survives_a_restart(tmp_path):
     office = Office(tmp_path)
     await office.start()

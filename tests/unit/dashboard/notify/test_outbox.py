@@ -203,6 +203,11 @@ def test_failing_target_is_not_told_that_it_fails(outbox):
     assert queued_items(UNFILTERED) == [make_item(), EMERGENCY]
     assert queued_items(working) == [EMERGENCY, report]
 
+    recovery = replace(report, is_well=True)
+    enqueue(outbox, recovery, at=2.0, targets=[UNFILTERED, working])
+    assert recovery not in queued_items(UNFILTERED)
+    assert recovery in queued_items(working)
+
 
 def test_withdrawn_item_is_sent_to_nobody(outbox):
     enqueue(outbox, EMERGENCY, make_item("branch"), at=1.0)

@@ -1,0 +1,112 @@
+"""Tests that a target learns once of each lasting problem that it has missed."""
+
+import io
+import sqlite3
+from contextlib import closing
+from datetime import UTC, datetime
+
+import pytest
+
+from tests.support.samples.clusters import build_cluster, build_degraded_cluster
+from tests.support.servers.dashboard import NOW, create_dashboard
+from thirdvote.backup import archive
+from thirdvote.backup.restore import restore
+from thirdvote.dashboard.notify.outbox import Outbox
+from thirdvote.dashboard.notify.service import NotificationService
+from thirdvote.dashboard.notify.targets import parse_targets
+from thirdvote.dashboard.state.live_state import Change
+
+OLD, NEW = parse_targets("json://127.0.0.1:1/old json://127.0.0.1:1/new", "notify")
+ALERT_TITLE = "office: node 2 is offline; node 1 keeps running"
+
+
+class Office:
+    def __init__(self, directory):
+        self.directory = directory
+        self.now = 1_000_000.0
+
+    async def run(self, *targets, build=build_degraded_cluster):
+        """Run a new service with these targets for ten minutes."""
+        urls = " ".join(target.url for target in targets)
+        context = create_dashboard(self.directory, build(), notify=urls).context
+        service = NotificationService(context, lambda: self.now)
+        await service.restore()
+        # The first check comes before any cluster is known.
+        context.live_state.clusters.clear()
+        await service.catch_up()
+        context.live_state.set_clusters([build()], NOW)
+        service.on_change(Change(("office",), status=True))
+        for _ in range(2):
+            self.now += 300
+            await service.queue_due_messages()
+            await service.catch_up()
+
+    def receive(self, target):
+        outbox = Outbox(self.directory)
+        messages = outbox.get_queue(target)
+        for message in messages:
+            outbox.record_sent(target, message.id, self.now)
+        return [item.title for message in messages for item in message.items]
+
+
+@pytest.fixture
+async def office(tmp_path):
+    """Return an office whose alert waits for the old target."""
+    (tmp_path / "data").mkdir()
+    office = Office(tmp_path / "data")
+    await office.run(OLD)
+    return office
+
+
+async def test_new_target_learns_of_a_lasting_problem_once(office):
+    for _ in range(2):
+        await office.run(OLD, NEW)
+    assert office.receive(OLD) == office.receive(NEW) == [ALERT_TITLE]
+
+
+async def test_new_target_gets_no_alert_that_has_ended(office):
+    await office.run(NEW, build=build_cluster)
+    assert office.receive(NEW) == ["office is healthy again"]
+
+
+async def test_dropped_alert_is_repeated_when_the_target_works(office):
+    outbox = Outbox(office.directory)
+    outbox.record_failure(OLD, "timed out", office.now)
+    outbox.drop(OLD, outbox.get_queue(OLD), office.now, "timed out")
+    await office.run(OLD)
+    assert outbox.get_queue(OLD) == []
+
+    outbox.record_test(OLD, None, office.now)
+    await office.run(OLD)
+    assert office.receive(OLD) == [ALERT_TITLE]
+
+
+async def test_target_of_an_earlier_version_is_not_new(office):
+    office.receive(OLD)
+    with closing(sqlite3.connect(Outbox(office.directory).path)) as database:
+        database.execute("DROP TABLE known")
+    await office.run(OLD)
+    assert office.receive(OLD) == []
+
+
+@pytest.mark.parametrize(
+    ("directory", "was_sent", "titles"),
+    [("data", False, []), ("new", True, []), ("new", False, [ALERT_TITLE])],
+)
+async def test_restore_repeats_no_alert_known_to_be_sent(
+    office, tmp_path, directory, was_sent, titles
+):
+    (office.directory / "history.db").touch()
+    if was_sent:
+        office.receive(OLD)
+    backup = io.BytesIO()
+    archive.write(backup, archive.collect_members(office.directory), None, datetime.now(UTC))
+    office.receive(OLD)
+
+    office.directory = tmp_path / directory
+    office.directory.mkdir(exist_ok=True)
+    backup.seek(0)
+    restore(backup, office.directory, str, force=True, now=datetime.now(UTC))
+    await office.run(OLD)
+
+    assert office.receive(OLD) == titles
