@@ -187,9 +187,10 @@ def test_full_queue_keeps_emergencies(outbox, monkeypatch):
     assert [message.time for message in outbox.get_due_messages(UNFILTERED, 9.0)] == [0.0, 3.0, 4.0]
 
 
-def test_failing_target_is_not_told_that_it_fails(outbox):
+@pytest.mark.parametrize("missed", [frozenset(), frozenset({"a-recipient"})])
+def test_failing_target_is_not_told_that_it_fails(outbox, missed):
     enqueue(outbox, make_item(), at=1.0)
-    outbox.record_failure(UNFILTERED, "refused", now=1.0)
+    deliver_all(outbox, lambda url, message: REFUSED._replace(missed_recipients=missed))
     (working,) = parse_targets("json://h/working", "x")
     problem = ArbitratorProblem(FindingKind.SETTING_WRONG, "it fails", key=DELIVERY_KEY)
     ((alert, text),) = find_arbitrator_alerts(STATUS, [problem], date.min).items()
@@ -200,7 +201,7 @@ def test_failing_target_is_not_told_that_it_fails(outbox):
     def queued_items(target):
         return [item for message in outbox.get_due_messages(target, 2.0) for item in message.items]
 
-    assert queued_items(UNFILTERED) == [make_item(), EMERGENCY]
+    assert queued_items(UNFILTERED) == ([EMERGENCY] if missed else [make_item(), EMERGENCY])
     assert queued_items(working) == [EMERGENCY, report]
 
     recovery = replace(report, is_well=True)

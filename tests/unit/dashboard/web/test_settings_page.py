@@ -25,6 +25,7 @@ from thirdvote.dashboard.access.credentials import create_write_token
 from thirdvote.dashboard.access.saved_urls import write_saved
 from thirdvote.dashboard.notify import delivery
 from thirdvote.dashboard.notify.email_form import build_email_url
+from thirdvote.dashboard.notify.failures import Cause, Failure
 from thirdvote.dashboard.notify.messages import MessageItem
 from thirdvote.dashboard.notify.outbox import Outbox
 from thirdvote.dashboard.notify.saved_targets import add_target
@@ -390,7 +391,9 @@ def test_failed_form_keeps_the_reply_out_of_the_events(admin):
 def test_api_gives_the_reply_only_to_an_administrator(tmp_path):
     admin = AdminBrowser(tmp_path, notify="json://h")
     (target,) = load_targets(admin.dashboard.context.settings)
-    Outbox(tmp_path).record_sent(target, 0, time.time(), drop_reason="550 mx7 refuses")
+    Outbox(tmp_path).record_sent(
+        target, 0, time.time(), Failure(Cause.RELAY_FAILED, "550 mx7 refuses")
+    )
     Outbox(tmp_path).record_test(target, "550 mx7 refuses", now=1.0)
 
     (for_admin,) = admin.browser.get("/api/v1/notifications").json()
