@@ -25,6 +25,11 @@ TIME_PATTERN = r"\d\d:\d\d(?: [A-Z+-][A-Z\d]+)?(?: on \d+ \w+)?"
 EVENT_RE = re.compile(rf"(.*?),? at ({TIME_PATTERN})( or later)?(?:, while (.*)|, and (.*))?")
 PERIOD_RE = re.compile(rf"The problem lasted from ({TIME_PATTERN}) to ({TIME_PATTERN})(?:, (.*))?")
 UNDATED_PAST_RE = re.compile("regained quorum|restarted (itself|themselves)")
+# A recovery mentions a failure or an outage that had no message of its own, without its time.
+MISSED_RE = re.compile(
+    r"(?P<event>(?P<subject>\w+(?: and \w+)?) ((may have )?had no quorum|(was|were) offline)[^,;]*)"
+    r"(, and (?P<back>(is|are) back))?"
+)
 PAST_TITLE_RE = re.compile(
     rf"(?:{CLUSTER_NAME}: )?(?P<warning>.*; |)"
     r"(?P<event>(?P<subject>(?!.*probably down).*?) (had no quorum|(was|were) offline)[^,;]*)"
@@ -127,6 +132,9 @@ def _sort_sentences(lines):
             past.append((*_parse_minute(match[1]), "the problem began"))
             past.append((*_parse_minute(match[2]), "the problem ended"))
             present.append(match[3] or "")
+        elif match := MISSED_RE.fullmatch(sentence):
+            past.append((0, time.monotonic(), match["event"]))
+            present.append(f"{match['subject']} {match['back']}" if match["back"] else "")
         elif past and UNDATED_PAST_RE.search(sentence):
             past.append((past[-1][0], time.monotonic(), sentence))
         else:
