@@ -324,7 +324,7 @@ PAST_REMARKS = (
     "(for|(It was back )?after) (up to |at least )?T",
     # The history command has the same words at their own time, where they are checked.
     "Then N waited T for quorum",
-    "at this time or later",
+    "at this time or (later|earlier)",
     "lost power or (its|their) network( connection)?",
     "or (its|their) (daemons? (was|were)|Corosync) stopped",
     "can reach each other again",

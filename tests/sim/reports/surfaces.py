@@ -22,7 +22,7 @@ from thirdvote.extras.mqtt.messages import build_cluster_state
 from thirdvote.extras.mqtt.publisher import IncidentCache
 
 TIME_PATTERN = r"\d\d:\d\d(?: [A-Z+-][A-Z\d]+)?(?: on \d+ \w+)?"
-EVENT_RE = re.compile(rf"(.*?),? at ({TIME_PATTERN})( or later)?(?:, while (.*)|, and (.*))?")
+EVENT_RE = re.compile(rf"(.*?),? at ({TIME_PATTERN})( or later| or earlier)?(?:, while (.*)|, and (.*))?")
 PERIOD_RE = re.compile(rf"The problem lasted from ({TIME_PATTERN}) to ({TIME_PATTERN})(?:, (.*))?")
 UNDATED_PAST_RE = re.compile("regained quorum|restarted (itself|themselves)")
 # A recovery mentions a failure or an outage that had no message of its own, without its time.
@@ -122,10 +122,10 @@ def _sort_sentences(lines):
     past = []
     for sentence in re.split(r"\.(?: |$)", " ".join(lines).replace("What to do: ", "")):
         if match := EVENT_RE.fullmatch(sentence):
-            event, at, or_later, circumstance, rest = match.groups("")
+            event, at, doubt, circumstance, rest = match.groups("")
             for pattern, replacement in SYNONYMS.items():
                 event = re.sub(pattern, replacement, event)
-            event += ", at this time or later" if or_later else ""
+            event += f", at this time{doubt}" if doubt else ""
             past += [(*_parse_minute(at), text) for text in (event, circumstance) if text]
             present.append(rest)
         elif match := PERIOD_RE.fullmatch(sentence):

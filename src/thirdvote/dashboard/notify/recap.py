@@ -58,7 +58,22 @@ def select_entries(timeline: Timeline, since: float) -> list[TimelineEntry]:
     regained = [entry for entry in changes if entry.kind is IncidentKind.QUORATE]
     is_clear = regained and regained == changes[-1:]
     took_time = is_clear and regained[0].seconds >= IMMEDIATE_THRESHOLD_S
-    return [latest, *lasting[-1:], *outcomes[-1:], *(regained if took_time else [])]
+    absences = _find_absences_of_arbitrator(timeline, latest)
+    return [latest, *absences[-1:], *lasting[-1:], *outcomes[-1:], *(regained if took_time else [])]
+
+
+def _find_absences_of_arbitrator(timeline: Timeline, entry: TimelineEntry) -> list[TimelineEntry]:
+    """Return the arbitrator's absences in the outage at whose end a node was found missing."""
+    if not entry.was_found and entry.kind is not IncidentKind.UNSEEN:
+        return []
+    outages = (other for other in timeline if other.kind in incidents.QUORUM_LOSSES)
+    starts = [
+        outage.at
+        for outage in outages
+        if outage.at <= entry.at < (outage.until or inf) + SETTLE_TIME_S
+    ]
+    absences = (other for other in timeline if other.kind in incidents.ARBITRATOR_ABSENCES)
+    return [other for other in absences if min(starts, default=inf) <= other.at <= entry.at]
 
 
 def has_reunion(timeline: Timeline, outage_at: float = inf) -> bool:
@@ -84,7 +99,11 @@ def describe_entry(view: ClusterView, entry: TimelineEntry, format_time: TimeFor
     if entry.kind in _TEXTS:
         text = _TEXTS[entry.kind].format(format_nodes_of(view, entry.nodes))
     comma = "," if "," in text else ""
-    return f"{text}{comma} at {format_time(entry.at)}{'' if entry.is_dated else ' or later'}"
+    doubt = "" if entry.is_dated else " or later"
+    # The text for `UNSEEN` already says that this is when it was found.
+    if entry.was_found and entry.kind is not IncidentKind.UNSEEN:
+        doubt = " or earlier"
+    return f"{text}{comma} at {format_time(entry.at)}{doubt}"
 
 
 def format_past_title(name: str, view: ClusterView, entry: TimelineEntry) -> str:

@@ -138,8 +138,12 @@ class Store:
         )
 
     async def read_history(self, cluster: str) -> StoredHistory:
-        """Return the cluster's events and gaps. A gap that is not stored yet has no end."""
-        return await self._with_file(partial(self._read_history, cluster))
+        """Return the cluster's newest events and its gaps. An unstored gap has no end."""
+        return await self.read_earlier_history(cluster, inf)
+
+    async def read_earlier_history(self, cluster: str, until: float) -> StoredHistory:
+        """Like `read_history`, but for the events up to a Unix time."""
+        return await self._with_file(partial(self._read_history, cluster, until))
 
     def get_revision(self, cluster: str) -> int:
         """Return a number that grows whenever something is added to the cluster's record."""
@@ -171,8 +175,8 @@ class Store:
     async def _submit(self, operation: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._executor, operation)
 
-    def _read_history(self, cluster: str, file: StoreFile) -> StoredHistory:
-        stored = file.read_history(cluster)
+    def _read_history(self, cluster: str, until: float, file: StoreFile) -> StoredHistory:
+        stored = file.read_history(cluster, until)
         gap = self._pending_gap
         if gap is None:
             return stored

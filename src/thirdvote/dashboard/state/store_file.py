@@ -18,7 +18,7 @@ import math
 import sqlite3
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from itertools import groupby, pairwise
 from operator import itemgetter
@@ -30,10 +30,10 @@ from thirdvote.common.history.history_file import COLUMNS, HistoryFile
 from thirdvote.common.system.formatting import format_iso_ms, format_time
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.node_names import names_by_id
-from thirdvote.dashboard.state import retention
+from thirdvote.dashboard.state import excerpt, retention
 from thirdvote.errors import UserError
 from thirdvote.explain.cluster_health import configured_nodes
-from thirdvote.explain.history.record import RECORD_EVENTS, build_record
+from thirdvote.explain.history.record import build_record
 from thirdvote.explain.history.states import Record
 from thirdvote.explain.reasons import render_event
 from thirdvote.types import LogLevel
@@ -55,9 +55,6 @@ FINE_RETENTION_S = 7 * 86_400
 MAX_ROUND_TRIP_ROWS = 1_000_000
 
 MICROSECONDS_PER_S = 1e6
-
-# Higher than any event ID, and within the range of SQLite's integers.
-ABOVE_ALL_EVENT_IDS = 1 << 62
 
 # `position` holds the `ReadCursor`, with `known_until` as `heard`. It has at most one row.
 #
@@ -103,7 +100,7 @@ _FILTER_SQL = f"""
   AND time BETWEEN :since AND :until \
 AND (:node IS NULL OR node = :node)
   AND (:kinds = '' OR instr(:kinds, ' ' || event || ' ')) \
-AND (instr(lower(text), lower(:text)) OR EXISTS (
+AND (instr(lower(text), lower(:text)) OR instr(lower(cluster), lower(:text)) OR EXISTS (
     SELECT 1 FROM names WHERE names.cluster = events.cluster AND names.node = events.node \
 AND instr(lower(name), lower(:text))
   )) ORDER BY id DESC LIMIT :limit + 1
@@ -120,9 +117,8 @@ AND bucket = 'voter' AND {_FILTER_SQL})
 ORDER BY id DESC LIMIT :limit + 1
 """  # noqa: S608
 
-_INCIDENT_EVENTS_SQL = f"""
-SELECT {COLUMNS} FROM events WHERE instr(?, ' ' || event || ' ') \
-AND (cluster = ? OR bucket = 'voter') ORDER BY id
+_EVENTS_BY_ID_SQL = f"""
+SELECT {COLUMNS} FROM events WHERE id IN (SELECT value FROM json_each(?)) ORDER BY id
 """  # noqa: S608
 
 # Old events that describe the current state must stay. For each cluster, they begin with the last
@@ -205,13 +201,15 @@ class EventQuery:
     level: Level = Level.INFO
     # Event names. An empty set selects all.
     kinds: frozenset[str] = field(default_factory=frozenset)
-    # A case-insensitive substring of the event's text or of its node's name.
+    # A case-insensitive substring of the event's text, or of the name of its cluster or node.
     text: str = ""
     # Selects events with a lower ID, for paging.
     before: int | None = None
     limit: int = DEFAULT_PAGE_SIZE
     # Also selects failures of nodes below `level`. The arbitrator logs them as mere information.
     with_failures: bool = False
+    # Whether `cluster` was typed, and may differ in case from the name that it means.
+    is_cluster_typed: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -244,17 +242,24 @@ class HistoryGap:
 
 @dataclass(frozen=True, slots=True)
 class StoredHistory:
-    """Everything that is stored about a cluster's incidents, and what may be missing from it."""
+    """An excerpt of a cluster's events, and what may be missing from it."""
 
     # Oldest first.
     events: Sequence[LogEvent]
     gaps: Sequence[HistoryGap] = ()
     # Times at which the arbitrator ran, according to the round trips.
     signs_of_life: Sequence[float] = ()
+    # The period in which the excerpt leaves out no event.
+    complete_since: float = -math.inf
+    complete_until: float = math.inf
 
     def build_record(self, now: float, connected_now: Iterable[int] = ()) -> Record:
-        gaps_since = [gap.since for gap in self.gaps]
-        return build_record(self.events, now, gaps_since, self.signs_of_life, connected_now)
+        gaps = [(gap.since, gap.until) for gap in self.gaps]
+        if self.complete_until < math.inf:
+            gaps.append((self.complete_until, math.inf))
+            connected_now = ()
+        record = build_record(self.events, now, gaps, self.signs_of_life, connected_now)
+        return replace(record, complete_since=self.complete_since)
 
 
 class StoreFile(HistoryFile):
@@ -271,6 +276,8 @@ class StoreFile(HistoryFile):
         # This must precede any write by a wrong clock. A full disk must not prevent reading.
         with suppress(sqlite3.OperationalError), self.transaction():
             retention.create_table_if_missing(self._database)
+        with suppress(sqlite3.OperationalError), self.transaction():
+            self._database.execute(excerpt.INDEX_SQL)
 
     def add_events(
         self,
@@ -470,12 +477,12 @@ class StoreFile(HistoryFile):
         since = parse_timestamp(query.since, float("-inf"))
         until = parse_timestamp(query.until, float("inf"))
         values = {
-            "before": query.before or ABOVE_ALL_EVENT_IDS,
+            "before": query.before or excerpt.ABOVE_ALL_EVENT_IDS,
             "level": LogLevel[query.level.name],
             "with_failures": query.with_failures,
             "since": since,
             "until": until,
-            "cluster": query.cluster,
+            "cluster": self._match_cluster(query),
             "node": query.node,
             "kinds": f" {' '.join(query.kinds)} " if query.kinds else "",
             "text": query.text,
@@ -500,6 +507,17 @@ class StoreFile(HistoryFile):
             older=None if is_last_page else page[-1].id,
         )
 
+    def _match_cluster(self, query: EventQuery) -> str | None:
+        """Return the stored name that a query means. Two names can differ only in case."""
+        typed = query.cluster
+        if typed is None or not query.is_cluster_typed:
+            return typed
+        if self._fetch_one("SELECT 1 FROM events WHERE cluster = ?", typed):
+            return typed
+        rows = self._database.execute("SELECT DISTINCT cluster FROM events WHERE cluster NOT NULL")
+        names = (name for (name,) in rows if name.casefold() == typed.strip().casefold())
+        return next(names, typed)
+
     def _with_node_names(self, events: Sequence[LogEvent]) -> list[LogEvent]:
         """Return the events with their texts worded using the current node names."""
         clusters = {event.cluster for event in events if event.cluster is not None}
@@ -513,10 +531,11 @@ class StoreFile(HistoryFile):
             for event in events
         ]
 
-    def read_history(self, cluster: str) -> StoredHistory:
-        """Return the events of a cluster and of the arbitrator from which a record is built."""
-        values = (" ".join(f" {name} " for name in RECORD_EVENTS), cluster)
-        events = list(map(self._row_to_event, self._database.execute(_INCIDENT_EVENTS_SQL, values)))
+    def read_history(self, cluster: str, until: float = math.inf) -> StoredHistory:
+        """Return the newest events up to a Unix time, from which a cluster's record is built."""
+        selected = excerpt.ExcerptReader(self._database, cluster).select(until)
+        rows = self._database.execute(_EVENTS_BY_ID_SQL, (json.dumps(list(selected.ids)),))
+        events = list(map(self._row_to_event, rows))
         gaps = [HistoryGap(*row) for row in self._database.execute("SELECT * FROM gaps")]
         # Earlier releases did not store their last sign of life before a crash in an event.
         starts = [event.at for event in events if event.event == EventKind.STARTED]
@@ -525,7 +544,7 @@ class StoreFile(HistoryFile):
             max(previous, self._find_last_sample_time(start))
             for previous, start in pairwise([0.0, *starts])
         ]
-        return StoredHistory(events, gaps, signs_of_life)
+        return StoredHistory(events, gaps, signs_of_life, selected.since, selected.until)
 
     def _find_last_sample_time(self, before: float) -> float:
         """Return the start of the last bucket of round trips that ended before a time, or 0."""

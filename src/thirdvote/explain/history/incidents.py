@@ -7,6 +7,7 @@ incidents. `list_all_incidents` also counts planned shutdowns, and returns a sin
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
@@ -78,6 +79,7 @@ class IncidentKind(Enum):
     WAITED = "{nodes} waited {length} for quorum"
     QUORATE = "{nodes} kept quorum"
     RECURRED = "the same thing happened again"
+    UNRECORDED = "the record breaks off"
     RELEASED = "an administrator declared {nodes} off"
     TOOK_OVER = "an administrator completed a takeover on {nodes}"
 
@@ -129,8 +131,13 @@ class TimelineEntry(NamedTuple):
     occurrences: int = 1
     # For `QUORATE` and `SPLIT`: whether an earlier entry reports the loss of quorum or contact.
     follows_loss: bool = False
-    # For a loss of quorum and its end: how well the failure that began it is dated.
+    # For a loss of quorum and its end: how well the failure that began it is dated. It is also
+    # `LOWER` for any state whose beginning or end was not seen.
     bound: Bound = Bound.EXACT
+    # Whether the state was only found at `at`, and may have begun earlier.
+    was_found: bool = False
+    # Whether a gap begins at `until`, so that the state may have lasted longer.
+    is_cut_short: bool = False
 
     @property
     def is_planned(self) -> bool:
@@ -166,6 +173,26 @@ class Incident:
         return self.is_planned and nodes.issubset(may_be_off)
 
     @property
+    def bound(self) -> Bound:
+        """How the time from `began` to `ended` relates to the true length."""
+        cause = next((entry for entry in self.timeline if entry.at >= self.began), None)
+        is_cut_short = any(entry.is_cut_short and entry.is_problem for entry in self.timeline)
+        return Bound.LOWER if is_cut_short or (cause and cause.was_found) else Bound.EXACT
+
+    @property
+    def main_problem(self) -> TimelineEntry:
+        """The entry that names the incident: its first problem, unless that would mislead."""
+        problems = [entry for entry in self.timeline if entry.is_problem]
+        first = problems[0]
+        if self.ended is not None and first.kind not in ARBITRATOR_ABSENCES:
+            return first
+        # A node can stay down for long after the first problem has ended.
+        ends_at = max(entry.until or -inf for entry in problems)
+        lasting = [entry for entry in problems if entry.until == ends_at]
+        causes = (entry for entry in lasting if entry.kind not in QUORUM_LOSSES | INTERVENTIONS)
+        return next(causes, first)
+
+    @property
     def outages(self) -> list[TimelineEntry]:
         """The losses of quorum that still last, or may have lasted longer than a failover."""
         losses = (entry for entry in self.timeline if entry.kind in QUORUM_LOSSES)
@@ -187,14 +214,50 @@ class Incident:
 
 def list_entries(record: Record) -> list[TimelineEntry]:
     """Return an entry for each change and each intervention, oldest first."""
-    entries = [*_describe_kept_quorum(record), *_describe_nodes(record), *_describe_splits(record)]
+    resumptions = _list_resumptions(record)
+    entries = [
+        *_describe_kept_quorum(record),
+        *_describe_nodes(record, resumptions),
+        *_describe_splits(record, resumptions),
+    ]
     for at, action, node in record.interventions:
         entries.append(TimelineEntry(at, _KINDS_BY_ACTION[action], (node,), until=at))
     for run in find_runs(record.states, lambda state: state.may_lack_quorum):
         if run.value:
             entries += _describe_quorum_loss(run, record)
+    gaps_since = {state.at for state in record.states if state.is_gap}
+    entries = [
+        entry._replace(is_cut_short=True, bound=Bound.LOWER)
+        if entry.until in gaps_since and entry.at != entry.until
+        else entry
+        for entry in entries
+    ]
+    entries += [TimelineEntry(at, IncidentKind.UNRECORDED) for at in gaps_since]
     # The sort is stable, so a cause stays ahead of its consequence.
-    return sorted(entries, key=lambda entry: entry.at)
+    return sorted(
+        (entry for entry in entries if _is_reliable(entry, record)), key=lambda entry: entry.at
+    )
+
+
+def _is_reliable(entry: TimelineEntry, record: Record) -> bool:
+    """Return whether an entry is not just an effect of the events that were left out."""
+    return entry.kind in INTERVENTIONS or (entry.until or entry.at) >= record.complete_since
+
+
+def _list_resumptions(record: Record) -> list[float]:
+    """Return the times at which a node reported after a gap, or after a long blind period."""
+    return [
+        run.until
+        for run in find_runs(record.states, lambda state: bool(state.reports))
+        if not run.value
+        and (run.length_s(record.now) >= SETTLE_TIME_S or any(state.is_gap for state in run.states))
+    ]
+
+
+def _is_first_sight(at: float, resumptions: Sequence[float]) -> bool:
+    """Return whether the nodes were still reconnecting at a time, one after the other."""
+    index = bisect_right(resumptions, at)
+    return index > 0 and at < resumptions[index - 1] + GROUPING_WINDOW_S
 
 
 def list_all_incidents(record: Record) -> list[Incident]:
@@ -211,17 +274,34 @@ def to_clock_times(record: Record, entry: TimelineEntry) -> TimelineEntry:
     return entry._replace(at=entry.at + shift_s, until=until)
 
 
-def _describe_nodes(record: Record) -> Iterator[TimelineEntry]:
+def _describe_nodes(record: Record, resumptions: Sequence[float]) -> Iterator[TimelineEntry]:
     for node, runs in find_node_runs(record.states).items():
         for previous, run in zip([None, *runs], runs, strict=False):
             if run.value is Presence.CONNECTED and previous and previous.value not in NOT_ABSENT:
                 kind = IncidentKind.BACK if _has_rejoined(run) else IncidentKind.RECONNECTED
-                yield TimelineEntry(run.since, kind, (node,))
+                may_be_back = node in previous.states[-1].maybe_back
+                was_found = (
+                    kind is IncidentKind.BACK and may_be_back and _ends_with_restart(previous)
+                )
+                yield TimelineEntry(run.since, kind, (node,), was_found=was_found)
             elif run.value not in NOT_ABSENT:
                 kind = IncidentKind[run.value.name]
                 seconds = run.length_s(record.now)
                 is_exact = not any(node in state.maybe_back for state in run.states)
-                yield TimelineEntry(run.since, kind, (node,), seconds, run.until, is_exact)
+                entry = TimelineEntry(run.since, kind, (node,), seconds, run.until, is_exact)
+                was_unknown = previous is None or previous.value is Presence.UNKNOWN
+                follows_gap = run.before is not None and run.before.is_gap
+                if follows_gap or (was_unknown and _is_first_sight(run.since, resumptions)):
+                    entry = entry._replace(was_found=True, bound=Bound.LOWER)
+                yield entry
+
+
+def _ends_with_restart(run: Run[NodeState]) -> bool:
+    """Return whether the arbitrator was absent until shortly before the end of a run."""
+    return any(
+        state.arbitrator is not Arbitrator.RUNNING and run.until - following.at < SETTLE_TIME_S
+        for state, following in pairwise(run.states)
+    )
 
 
 def _has_rejoined(connection: Run[NodeState]) -> bool:
@@ -235,7 +315,7 @@ def _has_rejoined(connection: Run[NodeState]) -> bool:
     return False
 
 
-def _describe_splits(record: Record) -> Iterator[TimelineEntry]:
+def _describe_splits(record: Record, resumptions: Sequence[float]) -> Iterator[TimelineEntry]:
     interrupted: frozenset[int] = frozenset()
     for run in find_runs(record.states, lambda state: state.split):
         if not run.value:
@@ -247,7 +327,12 @@ def _describe_splits(record: Record) -> Iterator[TimelineEntry]:
             continue
         nodes = tuple(sorted(run.value))
         split = TimelineEntry(run.since, IncidentKind.SPLIT, nodes, until=run.until)
-        yield split._replace(follows_loss=run.value == interrupted)
+        were_together = run.before is not None and any(
+            run.value <= report.members and len(report.members) > 1
+            for report in run.before.reports.values()
+        )
+        was_found = not were_together and _is_first_sight(run.since, resumptions)
+        yield split._replace(follows_loss=run.value == interrupted, was_found=was_found)
         # A split also ends when one side is shut down.
         if run.after is not None and not run.after.split and run.value <= run.after.reachable:
             yield TimelineEntry(run.until, IncidentKind.REUNITED, nodes)
@@ -294,9 +379,13 @@ def _describe_quorum_loss(run: Run[bool], record: Record) -> Iterator[TimelineEn
         # A node that needs the vote loses quorum with its connection. Others may lose it later.
         needed_vote = run.before is not None and run.before.needs_vote
         is_dated = bool(first.reports) or (needed_vote and first.arbitrator not in UNDATED_ABSENCES)
-        yield TimelineEntry(
+        loss = TimelineEntry(
             run.since, kind, (), seconds, run.until, is_exact, is_dated, bound=bound
         )
+        if run.before is not None and run.before.is_gap:
+            bound = Bound.LOWER
+            loss = loss._replace(was_found=True, bound=bound)
+        yield loss
     elif kind is IncidentKind.WAITING and seconds >= SETTLE_TIME_S:
         yield TimelineEntry(run.since, IncidentKind.WAITED, tuple(sorted(first.reports)), seconds)
 
@@ -358,7 +447,8 @@ def _add_entry(timeline: list[TimelineEntry], entry: TimelineEntry) -> None:
     """Append an entry, or merge it with the same change of another node."""
     for index in reversed(range(len(timeline))):
         other = timeline[index]
-        if other.kind is entry.kind and entry.at < other.at + GROUPING_WINDOW_S:
+        is_alike = other.kind is entry.kind and other.was_found == entry.was_found
+        if is_alike and entry.at < other.at + GROUPING_WINDOW_S:
             if entry.kind is IncidentKind.QUORATE or not set(entry.nodes) - set(other.nodes):
                 break
             timeline[index] = other._replace(nodes=tuple(sorted({*other.nodes, *entry.nodes})))
@@ -378,7 +468,8 @@ def merge_recurrences(separate: Iterable[Incident]) -> tuple[Incident, ...]:
         follows_soon = (
             bool(merged) and incident.began < (merged[-1].ended or 0.0) + RECURRENCE_WINDOW_S
         )
-        has_ended = incident.ended is not None
+        # An incident that borders on a gap is not known to be over, or to be a new one.
+        has_ended = incident.ended is not None and incident.bound is Bound.EXACT
         if follows_soon and has_ended and _outline(incident.timeline) == _outline(first_timeline):
             count += 1
             recurrence = TimelineEntry(incident.began, IncidentKind.RECURRED, occurrences=count)

@@ -7,6 +7,7 @@
 3. `_Replay` feeds them to `LastKnownCluster`, which also explains the present, and keeps the state
    after each one.
 4. `hindsight` corrects these states. An ongoing incident can therefore still change.
+5. `gaps` makes the states unknown wherever events may be missing.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from thirdvote.explain.cluster_state import (
     was_running,
 )
 from thirdvote.explain.history import hindsight
+from thirdvote.explain.history.gaps import blank_gaps, unknown_state
 from thirdvote.explain.history.states import (
     SETTLE_TIME_S,
     Arbitrator,
@@ -43,12 +45,12 @@ from thirdvote.explain.history.states import (
 )
 from thirdvote.types import strip_port
 
-_NODE_EVENTS = frozenset({EventKind.JOINED, EventKind.LEFT, EventKind.CHANGED, EventKind.QUORUM})
+NODE_EVENTS = frozenset({EventKind.JOINED, EventKind.LEFT, EventKind.CHANGED, EventKind.QUORUM})
 _RESTART_EVENTS = frozenset({EventKind.STARTED, EventKind.STOPPED})
 
 # The events from which a record is built.
 RECORD_EVENTS = (
-    _NODE_EVENTS
+    NODE_EVENTS
     | _RESTART_EVENTS
     | {EventKind.PAUSED, EventKind.REMOVED, EventKind.OPERATOR, EventKind.HISTORY}
 )
@@ -85,7 +87,7 @@ _Stretch = tuple[list[LogEvent], float]
 def build_record(
     events: Iterable[LogEvent],
     now: float,
-    gaps_since: Iterable[float] = (),
+    gaps: Iterable[tuple[float, float]] = (),
     signs_of_life: Iterable[float] = (),
     connected_now: Iterable[int] = (),
 ) -> Record:
@@ -93,7 +95,7 @@ def build_record(
 
     Args:
         events: The stored events of the cluster and of the arbitrator itself, in order.
-        gaps_since: The times after which events may be missing.
+        gaps: The times between which events may be missing.
         signs_of_life: Further times at which the arbitrator ran, which help to date a crash.
         connected_now: Nodes that are known to be connected, which can reveal a missing return.
     """
@@ -107,15 +109,16 @@ def build_record(
                 alive_at.append(event.at - event.details.silent_s)
         elif event.details.action in (OperatorAction.RELEASE, OperatorAction.TAKE_OVER):
             interventions.append((event.at, event.details.action, event.node))
-        elif event.event in _NODE_EVENTS:
+        elif event.event in NODE_EVENTS:
             last_events[event.node] = event
     alive_at.sort()
 
-    gaps = sorted(gaps_since)
+    gaps = sorted(gaps)
+    gaps_since = [since for since, _ in gaps]
     states: list[State] = []
-    for stretch, until in _cut_into_stretches(ordered, gaps, set(connected_now)):
+    for stretch, until in _cut_into_stretches(ordered, gaps_since, set(connected_now)):
         replay = _Replay(not_before=states[-1].at if states else -inf)
-        is_after_gap = bool(states) and states[-1].at in gaps
+        is_after_gap = bool(states) and states[-1].at in gaps_since
         earlier_witnesses = states[-2].reports.keys() if is_after_gap else ()
         changes = _date_changes(_treat_pauses_as_restarts(stretch), alive_at)
         if replayed := replay.run(changes, earlier_witnesses):
@@ -123,7 +126,8 @@ def build_record(
             states += hindsight.postpone_quorum_losses(replayed)
             if until < inf:
                 end = max(until, states[-1].at)
-                states.append(State(end, {}, Quorum.UNKNOWN, Arbitrator.UNKNOWN, reports={}))
+                states.append(unknown_state(end, is_gap=until in gaps_since))
+    blank_gaps(states, gaps, now)
 
     last_seen = {
         node: LastSeen(to_clock_time(event.at) - event.details.silent_s, strip_port(event.address))
@@ -226,7 +230,7 @@ def _cut_into_stretches(
             yield [old for old in stretch if old not in stops], event.at
             stretch.clear()
             is_removed = True
-        elif event.event in _NODE_EVENTS and event.node is not None:
+        elif event.event in NODE_EVENTS and event.node is not None:
             is_removed = is_removed and event.event not in (EventKind.JOINED, EventKind.CHANGED)
             yield from cut_if_contradicted(event.node, event.at, event.event != EventKind.JOINED)
             last_known[event.node] = (event.at, event.event != EventKind.LEFT)

@@ -131,6 +131,8 @@ class State:
     noticed_at: float | None = None
     # If the state begins with a failure: how exact a duration is that is measured from `at`.
     bound: Bound = Bound.EXACT
+    # Whether nothing is known, because events may be missing.
+    is_gap: bool = False
 
     @property
     def reachable(self) -> frozenset[int]:
@@ -218,3 +220,5 @@ class Record:
     last_seen: Mapping[int, LastSeen]
     # Times in the record never go back. This converts one to what the wall clock showed.
     to_clock_time: Callable[[float], float]
+    # Most events before this time were left out. Earlier states only explain what lasts beyond it.
+    complete_since: float = -inf

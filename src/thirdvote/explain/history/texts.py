@@ -35,6 +35,8 @@ def format_entry(entry: TimelineEntry, names: NodeNames) -> str:
     text = template.format(nodes=nodes, length=format_length(entry), **words)
     if entry.kind is IncidentKind.RECURRED:
         return f"{text}, for the {_format_ordinal(entry.occurrences)} time"
+    if entry.was_found:
+        return f"{text}, at this time or earlier"
     return text if entry.is_dated else f"{text}, at this time or later"
 
 
@@ -59,7 +61,7 @@ def format_title(entry: TimelineEntry, names: NodeNames) -> str:
         return "the nodes lost contact"
     if entry.kind is IncidentKind.LOST and len(entry.nodes) == 1:
         return f"{format_node(entry.nodes[0], names)} lost power or its network"
-    return format_entry(entry._replace(is_dated=True), names)
+    return format_entry(entry._replace(is_dated=True, was_found=False), names)
 
 
 def _format_ordinal(number: int) -> str:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import csv
 import io
-from collections.abc import Iterable, Mapping
+import json
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from dataclasses import fields
 
 from thirdvote.api.shapes import Event, Level
+from thirdvote.core.portable.json_encoding import encode_model
 from thirdvote.dashboard.state.store_file import DEFAULT_PAGE_SIZE, EventQuery
 from thirdvote.dashboard.web.pages.lists import MAX_QUERY_LENGTH, build_url, parse_int
 
@@ -28,6 +30,7 @@ def parse_event_query(query: Mapping[str, str], limit: int = DEFAULT_PAGE_SIZE) 
         before=parse_int(query.get("before", "")),
         limit=limit,
         with_failures=level == Level.WARNING,
+        is_cluster_typed=True,
     )
 
 
@@ -39,13 +42,29 @@ def events_url(path: str, query: EventQuery, before: int | None = None) -> str:
     )
 
 
-def as_csv(events: Iterable[Event]) -> str:
-    """Return the events as CSV with a header row, safe to open in a spreadsheet."""
+async def stream_csv(pages: AsyncIterator[Sequence[Event]]) -> AsyncIterator[str]:
+    """Yield the events as CSV with a header row, safe to open in a spreadsheet."""
     names = [field.name for field in fields(Event)]
+    yield _format_csv([names])
+    async for events in pages:
+        yield _format_csv([_csv_cell(getattr(event, name)) for name in names] for event in events)
+
+
+async def stream_json(pages: AsyncIterator[Sequence[Event]]) -> AsyncIterator[str]:
+    """Yield the events as one JSON array, with a line for each."""
+    encode = json.JSONEncoder().encode
+    separator = "\n"
+    yield "["
+    async for events in pages:
+        if events:
+            yield separator + ",\n".join(encode(encode_model(event)) for event in events)
+            separator = ",\n"
+    yield "\n]\n"
+
+
+def _format_csv(rows: Iterable[Iterable[str]]) -> str:
     file = io.StringIO()
-    writer = csv.writer(file)
-    writer.writerow(names)
-    writer.writerows([_csv_cell(getattr(event, name)) for name in names] for event in events)
+    csv.writer(file).writerows(rows)
     return file.getvalue()
 
 

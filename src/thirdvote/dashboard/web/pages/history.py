@@ -55,8 +55,16 @@ class HistoryLoader:
 
         If the history cannot be read, the result says so, and is empty.
         """
+        window = parse_window(query or {}, datetime.fromtimestamp(time.time(), UTC))
         try:
             timeline = await self._load_timeline(view)
+            is_left_out = timeline.is_cut and window.since.timestamp() < timeline.known_since
+            if is_left_out and not window.is_now:
+                until = window.until.timestamp()
+                stored = await self._context.history.read_earlier_history(view.name, until)
+                timeline = await asyncio.to_thread(
+                    build_timeline, stored, time.time(), find_connect_times(view)
+                )
         except UserError:
             timeline = build_timeline(StoredHistory(()), time.time())
             return replace(self._select(view, timeline, query or {}), is_readable=False)

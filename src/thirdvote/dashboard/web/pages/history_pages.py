@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import json
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from functools import lru_cache, partial
@@ -11,11 +11,11 @@ from urllib.parse import unquote
 
 from markupsafe import Markup
 from starlette.requests import Request
-from starlette.responses import Response
+from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
 
+from thirdvote.api.shapes import Event, EventPage
 from thirdvote.common.system.formatting import format_iso_ms
-from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.dashboard.context import DashboardContext, await_or_default
 from thirdvote.dashboard.names import (
     MAX_NAME_LENGTH,
@@ -71,6 +71,7 @@ class HistoryPages:
         history = await self._histories.load(views[name], request.query_params)
         window = history.window
         until = None if window.is_now else window.until.isoformat()
+        earlier = window.until - timedelta(hours=window.hours)
         later = window.until + timedelta(hours=window.hours)
         cluster = unquote(cluster_key(name))
         url = partial(build_url, "/history", cluster=cluster, hours=window.hours, until=until)
@@ -86,7 +87,8 @@ class HistoryPages:
             rows=history.build_rows(MAX_LISTED_INCIDENTS),
             options=_format_options(tuple(views), name) if len(views) > 1 else "",
             periods=[(hours, label, url(hours=hours)) for hours, label in WINDOW_LABELS.items()],
-            earlier_url=url(until=window.since.isoformat()),
+            earlier_url=url(until=earlier.isoformat()),
+            rest_url=url(until=window.since.isoformat()),
             later_url=url(until=later.isoformat()),
             now_url=url(until=None),
             more_url=more_url,
@@ -114,8 +116,8 @@ class HistoryPages:
             "page": page,
             "newest_url": event_list.events_url("/events", query),
             "older_url": event_list.events_url("/events", query, page.older if page else None),
-            "csv_url": event_list.events_url("/events.csv", query, query.before),
-            "json_url": event_list.events_url("/events.json", query, query.before),
+            "csv_url": event_list.events_url("/events.csv", query),
+            "json_url": event_list.events_url("/events.json", query),
         }
 
     async def download_events(self, request: Request) -> Response:
@@ -124,9 +126,22 @@ class HistoryPages:
             page = await self._context.history.events(query)
         except UserError:
             return Response(f"{HISTORY_UNREADABLE_TEXT}\n", 503, media_type="text/plain")
+        pages = self._read_pages(query, page)
         if request.url.path.endswith(".csv"):
-            return Response(event_list.as_csv(page.events), media_type="text/csv")
-        return Response(json.dumps(to_json(page.events), indent=1), media_type="application/json")
+            return StreamingResponse(event_list.stream_csv(pages), media_type="text/csv")
+        return StreamingResponse(event_list.stream_json(pages), media_type="application/json")
+
+    async def _read_pages(
+        self, query: EventQuery, page: EventPage
+    ) -> AsyncIterator[Sequence[Event]]:
+        """Yield the events of `page` and of all older pages.
+
+        An error aborts the response, so that a client does not take a part for the whole.
+        """
+        yield page.events
+        while page.older is not None:
+            page = await self._context.history.events(replace(query, before=page.older))
+            yield page.events
 
 
 @lru_cache(maxsize=1)

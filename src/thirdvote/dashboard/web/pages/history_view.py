@@ -135,16 +135,28 @@ class ClusterHistory:
         return self.timeline.known_since < self._period.until
 
     @property
+    def is_cut(self) -> bool:
+        """Whether the window is only the end of the chosen period, which has too many events."""
+        return self.timeline.is_cut and self.window.is_short
+
+    @property
     def longest_without_quorum(self) -> str:
-        """The longest time without quorum in any incident or wait, such as "up to 3 min"."""
+        """The longest time without quorum within the window, such as "up to 3 min"."""
         kinds = QUORUM_LOSSES | {IncidentKind.QUORATE}
         entries = (entry for incident in self.incidents for entry in incident.timeline)
         losses = [entry for entry in entries if entry.kind in kinds]
-        for wait in self.timeline.waits:
-            if self._period.overlaps(wait.at, wait.at + wait.seconds):
-                losses.append(wait)
-        longest = self._find_longest(losses)
+        clipped = filter(None, map(self._clip_to_window, [*losses, *self.timeline.waits]))
+        longest = max(clipped, key=lambda entry: entry.seconds, default=None)
         return format_seconds(0) if longest is None else format_length(longest)
+
+    def _clip_to_window(self, entry: TimelineEntry) -> TimelineEntry | None:
+        """Return an entry with only its seconds in the window, or None if it lies outside."""
+        since = entry.at - entry.seconds if entry.kind is IncidentKind.QUORATE else entry.at
+        until = max(self.now, since) if entry.until == inf else since + entry.seconds
+        if not self._period.overlaps(since, until):
+            return None
+        outside_s = max(0.0, self._period.since - since) + max(0.0, until - self._period.until)
+        return entry._replace(seconds=until - since - outside_s)
 
     def _find_longest(self, entries: Iterable[TimelineEntry]) -> TimelineEntry | None:
         # The timeline may be cached, so the length of an ongoing state is out of date.
@@ -210,7 +222,7 @@ class ClusterHistory:
         return [self._build_row(incident) for incident in self.incidents[:limit]]
 
     def _build_row(self, incident: Incident) -> IncidentRow:
-        cause = next(entry for entry in incident.timeline if entry.is_problem)
+        cause = incident.main_problem
         length_s = max(0.0, (incident.ended or self.now) - incident.began)
         has_outage = bool(incident.outages)
         has_intervention = any(entry.kind in INTERVENTIONS for entry in incident.timeline)
@@ -222,7 +234,7 @@ class ClusterHistory:
             title=capitalize(format_title(cause, self.names), self.names),
             outcome=capitalize(self._describe_outcome(incident), self.names),
             is_outcome_serious=has_outage or has_intervention,
-            length=format_seconds(length_s),
+            length=incident.bound + format_seconds(length_s),
             steps=[
                 (entry.at, capitalize(format_entry(entry, self.names), self.names) + ".")
                 for entry in incident.timeline
@@ -238,10 +250,10 @@ class ClusterHistory:
         if longest := self._find_longest(incident.outages):
             doubt = "possibly " if longest.kind is IncidentKind.QUORUM_UNKNOWN else ""
             outcome = f"{doubt}no quorum for {format_length(longest)}"
-            # The title names the first problem, which need not be the one that cost quorum.
-            _, *later = (entry for entry in incident.timeline if entry.is_problem)
-            for entry in later:
-                if entry.kind in ARBITRATOR_ABSENCES and entry.at == longest.at:
+            # The title need not name the problem that cost quorum.
+            cause = incident.main_problem
+            for entry in incident.timeline:
+                if entry.kind in ARBITRATOR_ABSENCES and entry.at == longest.at and entry != cause:
                     return f"{outcome} after {format_title(entry, self.names)}"
             return outcome
         failover = incident.failover
@@ -261,7 +273,8 @@ class ClusterHistory:
 
     def describe_shutdown(self, shutdown: TimelineEntry) -> str:
         # How long it was off is unknown, because it may have started without a network.
-        ending = "" if shutdown.until == inf else f" It was back after {format_length(shutdown)}."
+        has_returned = shutdown.until != inf and not shutdown.is_cut_short
+        ending = f" It was back after {format_length(shutdown)}." if has_returned else ""
         for wait in self.timeline.waits:
             if shutdown.nodes[0] in wait.nodes and abs(wait.at - (shutdown.until or inf)) < 1:
                 ending += f" Then {format_entry(wait, self.names)}."

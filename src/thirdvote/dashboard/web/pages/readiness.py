@@ -54,5 +54,7 @@ def check_last_failover(
     elif failover := history.last_failover:
         length = failover.bound + duration(failover.seconds)
         yield check(Mark.MET, f"Took {length},", at=format_iso(failover.at))
+    elif history.timeline.is_cut:
+        yield check(Mark.NOTE, "Unknown", note="none among the newest events")
     elif is_safe_to_disturb(view.condition, status) and view.condition.may_fail == 1:
         yield check(Mark.NOTE, note="none on record. Consider a test", link=TEST_LINK)

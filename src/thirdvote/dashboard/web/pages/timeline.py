@@ -124,10 +124,12 @@ class Lane:
 
 @dataclass(frozen=True, slots=True)
 class Timeline:
-    """All that is known about a cluster's past. Sequences are sorted oldest first."""
+    """A cluster's past, as far as it was read. Sequences are sorted oldest first."""
 
     # The time of the cluster's oldest event, or `inf` if it has none.
     known_since: float
+    # Whether older events exist, but were too many to read. `known_since` is then where they end.
+    is_cut: bool
     incidents: Sequence[Incident]
     shutdowns: Sequence[TimelineEntry]
     waits: Sequence[TimelineEntry]
@@ -153,7 +155,8 @@ def build_timeline(
         if run.value in (Arbitrator.CRASHED, Arbitrator.LEADERLESS)
     ]
     return Timeline(
-        known_since=known_since,
+        known_since=max(known_since, stored.complete_since),
+        is_cut=known_since < stored.complete_since,
         incidents=list_incidents(record, entries),
         shutdowns=[to_clock_times(record, entry) for entry in entries if entry.is_shutdown],
         waits=[

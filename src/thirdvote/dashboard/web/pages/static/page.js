@@ -371,6 +371,14 @@ function navigate(url) {
   refreshNow();
 }
 
+// A cluster may have been chosen in History's selector without a click on "Show".
+function withChosenCluster(href) {
+  const url = new URL(href);
+  const selector = document.querySelector(".cluster-choice select");
+  if (selector) url.searchParams.set("cluster", selector.value);
+  return url;
+}
+
 let searchTimer = null;
 
 document.addEventListener("input", (event) => {
@@ -388,13 +396,16 @@ document.addEventListener("click", (event) => {
   const link = event.target.closest("a[data-stay]");
   if (link && !event.ctrlKey && !event.metaKey && !event.shiftKey && event.button === 0) {
     event.preventDefault();
-    navigate(link.href);
+    navigate(withChosenCluster(link.href));
   }
   const foldLink = event.target.closest(".pins a, a[href='#protocol']");
   if (foldLink) document.querySelector(foldLink.getAttribute("href")).open = true;
 });
 
-window.addEventListener("popstate", () => refreshNow());
+window.addEventListener("popstate", async () => {
+  await refreshNow();
+  document.querySelector(".cluster-choice")?.reset();
+});
 document.addEventListener("visibilitychange", () => {
   if (document.hidden) closeStream();
   else openStream();

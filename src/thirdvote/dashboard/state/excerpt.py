@@ -1,0 +1,144 @@
+"""Select the events from which a cluster's record is built, however long its history is.
+
+A bad cable causes tens of thousands of events a day. An *excerpt* therefore has only the newest
+events up to a given time, and the few older ones from which the state at its beginning follows.
+"""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+from collections.abc import Iterator
+from math import inf
+from typing import NamedTuple
+
+from thirdvote.core.model import event_details
+from thirdvote.core.model.event_details import OperatorAction
+from thirdvote.core.model.events import EventKind
+from thirdvote.explain.history.record import NODE_EVENTS, RECORD_EVENTS
+
+# Half a year of nightly shutdowns, or two hours of a bad cable. Replaying them takes 0.15 s.
+MAX_EVENTS = 2_500
+
+# The number of events around a change that show what led to it, and how it turned out.
+CONTEXT_EVENTS = 50
+
+# Higher than any event ID, and within the range of SQLite's integers.
+ABOVE_ALL_EVENT_IDS = 1 << 62
+
+# Finds a node's last event of a kind. Earlier releases keep this index up to date, and ignore it.
+INDEX_SQL = "CREATE INDEX IF NOT EXISTS events_of_kind ON events (cluster, event, node)"
+
+# The plus sign makes SQLite use the index that is sorted by ID, and stop at the limit.
+_RECORD_SQL = f"""
+SELECT id, time FROM events WHERE cluster IS :cluster
+AND +event IN ({", ".join(f"'{kind}'" for kind in sorted(RECORD_EVENTS))})
+"""  # noqa: S608
+_EARLIER_SQL = f"{_RECORD_SQL} AND id < :id AND time <= :until ORDER BY id DESC LIMIT :limit"
+_LATER_SQL = f"{_RECORD_SQL} AND id > :id ORDER BY id LIMIT :limit"
+
+_LAST_OF_KIND_SQL = """
+SELECT id, fact FROM events WHERE cluster IS ? AND event = ? AND node IS ? AND id < ?
+ORDER BY id DESC LIMIT ?
+"""
+
+_NODES_SQL = """
+SELECT DISTINCT node FROM events WHERE id IN (SELECT value FROM json_each(?)) AND node IS NOT NULL
+"""
+
+
+class Excerpt(NamedTuple):
+    """The IDs of the selected events, and the period in Unix time in which none is left out."""
+
+    ids: set[int]
+    since: float
+    until: float
+
+
+class _Row(NamedTuple):
+    id: int
+    at: float
+
+
+class ExcerptReader:
+    """Selects from the events of one cluster and of the arbitrator itself."""
+
+    def __init__(self, database: sqlite3.Connection, cluster: str) -> None:
+        self._database = database
+        self._cluster = cluster
+
+    def select(self, until: float) -> Excerpt:
+        """Return the excerpt that ends soon after the Unix time `until`."""
+        rows = self._list_earlier(ABOVE_ALL_EVENT_IDS, MAX_EVENTS, until)
+        ids = {row.id for row in rows}
+
+        complete_since = -inf
+        if len(rows) == MAX_EVENTS:
+            ids.update(self._find_initial_state(rows))
+            # The older events are too few to explain a change that is under way at the beginning.
+            complete_since = rows[CONTEXT_EVENTS].at
+
+        later = self._list_later(rows[-1].id if rows else 0, CONTEXT_EVENTS)
+        ids.update(row.id for row in later)
+        return Excerpt(ids, complete_since, later[-1].at if len(later) == CONTEXT_EVENTS else inf)
+
+    def _find_initial_state(self, rows: list[_Row]) -> Iterator[int]:
+        """Yield the IDs of the last events of each kind before `rows`, with some context."""
+        first_id = rows[0].id
+        for kind in (EventKind.STARTED, EventKind.STOPPED):
+            yield from self._find_last(None, kind, None, first_id)
+        yield from self._find_last(self._cluster, EventKind.REMOVED, None, first_id)
+
+        turning_points = []
+        for node in self._list_nodes(rows):
+            for kind in NODE_EVENTS:
+                yield from self._find_last(self._cluster, kind, node, first_id)
+            # A node that is still absent is explained by what the others reported when it left.
+            turning_points += self._find_last(self._cluster, EventKind.LEFT, node, first_id)
+            # The advice after a takeover stays for days.
+            actions = self._find_last(
+                self._cluster, EventKind.OPERATOR, node, first_id, CONTEXT_EVENTS
+            )
+            releases = [id_ for id_ in actions if actions[id_].action is OperatorAction.RELEASE]
+            turning_points += releases[:1]
+        for event_id in turning_points:
+            yield from (row.id for row in self._list_earlier(event_id + 1, CONTEXT_EVENTS))
+            yield from (row.id for row in self._list_later(event_id, CONTEXT_EVENTS))
+
+    def _list_nodes(self, rows: list[_Row]) -> set[int]:
+        """Return the nodes that have an event in `rows`, and those that were configured before."""
+        ids = json.dumps([row.id for row in rows])
+        nodes = {node for (node,) in self._database.execute(_NODES_SQL, (ids,))}
+        # The arbitrator's events may fill the whole excerpt.
+        earlier = self._query(_EARLIER_SQL, self._cluster, rows[0].id, CONTEXT_EVENTS)
+        ids = json.dumps([row.id for row in earlier])
+        nodes.update(node for (node,) in self._database.execute(_NODES_SQL, (ids,)))
+        for node in list(nodes):
+            rings = self._find_last(self._cluster, EventKind.CHANGED, node, rows[0].id)
+            for details in rings.values():
+                nodes.update(details.configured)
+        return nodes
+
+    def _find_last(
+        self, cluster: str | None, kind: str, node: int | None, before_id: int, limit: int = 1
+    ) -> dict[int, event_details.EventDetails]:
+        """Return the details of the last events of a kind by ID, newest first."""
+        rows = self._database.execute(_LAST_OF_KIND_SQL, (cluster, kind, node, before_id, limit))
+        return {event_id: event_details.deserialize(details) for event_id, details in rows}
+
+    def _list_earlier(self, event_id: int, limit: int, until: float = inf) -> list[_Row]:
+        return self._query_both(_EARLIER_SQL, event_id, limit, until)[-limit:]
+
+    def _list_later(self, event_id: int, limit: int) -> list[_Row]:
+        return self._query_both(_LATER_SQL, event_id, limit, inf)[:limit]
+
+    def _query_both(self, sql: str, event_id: int, limit: int, until: float) -> list[_Row]:
+        """Return the cluster's and the arbitrator's rows, oldest first."""
+        of_cluster = self._query(sql, self._cluster, event_id, limit, until)
+        return sorted(of_cluster + self._query(sql, None, event_id, limit, until))
+
+    def _query(
+        self, sql: str, cluster: str | None, event_id: int, limit: int, until: float = inf
+    ) -> list[_Row]:
+        values = {"cluster": cluster, "id": event_id, "limit": limit, "until": until}
+        return [_Row(*row) for row in self._database.execute(sql, values)]
