@@ -23,6 +23,11 @@ def resident_bytes(pid: int) -> float:
     return _read_size(pid, "status", "VmRSS")
 
 
+def peak_resident_bytes(pid: int) -> float:
+    """Return the highest RSS since the process started."""
+    return _read_size(pid, "status", "VmHWM")
+
+
 def proportional_bytes(pid: int) -> float:
     """Return the proportional set size (PSS): a page that n processes share counts as 1/n."""
     return _read_size(pid, "smaps_rollup", "Pss")

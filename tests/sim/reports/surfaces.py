@@ -22,7 +22,9 @@ from thirdvote.extras.mqtt.messages import build_cluster_state
 from thirdvote.extras.mqtt.publisher import IncidentCache
 
 TIME_PATTERN = r"\d\d:\d\d(?: [A-Z+-][A-Z\d]+)?(?: on \d+ \w+)?"
-EVENT_RE = re.compile(rf"(.*?),? at ({TIME_PATTERN})( or later| or earlier)?(?:, while (.*)|, and (.*))?")
+EVENT_RE = re.compile(
+    rf"(.*?),? at ({TIME_PATTERN})( or later| or earlier)?(?:, while (.*)|, and (.*))?"
+)
 PERIOD_RE = re.compile(rf"The problem lasted from ({TIME_PATTERN}) to ({TIME_PATTERN})(?:, (.*))?")
 UNDATED_PAST_RE = re.compile("regained quorum|restarted (itself|themselves)")
 # A recovery mentions a failure or an outage that had no message of its own, without its time.

@@ -276,7 +276,8 @@ def test_outage_starting_with_leader_loss_is_reported(reconnect_s, expected):
     assert format_timeline(incident) == [
         "the arbitrator failed",
         "the cluster lost quorum, at this time or later",
-        "pve2 went offline for an unknown reason",
+        "pve2 went offline for an unknown reason"
+        + (", at this time or earlier" if reconnect_s > 30 else ""),
         f"pve1 {expected}",
     ]
 
@@ -387,7 +388,7 @@ def test_node_lost_during_downtime_has_unknown_cause(was_killed, cause, limit):
     assert format_timeline(incident) == [
         f"the arbitrator {cause}",
         "the cluster lost quorum, at this time or later",
-        "pve2 went offline for an unknown reason",
+        "pve2 went offline for an unknown reason, at this time or earlier",
         f"pve1 regained quorum after up to {limit}",
     ]
 

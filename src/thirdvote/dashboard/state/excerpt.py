@@ -17,7 +17,7 @@ from thirdvote.core.model.event_details import OperatorAction
 from thirdvote.core.model.events import EventKind
 from thirdvote.explain.history.record import NODE_EVENTS, RECORD_EVENTS
 
-# Half a year of nightly shutdowns, or two hours of a bad cable. Replaying them takes 0.15 s.
+# Half a year of nightly shutdowns, or two hours of a bad cable. Replaying them takes 0.12 s.
 MAX_EVENTS = 2_500
 
 # The number of events around a change that show what led to it, and how it turned out.
@@ -48,11 +48,13 @@ SELECT DISTINCT node FROM events WHERE id IN (SELECT value FROM json_each(?)) AN
 
 
 class Excerpt(NamedTuple):
-    """The IDs of the selected events, and the period in Unix time in which none is left out."""
+    """The IDs of the selected events, and the range in which none is left out."""
 
     ids: set[int]
-    since: float
-    until: float
+    # An ID, because the clock may have been wrong. None if no earlier event is left out.
+    complete_from_id: int | None
+    # A Unix time.
+    complete_until: float
 
 
 class _Row(NamedTuple):
@@ -72,15 +74,15 @@ class ExcerptReader:
         rows = self._list_earlier(ABOVE_ALL_EVENT_IDS, MAX_EVENTS, until)
         ids = {row.id for row in rows}
 
-        complete_since = -inf
+        from_id = None
         if len(rows) == MAX_EVENTS:
             ids.update(self._find_initial_state(rows))
             # The older events are too few to explain a change that is under way at the beginning.
-            complete_since = rows[CONTEXT_EVENTS].at
+            from_id = rows[CONTEXT_EVENTS].id
 
         later = self._list_later(rows[-1].id if rows else 0, CONTEXT_EVENTS)
         ids.update(row.id for row in later)
-        return Excerpt(ids, complete_since, later[-1].at if len(later) == CONTEXT_EVENTS else inf)
+        return Excerpt(ids, from_id, later[-1].at if len(later) == CONTEXT_EVENTS else inf)
 
     def _find_initial_state(self, rows: list[_Row]) -> Iterator[int]:
         """Yield the IDs of the last events of each kind before `rows`, with some context."""

@@ -18,7 +18,7 @@ import math
 import sqlite3
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from itertools import groupby, pairwise
 from operator import itemgetter
@@ -249,8 +249,8 @@ class StoredHistory:
     gaps: Sequence[HistoryGap] = ()
     # Times at which the arbitrator ran, according to the round trips.
     signs_of_life: Sequence[float] = ()
-    # The period in which the excerpt leaves out no event.
-    complete_since: float = -math.inf
+    # As in `Excerpt`.
+    complete_from_id: int | None = None
     complete_until: float = math.inf
 
     def build_record(self, now: float, connected_now: Iterable[int] = ()) -> Record:
@@ -258,8 +258,9 @@ class StoredHistory:
         if self.complete_until < math.inf:
             gaps.append((self.complete_until, math.inf))
             connected_now = ()
-        record = build_record(self.events, now, gaps, self.signs_of_life, connected_now)
-        return replace(record, complete_since=self.complete_since)
+        return build_record(
+            self.events, now, gaps, self.signs_of_life, connected_now, self.complete_from_id
+        )
 
 
 class StoreFile(HistoryFile):
@@ -544,7 +545,9 @@ class StoreFile(HistoryFile):
             max(previous, self._find_last_sample_time(start))
             for previous, start in pairwise([0.0, *starts])
         ]
-        return StoredHistory(events, gaps, signs_of_life, selected.since, selected.until)
+        return StoredHistory(
+            events, gaps, signs_of_life, selected.complete_from_id, selected.complete_until
+        )
 
     def _find_last_sample_time(self, before: float) -> float:
         """Return the start of the last bucket of round trips that ended before a time, or 0."""

@@ -23,7 +23,9 @@ def blank_gaps(states: list[State], gaps: Iterable[tuple[float, float]], now: fl
     """Replace the states during each gap, given as its two Unix times, with an unknown one."""
     for since, until in gaps:
         first = bisect_right(states, since, key=attrgetter("at"))
-        if first == 0 or until <= since or states[first - 1].arbitrator is Arbitrator.UNKNOWN:
+        # Other times are from a wrong clock.
+        is_plausible = since < until and since <= now
+        if not is_plausible or first == 0 or states[first - 1].arbitrator is Arbitrator.UNKNOWN:
             continue
         # What looks like a crash is only the last event before the gap, as after a restore.
         previous = states[first - 1]
@@ -34,7 +36,9 @@ def blank_gaps(states: list[State], gaps: Iterable[tuple[float, float]], now: fl
         if resumes_at <= now:
             resumed = replace(states[last - 1], at=resumes_at, noticed_at=None, bound=Bound.EXACT)
             blank.append(resumed)
-        states[first - is_crash : last] = blank
+        if is_crash:
+            first -= 1
+        states[first:last] = blank
 
 
 def _find_resumption(previous: State, later: Sequence[State], until: float) -> float:

@@ -279,10 +279,7 @@ def _describe_nodes(record: Record, resumptions: Sequence[float]) -> Iterator[Ti
         for previous, run in zip([None, *runs], runs, strict=False):
             if run.value is Presence.CONNECTED and previous and previous.value not in NOT_ABSENT:
                 kind = IncidentKind.BACK if _has_rejoined(run) else IncidentKind.RECONNECTED
-                may_be_back = node in previous.states[-1].maybe_back
-                was_found = (
-                    kind is IncidentKind.BACK and may_be_back and _ends_with_restart(previous)
-                )
+                was_found = kind is IncidentKind.BACK and _may_have_returned_unseen(node, previous)
                 yield TimelineEntry(run.since, kind, (node,), was_found=was_found)
             elif run.value not in NOT_ABSENT:
                 kind = IncidentKind[run.value.name]
@@ -296,12 +293,14 @@ def _describe_nodes(record: Record, resumptions: Sequence[float]) -> Iterator[Ti
                 yield entry
 
 
-def _ends_with_restart(run: Run[NodeState]) -> bool:
-    """Return whether the arbitrator was absent until shortly before the end of a run."""
-    return any(
-        state.arbitrator is not Arbitrator.RUNNING and run.until - following.at < SETTLE_TIME_S
-        for state, following in pairwise(run.states)
-    )
+def _may_have_returned_unseen(node: int, absence: Run[NodeState]) -> bool:
+    """Return whether the arbitrator was down since a witness last missed a node."""
+    for state in reversed(absence.states):
+        if state.reports and node not in state.reachable:
+            return False
+        if node in state.maybe_back and state.arbitrator is not Arbitrator.RUNNING:
+            return True
+    return False
 
 
 def _has_rejoined(connection: Run[NodeState]) -> bool:

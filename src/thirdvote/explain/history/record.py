@@ -90,6 +90,7 @@ def build_record(
     gaps: Iterable[tuple[float, float]] = (),
     signs_of_life: Iterable[float] = (),
     connected_now: Iterable[int] = (),
+    complete_from_id: int | None = None,
 ) -> Record:
     """Build the record of one cluster.
 
@@ -98,6 +99,7 @@ def build_record(
         gaps: The times between which events may be missing.
         signs_of_life: Further times at which the arbitrator ran, which help to date a crash.
         connected_now: Nodes that are known to be connected, which can reveal a missing return.
+        complete_from_id: The event before which most others were left out, if any were.
     """
     ordered, to_clock_time = undo_clock_steps(_redate_future_events(list(events), now))
     alive_at = list(signs_of_life)
@@ -134,7 +136,8 @@ def build_record(
         for node, event in last_events.items()
         if event.event == EventKind.LEFT
     }
-    return Record(now, states, interventions, last_seen, to_clock_time)
+    complete_since = next((event.at for event in ordered if event.id == complete_from_id), -inf)
+    return Record(now, states, interventions, last_seen, to_clock_time, complete_since)
 
 
 def undo_clock_steps(events: Sequence[LogEvent]) -> tuple[list[LogEvent], Callable[[float], float]]:

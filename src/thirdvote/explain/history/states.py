@@ -221,4 +221,4 @@ class Record:
     # Times in the record never go back. This converts one to what the wall clock showed.
     to_clock_time: Callable[[float], float]
     # Most events before this time were left out. Earlier states only explain what lasts beyond it.
-    complete_since: float = -inf
+    complete_since: float

@@ -154,9 +154,10 @@ def build_timeline(
         for run in find_runs(record.states, lambda state: state.arbitrator)
         if run.value in (Arbitrator.CRASHED, Arbitrator.LEADERLESS)
     ]
+    complete_since = record.to_clock_time(record.complete_since)
     return Timeline(
-        known_since=max(known_since, stored.complete_since),
-        is_cut=known_since < stored.complete_since,
+        known_since=max(known_since, complete_since),
+        is_cut=known_since < complete_since,
         incidents=list_incidents(record, entries),
         shutdowns=[to_clock_times(record, entry) for entry in entries if entry.is_shutdown],
         waits=[

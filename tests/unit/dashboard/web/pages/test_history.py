@@ -26,8 +26,9 @@ from thirdvote.common.system.formatting import format_iso
 from thirdvote.core.model.event_details import OperatorAction, deserialize
 from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.core.settings import Limits
+from thirdvote.dashboard.notify import recap
 from thirdvote.dashboard.state.store import Store, parse_events
-from thirdvote.dashboard.state.store_file import DAY_S, HistoryGap, StoreFile
+from thirdvote.dashboard.state.store_file import DAY_S, HistoryGap, StoredHistory, StoreFile
 from thirdvote.dashboard.web.app import make_app
 from thirdvote.dashboard.web.pages.charts import (
     MARKED_STATES,
@@ -38,11 +39,13 @@ from thirdvote.dashboard.web.pages.charts import (
 )
 from thirdvote.dashboard.web.pages.history import HistoryLoader
 from thirdvote.dashboard.web.pages.readiness import check_last_failover
-from thirdvote.dashboard.web.pages.timeline import LaneState, Span
+from thirdvote.dashboard.web.pages.timeline import LaneState, Span, build_timeline
 from thirdvote.dashboard.web.pages.window import TimeWindow, parse_window
 from thirdvote.errors import UserError
+from thirdvote.explain.history.incidents import IncidentKind
 from thirdvote.explain.history.record import build_record
 from thirdvote.explain.history.states import Arbitrator
+from thirdvote.explain.reasons import format_reason
 
 NOW = datetime.fromisoformat(dashboards.NOW).timestamp()
 LAST_HOUR = TimeWindow(*(datetime.fromtimestamp(at, UTC) for at in (NOW - 3_600, NOW)), hours=1)
@@ -323,10 +326,76 @@ async def test_returns_that_were_missed_end_their_incidents(load):
     assert [row.is_ongoing for row in history.build_rows(9)] == [False, False]
 
 
-async def test_gap_does_not_end_a_failure_that_lasts(load):
+async def test_failure_that_lasts_is_listed_on_both_sides_of_a_gap(load):
     events = EventScript(ago(9)).cut_power(ago(6), 2).events
+
     history = await load(events, NODE_2_AWAY, gaps=[HistoryGap(ago(5), ago(4), "no history")])
-    assert [row.is_ongoing for row in history.build_rows(9)] == [True]
+
+    later, earlier = history.build_rows(9)
+    assert (earlier.length, earlier.is_ongoing) == ("at least 1 d", False)
+    assert earlier.steps[-1] == (ago(5), "The record breaks off.")
+    assert (later.length, later.is_ongoing) == ("at least 4 d", True)
+    assert later.steps[0][1].endswith("at this time or earlier.")
+
+
+@pytest.mark.parametrize("nodes", [(1,), BOTH])
+async def test_restore_is_no_outage(load, nodes):
+    script = EventScript(ago(9)).cut_power(ago(6), 2).add(ago(2) + 20, "started")
+    gap = HistoryGap(ago(5), ago(2), "restored from a backup")
+
+    history = await load(script.start(ago(2) + 21, *nodes).events, gaps=[gap])
+
+    assert Health.BAD not in history.days
+    assert len(history.incidents) == 3 - len(nodes)
+    assert history.incidents[-1].ended <= gap.since
+
+
+async def test_shutdown_before_a_gap_claims_no_return(load):
+    events = EventScript(ago(9)).shut_down(ago(6), 2).events
+    history = await load(events, NODE_2_AWAY, gaps=[HistoryGap(ago(5), ago(4), "no history")])
+    assert history.incidents == []
+    assert history.describe_shutdown(history.shutdowns[-1]) == "Node 2 was shut down."
+
+
+@pytest.mark.parametrize(
+    ("until", "longest"), [(NOW, "0 s"), (ago(2.5), "6 h"), (ago(3) + HOUR_S, "1 h")]
+)
+async def test_longest_outage_covers_only_the_window(load, until, longest):
+    script = EventScript(ago(9)).cut_power(ago(3), 2)
+    # Node 1 reports quorum a day late.
+    script.events.pop()
+    events = script.add(ago(2), "quorum", 1, quorate=True).events
+
+    history = await load(events, NODE_2_AWAY, hours="6", until=format_iso(until))
+
+    assert history.longest_without_quorum == longest
+
+
+async def test_node_that_stays_down_names_the_incident(load):
+    script = EventScript(ago(9)).add(ago(3), "stopped").add(ago(2), "started")
+    script.running.clear()
+
+    history = await load(script.start(ago(2) + 1, 1).events, NODE_2_AWAY)
+
+    (row,) = history.build_rows(9)
+    assert row.title == "Node 2 went offline for an unknown reason"
+    assert row.outcome.endswith("after the arbitrator was stopped")
+    entries = recap.select_entries(history.incidents[0].timeline, ago(2))
+    assert IncidentKind.ARBITRATOR_STOPPED in [entry.kind for entry in entries]
+
+
+async def test_split_and_return_during_downtime_are_undated(load):
+    script = EventScript(ago(9)).cut_power(ago(6), 2).add(ago(5), "stopped").add(ago(4), "started")
+    script.start(ago(4) + 1, *BOTH).add(ago(3), "stopped").add(ago(2), "started")
+    script.add(ago(2), "joined", 1).add(ago(2), "joined", 2).split(ago(2) + 1, 600)
+
+    rows = (await load(script.events)).build_rows(9)
+
+    undated = {text for row in rows for _, text in row.steps if "or earlier" in text}
+    assert undated == {
+        "Node 2 is back, at this time or earlier.",
+        "Node 1 and node 2 lost contact, at this time or earlier.",
+    }
 
 
 async def test_node_without_events_is_not_blamed_after_a_gap(load):
@@ -444,6 +513,98 @@ async def test_cache_lasts_until_the_next_event(tmp_path, store, monkeypatch, is
     await store_events(store, script.cut_power(NOW - 20, 2).events)
 
     assert (await loader.load(view)).days[-1] is today
+
+
+@pytest.fixture
+def small_excerpts(monkeypatch):
+    monkeypatch.setattr("thirdvote.dashboard.state.excerpt.MAX_EVENTS", 50)
+    monkeypatch.setattr("thirdvote.dashboard.state.excerpt.CONTEXT_EVENTS", 15)
+
+
+def flap(script, since, count, node=2):
+    for number in range(count):
+        script.cut_power(since + 100 * number, node).start(since + 100 * number + 50, node)
+    return script
+
+
+@pytest.mark.usefixtures("small_excerpts")
+def test_excerpt_has_the_same_incidents_as_all_events(tmp_path):
+    cut_count = 0
+    for seed in range(scale_examples(15)):
+        events, _, _ = play_random_weeks(Random(seed))
+        with closing(StoreFile(tmp_path / f"{seed}.db", 10_000)) as file:
+            file.append(events)
+            excerpt = file.read_history("office")
+        since = excerpt.build_record(NOW).complete_since
+        cut_count += len(excerpt.events) < len(events)
+
+        expected, found = (
+            [item for item in timeline.incidents if item.began > since]
+            for timeline in (
+                build_timeline(StoredHistory(events), NOW),
+                build_timeline(excerpt, NOW),
+            )
+        )
+        assert found[len(found) - len(expected) :] == expected, seed
+        # An incident that was under way may seem to begin with a later entry.
+        assert len(found) <= len(expected) + 1, seed
+    assert cut_count
+
+
+@pytest.mark.usefixtures("small_excerpts")
+async def test_old_failure_keeps_its_date_and_cause(load, store):
+    script = EventScript(ago(30)).cut_power(ago(20), 2)
+    for number in range(200):
+        script.restart_arbitrator(ago(2) + 100 * number)
+
+    history = await load(script.events, NODE_2_AWAY)
+
+    (row,) = history.build_rows(9)
+    assert (row.title, row.length) == ("Node 2 lost power or its network", "20 d")
+    assert len((await store.read_history("office")).events) < 200
+
+
+@pytest.mark.usefixtures("small_excerpts")
+async def test_cut_period_says_so_and_leads_to_all_incidents(tmp_path, store):
+    await store_events(store, flap(EventScript(ago(9)), ago(1), 20).events)
+    browser = make_browser(tmp_path, store, JUST_CONNECTED)
+    assert "too many events" in browser.get("/").text
+
+    anchors = set()
+    urls = ["/history"]
+    while urls:
+        page = browser.get(unescape(urls[0])).text
+        anchors.update(re.findall(r'id="incident-\d+"', page))
+        urls = re.findall('href="([^"]+)">Show the time before', page)
+
+    assert len(anchors) == 20
+
+
+async def test_downloads_hold_all_matching_events(tmp_path, store, monkeypatch):
+    monkeypatch.setattr("thirdvote.dashboard.web.pages.history_pages.MAX_PAGE_SIZE", 7)
+    events = flap(EventScript(ago(9)), ago(1), 5).events
+    await store_events(store, events)
+    browser = make_browser(tmp_path, store)
+
+    assert len({event["id"] for event in browser.get("/events.json").json()}) == len(events)
+    assert len(browser.get("/events.csv").text.splitlines()) == 1 + len(events)
+    assert len(browser.get("/events.json?q=left").json()) == 5
+    assert 'href="/events.csv"' in browser.get("/events?before=5").text
+
+
+@pytest.mark.parametrize("query", ["q=OFFi", "cluster=Office"])
+async def test_event_log_finds_a_cluster_in_any_case(tmp_path, store, query):
+    await store_events(store, EventScript(ago(9)).events)
+    events = make_browser(tmp_path, store).get(f"/events.json?{query}").json()
+    assert [event["cluster"] for event in events].count("office") == 6
+
+
+@pytest.mark.parametrize(
+    "cause", [Reason(ReasonCode.TOGETHER), Reason(ReasonCode.ENOUGH, figures=(2, 2, 0))]
+)
+def test_logged_vote_does_not_claim_contact(cause):
+    text = format_reason(Reason(ReasonCode.VOTE, parts=(cause,)), {}, str)
+    assert text == "vote: its last report includes the other node"
 
 
 def test_unreadable_history_claims_nothing(tmp_path):

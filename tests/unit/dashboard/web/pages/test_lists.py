@@ -23,7 +23,7 @@ from thirdvote.dashboard.web.pages.certificate_list import (
     certificates_headline,
     filter_certificates,
 )
-from thirdvote.dashboard.web.pages.event_list import as_csv, events_url, parse_event_query
+from thirdvote.dashboard.web.pages.event_list import events_url, parse_event_query, stream_csv
 from thirdvote.dashboard.web.pages.lists import (
     CLUSTERS_PER_PAGE,
     ClusterFilter,
@@ -146,7 +146,7 @@ def test_event_query_round_trips_through_url():
     )
 
     assert url == "/events?q=gone+%26+lost&cluster=a%2Fb&node=2&level=warning&before=17"
-    assert parsed == replace(query, with_failures=True)
+    assert parsed == replace(query, with_failures=True, is_cluster_typed=True)
 
 
 def test_invalid_cluster_filter_values_are_ignored():
@@ -162,7 +162,7 @@ def test_invalid_event_query_values_are_ignored():
     assert parse_event_query(parameters) == EventQuery()
 
 
-def test_csv_contains_no_formulas():
+async def test_csv_contains_no_formulas():
     event = Event(
         id=1,
         time=AT,
@@ -172,7 +172,11 @@ def test_csv_contains_no_formulas():
         cluster="=HYPERLINK(1)",
         node=2,
     )
-    (row,) = csv.DictReader(io.StringIO(as_csv([event])))
+
+    async def read_pages():
+        yield [event]
+
+    (row,) = csv.DictReader(io.StringIO("".join([text async for text in stream_csv(read_pages())])))
 
     assert row["text"] == event.text
     assert row["level"] == "info"
