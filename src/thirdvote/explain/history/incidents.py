@@ -189,8 +189,12 @@ class Incident:
         # A node can stay down for long after the first problem has ended.
         ends_at = max(entry.until or -inf for entry in problems)
         lasting = [entry for entry in problems if entry.until == ends_at]
-        causes = (entry for entry in lasting if entry.kind not in QUORUM_LOSSES | INTERVENTIONS)
-        return next(causes, first)
+        causes = [entry for entry in lasting if entry.kind not in QUORUM_LOSSES | INTERVENTIONS]
+        if self.ended is not None:
+            causes = [entry for entry in causes if entry.seconds > entry.at - self.began]
+        affected = {node for entry in causes for node in entry.nodes}
+        is_still_true = bool(first.nodes) and affected.issuperset(first.nodes)
+        return first if is_still_true or not causes else causes[0]
 
     @property
     def outages(self) -> list[TimelineEntry]:
