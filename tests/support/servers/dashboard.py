@@ -110,6 +110,9 @@ class FakeHistoryStore:
     async def read_history(self, cluster):
         return StoredHistory(self.happened)
 
+    async def read_recent_history(self, cluster):
+        return await self.read_history(cluster)
+
     def get_revision(self, cluster):
         return len(self.happened)
 

@@ -20,6 +20,9 @@ from thirdvote.explain.history.record import NODE_EVENTS, RECORD_EVENTS
 # Half a year of nightly shutdowns, or two hours of a bad cable. Replaying them takes 0.12 s.
 MAX_EVENTS = 2_500
 
+# A message is about the last few failures, and its history is read several times.
+MAX_RECENT_EVENTS = 800
+
 # The number of events around a change that show what led to it, and how it turned out.
 CONTEXT_EVENTS = 50
 
@@ -69,13 +72,13 @@ class ExcerptReader:
         self._database = database
         self._cluster = cluster
 
-    def select(self, until: float) -> Excerpt:
-        """Return the excerpt that ends soon after the Unix time `until`."""
-        rows = self._list_earlier(ABOVE_ALL_EVENT_IDS, MAX_EVENTS, until)
+    def select(self, until: float, limit: int) -> Excerpt:
+        """Return an excerpt of about `limit` events that ends soon after the Unix time `until`."""
+        rows = self._list_earlier(ABOVE_ALL_EVENT_IDS, limit, until)
         ids = {row.id for row in rows}
 
         from_id = None
-        if len(rows) == MAX_EVENTS:
+        if len(rows) == limit:
             ids.update(self._find_initial_state(rows))
             # The older events are too few to explain a change that is under way at the beginning.
             from_id = rows[CONTEXT_EVENTS].id

@@ -125,8 +125,8 @@ class Store:
         return await self._with_file(lambda file: file.events(query))
 
     async def incidents(self, cluster: str, since: float) -> tuple[Incident, ...]:
-        """Return the cluster's incidents that had not ended before `since`, oldest first."""
-        stored = await self.read_history(cluster)
+        """Return the latest incidents that had not ended before `since`, oldest first."""
+        stored = await self.read_recent_history(cluster)
         now = time.time()
         all_incidents = await asyncio.to_thread(
             lambda: list_all_incidents(stored.build_record(now))
@@ -140,6 +140,10 @@ class Store:
     async def read_history(self, cluster: str) -> StoredHistory:
         """Return the cluster's newest events and its gaps. An unstored gap has no end."""
         return await self.read_earlier_history(cluster, inf)
+
+    async def read_recent_history(self, cluster: str) -> StoredHistory:
+        """Like `read_history`, but with only as many events as a message needs."""
+        return await self._with_file(partial(self._read_history, cluster, inf, is_brief=True))
 
     async def read_earlier_history(self, cluster: str, until: float) -> StoredHistory:
         """Like `read_history`, but for the events up to a Unix time."""
@@ -175,8 +179,10 @@ class Store:
     async def _submit(self, operation: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._executor, operation)
 
-    def _read_history(self, cluster: str, until: float, file: StoreFile) -> StoredHistory:
-        stored = file.read_history(cluster, until)
+    def _read_history(
+        self, cluster: str, until: float, file: StoreFile, *, is_brief: bool = False
+    ) -> StoredHistory:
+        stored = file.read_history(cluster, until, is_brief=is_brief)
         gap = self._pending_gap
         if gap is None:
             return stored

@@ -532,9 +532,12 @@ class StoreFile(HistoryFile):
             for event in events
         ]
 
-    def read_history(self, cluster: str, until: float = math.inf) -> StoredHistory:
+    def read_history(
+        self, cluster: str, until: float = math.inf, *, is_brief: bool = False
+    ) -> StoredHistory:
         """Return the newest events up to a Unix time, from which a cluster's record is built."""
-        selected = excerpt.ExcerptReader(self._database, cluster).select(until)
+        limit = excerpt.MAX_RECENT_EVENTS if is_brief else excerpt.MAX_EVENTS
+        selected = excerpt.ExcerptReader(self._database, cluster).select(until, limit)
         rows = self._database.execute(_EVENTS_BY_ID_SQL, (json.dumps(list(selected.ids)),))
         events = list(map(self._row_to_event, rows))
         gaps = [HistoryGap(*row) for row in self._database.execute("SELECT * FROM gaps")]
