@@ -94,7 +94,7 @@ class ExcerptReader:
             yield from self._find_last(None, kind, None, first_id)
         yield from self._find_last(self._cluster, EventKind.REMOVED, None, first_id)
 
-        turning_points = []
+        turning_points: list[int] = []
         for node in self._list_nodes(rows):
             for kind in NODE_EVENTS:
                 yield from self._find_last(self._cluster, kind, node, first_id)
