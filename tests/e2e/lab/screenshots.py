@@ -25,6 +25,7 @@ from tests.support.servers.dashboard_with_samples import (
     record_deliveries,
     run_sample_dashboard,
 )
+from thirdvote.api.shapes import NodeLinks
 from thirdvote.dashboard.web import badge
 
 PHONE_SIZE = (390, 780)
@@ -52,7 +53,7 @@ class Screenshot:
 
 
 SCREENSHOTS = (
-    Screenshot("healthy", "/clusters/office", (1200, 692), logs_in=True),
+    Screenshot("healthy", "/clusters/office", (1200, 735), logs_in=True),
     Screenshot("overview", "/"),
     Screenshot("phone", "/clusters/shop-porto", PHONE_SIZE, color_scheme="dark"),
     Screenshot("cluster", "/clusters/branch-lyon", (1120, 860)),
@@ -63,10 +64,13 @@ SCREENSHOTS = (
 
 async def capture_all(directory, screenshots=SCREENSHOTS):
     """Serve a dashboard with sample data, and save its screenshots in `directory`."""
-    # The join command installs the boot guard. The history of office has nightly shutdowns.
+    # The join command installs the helper files. The history of office has nightly shutdowns.
     clusters = [
         replace(
-            cluster, times=BOOT_GUARD_TIMEOUTS, may_be_off=(2,) if cluster.name == "office" else ()
+            cluster,
+            times=replace(BOOT_GUARD_TIMEOUTS, has_timer=True),
+            links=tuple(NodeLinks(node=node.node, links=(0, 1)) for node in cluster.nodes),
+            may_be_off=(2,) if cluster.name == "office" else (),
         )
         for cluster in make_sample_clusters(datetime.now(UTC))
     ]
