@@ -265,11 +265,21 @@ class ClusterHistory:
     @property
     def shutdowns_title(self) -> str:
         nodes = sorted({node for shutdown in self.shutdowns for node in shutdown.nodes})
+        overdue_count = sum(map(self._is_overdue, self.shutdowns))
         count = format_count(len(self.shutdowns), "planned shutdown")
         if any(entry.kind is not IncidentKind.SHUT_DOWN for entry in self.shutdowns):
             stops = "daemon stop" if len(self.shutdowns) == 1 else "daemon stops"
             count = f"{format_count(len(self.shutdowns), 'shutdown')} or {stops}"
-        return f"{count} of {self.format_nodes(nodes)}"
+        elif overdue_count:
+            count = format_count(len(self.shutdowns), "shutdown")
+        remark = f", {overdue_count} longer than the limit" if overdue_count else ""
+        return f"{count} of {self.format_nodes(nodes)}{remark}"
+
+    def _is_overdue(self, shutdown: TimelineEntry) -> bool:
+        """Return whether a node stayed off for longer than its present limit allows."""
+        off_s = self.now - shutdown.at if shutdown.until == inf else shutdown.seconds
+        limits = (limit for limit in self.view.off_limits if limit.node in shutdown.nodes)
+        return any(off_s > limit.for_s for limit in limits)
 
     def describe_shutdown(self, shutdown: TimelineEntry) -> str:
         # How long it was off is unknown, because it may have started without a network.
