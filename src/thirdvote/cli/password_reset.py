@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 from typing import Any
 
 from thirdvote.cli import options, output
 from thirdvote.control_client import ControlClient
 from thirdvote.core.settings import ENROLMENT_SOCKET, ENROLMENT_TIMEOUT_S
-from thirdvote.enrolment.token_store import TokenStore
-from thirdvote.enrolment.tokens import describe_token
+from thirdvote.enrolment.token_store import close_dashboard_tokens
 from thirdvote.errors import UserError
 from thirdvote.explain import password_reset
 
@@ -39,25 +37,6 @@ def _request_close(data: Path) -> dict[str, Any]:
     socket = data / ENROLMENT_SOCKET
     if not options.is_listening(socket):
         # The arbitrator is stopped, or enrolment is off. The tokens would work again later.
-        return _close_in_file(data)
+        return close_dashboard_tokens(data)
     with ControlClient(socket, ENROLMENT_TIMEOUT_S) as client:
         return client.request(password_reset.CLOSE_REQUEST)
-
-
-def _close_in_file(data: Path) -> dict[str, Any]:
-    """Revoke the tokens in their file, and return what the enrolment process would respond."""
-    store = TokenStore(data)
-    if store.load_error is not None:
-        raise store.load_error
-    stored = store.current
-    if selected := [issued for issued in stored.issued if issued.from_dashboard]:
-        store.save(stored.with_revoked(selected))
-    now = time.time()
-    were_open = [issued for issued in stored.issued if issued.is_open(now)]
-    return {
-        "closed": [],
-        "tokens": [describe_token(issued) for issued in were_open if issued.from_dashboard],
-        "warnings": [],
-        "remaining": [describe_token(issued) for issued in were_open if not issued.from_dashboard],
-        "always_open": False,
-    }

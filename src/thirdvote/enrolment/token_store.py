@@ -6,15 +6,17 @@ empty, even if some process writes the old list back. A corrupt file also counts
 
 from __future__ import annotations
 
+import time
 from dataclasses import replace
 from pathlib import Path
 from threading import RLock
+from typing import Any
 
 from thirdvote.certificates import files, server_certificates
 from thirdvote.common.storage.database import stat_signature
 from thirdvote.core.settings import TOKENS_FILE
 from thirdvote.enrolment import tokens
-from thirdvote.enrolment.tokens import TokenList
+from thirdvote.enrolment.tokens import TokenList, describe_token
 from thirdvote.errors import UserError
 
 _DESCRIPTION = "list of tokens"
@@ -102,3 +104,25 @@ class TokenStore:
                 self._path.unlink(missing_ok=True)
                 self._tokens = self._empty
                 self._file_signature = stat_signature(self._path)
+
+
+def close_dashboard_tokens(data: Path) -> dict[str, Any]:
+    """Revoke the dashboard's tokens while the enrolment process is not running.
+
+    Return what that process would respond to the same `close` request.
+    """
+    store = TokenStore(data)
+    if store.load_error is not None:
+        raise store.load_error
+    stored = store.current
+    if selected := [issued for issued in stored.issued if issued.from_dashboard]:
+        store.save(stored.with_revoked(selected))
+    now = time.time()
+    were_open = [issued for issued in stored.issued if issued.is_open(now)]
+    return {
+        "closed": [],
+        "tokens": [describe_token(issued) for issued in were_open if issued.from_dashboard],
+        "warnings": [],
+        "remaining": [describe_token(issued) for issued in were_open if not issued.from_dashboard],
+        "always_open": False,
+    }

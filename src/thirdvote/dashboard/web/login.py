@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
+from typing import Any
 from urllib.parse import urlencode
 
 from starlette.requests import Request
@@ -195,11 +196,11 @@ class LoginViews:
 
     async def _close_enrolments(self) -> list[FormResult]:
         """Close the enrolments and tokens from the dashboard. Return notices that name the rest."""
-        if self._context.is_enrolment_off:
-            return []
         hint = "you can close them under Connect a cluster"
+        if self._context.is_enrolment_off:
+            hint = f"once enrolment is turned on, {hint}"
         try:
-            response = await self._context.enrolment.request(password_reset.CLOSE_REQUEST)
+            response = await self._request_close()
         except UserError as error:
             text = f"{password_reset.MAY_BE_OPEN_TEXT}: {error}"
             return [FormResult(text, hint=hint, failed=True)]
@@ -209,6 +210,14 @@ class LoginViews:
         if remaining := password_reset.describe_remaining(response):
             notices.append(FormResult(remaining, hint=hint))
         return notices
+
+    async def _request_close(self) -> dict[str, Any]:
+        if not self._context.is_enrolment_off:
+            return await self._context.enrolment.request(password_reset.CLOSE_REQUEST)
+        # The tokens would work again once enrolment is turned on.
+        from thirdvote.enrolment.token_store import close_dashboard_tokens
+
+        return await asyncio.to_thread(close_dashboard_tokens, self._data)
 
     async def _replace_password(self, request: Request) -> str:
         """Store the form's new password and return its ID, or raise `UserError`."""

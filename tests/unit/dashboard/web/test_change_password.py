@@ -1,16 +1,19 @@
 """Tests for changing the dashboard's password, and for the help with a forgotten one."""
 
 import asyncio
+import time
 
 import httpx2
 import pytest
 from starlette.testclient import TestClient
 
 from tests.support.servers.dashboard import DASHBOARD_PASSWORD, create_dashboard, log_in
-from thirdvote.certificates import files
+from thirdvote.certificates import files, server_certificates
+from thirdvote.core.portable.join_url import Token
 from thirdvote.dashboard.access import credentials
 from thirdvote.dashboard.web.app import make_app
 from thirdvote.dashboard.web.login import AUTH_BURST
+from thirdvote.enrolment.token_store import TokenStore
 from thirdvote.errors import UserError
 
 NEW_PASSWORD = "neue Wörter & mehr"
@@ -138,3 +141,17 @@ def test_no_break_space_is_named(admin):
     assert "no-break space" in admin.change(password=pasted, again=pasted)
     assert "no-break space" in admin.change(current=pasted)
     assert "no-break space" in TestClient(admin.app).post("/login", data={"password": pasted}).text
+
+
+def test_change_closes_tokens_while_enrolment_is_off(tmp_path):
+    admin = Admin(tmp_path, enroll_ssh="off", enroll_https="off")
+    data = admin.dashboard.context.data
+    server_certificates.ensure(data)
+    store = TokenStore(data)
+    for cluster, from_dashboard in (("thief", True), ("typed", False)):
+        token = Token(number=cluster.encode().ljust(8), secret=bytes(16), fingerprint=bytes(32))
+        new = [(token, cluster)]
+        store.save(store.current.with_new(new, time.time(), 600, from_dashboard=from_dashboard))
+
+    assert "still open, for typed" in admin.change()
+    assert [token.owner for token in TokenStore(data).current.unspent()] == ["typed"]
