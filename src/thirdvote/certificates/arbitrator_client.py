@@ -118,14 +118,6 @@ def disconnect_revoked(control_socket: Path, cluster: str | None) -> int | None:
         raise UserError(message, f"{first_step}run the command again") from None
 
 
-def is_listed_as_revoked(control_socket: Path, cluster: str) -> bool:
-    """Return whether the arbitrator is running, and a revocation has disconnected the cluster."""
-    with suppress(NotRunning), ControlClient(control_socket, TIMEOUT_S) as client:
-        snapshot = client.request({"command": "snapshot", "cluster": cluster})["snapshot"]
-        return any(offline.get("revoked") for offline in snapshot.get("absent", ()))
-    return False
-
-
 def has_known_nodes(control_socket: Path, cluster: str) -> bool:
     """Return whether the arbitrator is running, and has seen a node of the cluster."""
     with suppress(NotRunning), ControlClient(control_socket, TIMEOUT_S) as client:

@@ -33,12 +33,10 @@ def handle_revoke(data: Path, control: Path, request: Mapping[str, Any]) -> dict
         hint = "give a serial number, or a cluster's name to revoke all of its certificates"
         raise UserError("the request does not say which certificate", hint)
     arbitrator_client.fetch_and_record_certificates(data, control)
-    # A revocation removes an offline cluster, but submitting a form twice must not do that.
-    stays_listed = arbitrator_client.is_listed_as_revoked(control, target)
     revoked = cluster_certificates.revoke(
         data, target, reason, None if forced else partial(_check_can_revoke, data, control)
     )
-    ended = arbitrator_client.disconnect_revoked(control, None if stays_listed else revoked.cluster)
+    ended = arbitrator_client.disconnect_revoked(control, revoked.cluster)
     return {
         "revoked": [
             {

@@ -113,7 +113,7 @@ def _describe_revoked_cluster(cluster: Absent) -> Description:
         title="if it no longer needs this arbitrator, remove the cluster",
         text="its nodes keep trying to connect until you remove their quorum device. "
         "The arbitrator forgets their names and reports, and which of them may be off",
-        command=format_command("thirdvote", "ca", "revoke", cluster.name),
+        command=format_command("thirdvote", "ca", "revoke", cluster.name, "--remove"),
         action=StepAction.REMOVE,
     )
     if cluster.needed_vote:

@@ -200,7 +200,7 @@ def _departure_step(context: SetupContext, arbitrator: str, port: int) -> SetupS
             authenticated_requests.send_departure(arbitrator, port, credentials)
         except UserError as error:
             command = format_command(
-                "thirdvote", "ca", "revoke", cluster.config.name_in_certificate
+                "thirdvote", "ca", "revoke", cluster.config.name_in_certificate, "--remove"
             )
             context.print_line(
                 f"{arbitrator} could not be informed: {error}. "

@@ -7,10 +7,14 @@ from datetime import date
 import pytest
 from starlette.testclient import TestClient
 
+from tests.support.command_line import run_thirdvote
 from tests.support.servers.arbitrator_process import arbitrator_process, ring
 from tests.support.servers.dashboard import NOW, create_dashboard, log_in
 from tests.support.waiting import poll_until
-from thirdvote.certificates.arbitrator_client import fetch_and_record_certificates
+from thirdvote.certificates.arbitrator_client import (
+    disconnect_revoked,
+    fetch_and_record_certificates,
+)
 from thirdvote.control_client import ControlClient
 from thirdvote.dashboard.notify.alerts import find_arbitrator_alerts
 from thirdvote.dashboard.web.app import make_app
@@ -119,6 +123,26 @@ def test_revoking_one_certificate_removes_no_cluster(office):
         serial = office.request("certificates")["certificates"][0]["serial_number"]
         office.revoke(serial)
         assert poll_until(office.poll, "the cluster is offline").revoked
+
+
+def test_only_remove_forgets_a_revoked_cluster(office):
+    arbitrator = office.arbitrator
+    command = ["ca", "revoke", "office", "--data", arbitrator.data]
+    command += ["--control", arbitrator.control_path]
+    with office.connected():
+        assert run_thirdvote(*command) == 0
+        poll_until(office.poll, "the cluster is offline")
+    assert run_thirdvote(*command) == 0
+    # Enrolment does this when a node gives its certificate back, after a failed reconnection.
+    disconnect_revoked(arbitrator.control_path, "office")
+
+    view = office.poll()
+    assert view is not None
+    assert (view.revoked, view.may_be_off) == (True, (2,))
+
+    assert view.condition.steps[-1].command == "thirdvote ca revoke office --remove"
+    assert run_thirdvote(*command, "--remove") == 0
+    assert office.poll() is None
 
 
 def test_removed_cluster_can_still_be_revoked(office):

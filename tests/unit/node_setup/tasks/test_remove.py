@@ -42,7 +42,9 @@ def test_device_is_removed_and_certificates_stay(tmp_path):
         "inform 10.0.0.9 that the cluster has left",
     ]
     assert warning.startswith("10.0.0.9 could not be informed: the cluster's certificate cannot be")
-    assert warning.endswith("If thirdvote runs there, run `thirdvote ca revoke office` there")
+    assert warning.endswith(
+        "If thirdvote runs there, run `thirdvote ca revoke office --remove` there"
+    )
     assert fake_cluster.loaded_conf == PROXMOX.replace("config_version: 7", "config_version: 9")
     for host in fake_cluster.hosts:
         assert host.is_qdevice_running is False
