@@ -71,6 +71,7 @@ CONTROL_REPLIES: Mapping[str, dict[str, Any]] = {
     "release": {"released": [2]},
     "may-be-off": {"may_be_off": [2]},
     "forget-arbitrator": {},
+    "dismiss": {},
     "revoke": {
         "revoked": [{"serial_number": "1", "cluster": "office", "valid_until": NOW}],
         "ended": None,
