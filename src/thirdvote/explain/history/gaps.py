@@ -12,7 +12,14 @@ from dataclasses import replace
 from math import inf
 from operator import attrgetter
 
-from thirdvote.explain.history.states import SETTLE_TIME_S, Arbitrator, Bound, Quorum, State
+from thirdvote.explain.history.states import (
+    RESOLUTION_S,
+    SETTLE_TIME_S,
+    Arbitrator,
+    Bound,
+    Quorum,
+    State,
+)
 
 
 def unknown_state(at: float, *, is_gap: bool) -> State:
@@ -30,7 +37,7 @@ def blank_gaps(states: list[State], gaps: Iterable[tuple[float, float]], now: fl
         # What looks like a crash is only the last event before the gap, as after a restore.
         previous = states[first - 1]
         is_crash = previous.arbitrator is Arbitrator.CRASHED
-        resumes_at = _find_resumption(previous, states[first:], until)
+        resumes_at = max(since, _find_resumption(previous, states[first:], until))
         blank = [unknown_state(previous.at if is_crash else since, is_gap=True)]
         last = bisect_right(states, resumes_at, key=attrgetter("at"))
         if resumes_at <= now:
@@ -43,6 +50,9 @@ def blank_gaps(states: list[State], gaps: Iterable[tuple[float, float]], now: fl
 
 def _find_resumption(previous: State, later: Sequence[State], until: float) -> float:
     """Return when the state is known again, given the states since the gap began."""
+    if later and later[0].at <= until and _is_witnessed(previous, later[0]):
+        # Without the state before it, a recorded loss of quorum would look like a mere wait.
+        return later[0].at - RESOLUTION_S
     was_absent = previous.arbitrator is not Arbitrator.RUNNING
     for state in later:
         if was_absent and state.arbitrator is Arbitrator.RUNNING:
@@ -54,3 +64,9 @@ def _find_resumption(previous: State, later: Sequence[State], until: float) -> f
             return state.at if was_absent else min(state.at, until)
         was_absent = state.arbitrator is not Arbitrator.RUNNING
     return inf if was_absent else until
+
+
+def _is_witnessed(previous: State, state: State) -> bool:
+    """Return whether a change concerns only the nodes that were already connected."""
+    is_running = state.arbitrator is Arbitrator.RUNNING
+    return is_running and bool(previous.reports) and state.reports.keys() <= previous.reports.keys()

@@ -32,6 +32,7 @@ from thirdvote.explain.cluster_state import (
 from thirdvote.explain.history import hindsight
 from thirdvote.explain.history.gaps import blank_gaps, unknown_state
 from thirdvote.explain.history.states import (
+    RESOLUTION_S,
     SETTLE_TIME_S,
     Arbitrator,
     Bound,
@@ -62,9 +63,6 @@ MIN_BACKWARD_STEP_S = 60.0
 # An event that is further in the future is from a wrong clock. If it kept its time, a timeline
 # would show nothing that has happened since, until that time has come.
 MAX_CLOCK_LEAD_S = 3_600.0
-
-# Times are stored in milliseconds. A silence begins this long after the last message.
-RESOLUTION_S = 0.001
 
 # Durations are shown in whole seconds, so a failure that is dated this closely counts as exact.
 MAX_DATING_ERROR_S = 1.0

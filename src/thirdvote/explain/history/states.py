@@ -18,6 +18,9 @@ from thirdvote.explain.cluster_state import OutageCause
 
 T = TypeVar("T")
 
+# Times are stored in milliseconds. A silence begins this long after the last message.
+RESOLUTION_S = 0.001
+
 # By this time, the other nodes have reported whether they can still reach a lost node, and a normal
 # failover is complete.
 SETTLE_TIME_S = 30.0
