@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import sqlite3
 from collections.abc import Iterator
+from functools import partial
 from math import inf
 from typing import NamedTuple
 
@@ -40,9 +41,10 @@ AND +event IN ({", ".join(f"'{kind}'" for kind in sorted(RECORD_EVENTS))})
 _EARLIER_SQL = f"{_RECORD_SQL} AND id < :id AND time <= :until ORDER BY id DESC LIMIT :limit"
 _LATER_SQL = f"{_RECORD_SQL} AND id > :id ORDER BY id LIMIT :limit"
 
+# A change of heuristics has the same kind as a ring, and must not hide the last one.
 _LAST_OF_KIND_SQL = """
 SELECT id, fact FROM events WHERE cluster IS ? AND event = ? AND node IS ? AND id < ?
-ORDER BY id DESC LIMIT ?
+AND (event != 'changed' OR instr(fact, '"members"') IS NOT 0) ORDER BY id DESC LIMIT ?
 """
 
 _NODES_SQL = """
@@ -74,7 +76,7 @@ class ExcerptReader:
 
     def select(self, until: float, limit: int) -> Excerpt:
         """Return an excerpt of about `limit` events that ends soon after the Unix time `until`."""
-        rows = self._list_earlier(ABOVE_ALL_EVENT_IDS, limit, until)
+        rows = self._list_earlier(self._find_end(until), limit, until)
         ids = {row.id for row in rows}
 
         from_id = None
@@ -87,28 +89,52 @@ class ExcerptReader:
         ids.update(row.id for row in later)
         return Excerpt(ids, from_id, later[-1].at if len(later) == CONTEXT_EVENTS else inf)
 
-    def _find_initial_state(self, rows: list[_Row]) -> Iterator[int]:
-        """Yield the IDs of the last events of each kind before `rows`, with some context."""
-        first_id = rows[0].id
-        for kind in (EventKind.STARTED, EventKind.STOPPED):
-            yield from self._find_last(None, kind, None, first_id)
-        yield from self._find_last(self._cluster, EventKind.REMOVED, None, first_id)
+    def _find_end(self, until: float) -> int:
+        """Return the ID of the cluster's first event after a time.
 
-        turning_points: list[int] = []
-        for node in self._list_nodes(rows):
-            for kind in NODE_EVENTS:
-                yield from self._find_last(self._cluster, kind, node, first_id)
-            # A node that is still absent is explained by what the others reported when it left.
-            turning_points += self._find_last(self._cluster, EventKind.LEFT, node, first_id)
-            # The advice after a takeover stays for days.
-            actions = self._find_last(
-                self._cluster, EventKind.OPERATOR, node, first_id, CONTEXT_EVENTS
-            )
-            releases = [id_ for id_ in actions if actions[id_].action is OperatorAction.RELEASE]
-            turning_points += releases[:1]
+        The time alone would also select a much later start whose host booted with a wrong clock.
+        """
+        last = self._query(_EARLIER_SQL, self._cluster, ABOVE_ALL_EVENT_IDS, 1, until)
+        following = self._query(_LATER_SQL, self._cluster, last[0].id if last else 0, 1)
+        return following[0].id if following else ABOVE_ALL_EVENT_IDS
+
+    def _find_initial_state(self, rows: list[_Row]) -> Iterator[int]:
+        """Yield the IDs of the events that show the state before `rows`, and how it arose."""
+        first_id = rows[0].id
+        nodes = self._list_nodes(rows)
+        yield from self._find_state(nodes, first_id)
+
+        # A crash is dated from the events before the next start.
+        turning_points = set(self._find_last(None, EventKind.STARTED, None, first_id))
+        for node in nodes:
+            turning_points.update(self._find_turning_points(node, first_id))
         for event_id in turning_points:
-            yield from (row.id for row in self._list_earlier(event_id + 1, CONTEXT_EVENTS))
-            yield from (row.id for row in self._list_later(event_id, CONTEXT_EVENTS))
+            context = self._list_earlier(event_id + 1, CONTEXT_EVENTS)
+            context += self._list_later(event_id, CONTEXT_EVENTS)
+            yield from (row.id for row in context)
+            yield from self._find_state(nodes, context[0].id)
+
+    def _find_state(self, nodes: set[int], before_id: int) -> Iterator[int]:
+        """Yield the IDs of the last events of each kind before an event."""
+        for kind in (EventKind.STARTED, EventKind.STOPPED):
+            yield from self._find_last(None, kind, None, before_id)
+        yield from self._find_last(self._cluster, EventKind.REMOVED, None, before_id)
+        for node in nodes:
+            for kind in NODE_EVENTS:
+                yield from self._find_last(self._cluster, kind, node, before_id)
+
+    def _find_turning_points(self, node: int, before_id: int) -> Iterator[int]:
+        """Yield the IDs of the events with which a node's lasting problems may have begun."""
+        find_last = partial(self._find_last, self._cluster, node=node, before_id=before_id)
+        joined_id = max(find_last(EventKind.JOINED), default=0)
+        yield from (id_ for id_ in find_last(EventKind.LEFT) if id_ > joined_id)
+        rings = find_last(EventKind.CHANGED)
+        yield from (id_ for id_, ring in rings.items() if ring.members != ring.configured)
+        reports = find_last(EventKind.QUORUM)
+        yield from (id_ for id_, report in reports.items() if not report.quorate)
+        # An incident that lasts is described by its takeover.
+        actions = find_last(EventKind.OPERATOR, limit=CONTEXT_EVENTS)
+        yield from [id_ for id_ in actions if actions[id_].action is OperatorAction.RELEASE][:1]
 
     def _list_nodes(self, rows: list[_Row]) -> set[int]:
         """Return the nodes that have an event in `rows`, and those that were configured before."""

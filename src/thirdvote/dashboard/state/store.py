@@ -127,13 +127,11 @@ class Store:
     async def incidents(self, cluster: str, since: float) -> tuple[Incident, ...]:
         """Return the latest incidents that had not ended before `since`, oldest first."""
         stored = await self.read_recent_history(cluster)
-        now = time.time()
-        all_incidents = await asyncio.to_thread(
-            lambda: list_all_incidents(stored.build_record(now))
-        )
+        record = await asyncio.to_thread(stored.build_record, time.time())
+        all_incidents = await asyncio.to_thread(list_all_incidents, record)
         return tuple(
             incident
-            for incident in merge_recurrences(all_incidents)
+            for incident in merge_recurrences(all_incidents, record.complete_since)
             if incident.ended is None or incident.ended >= since
         )
 

@@ -439,6 +439,9 @@ def list_incidents(
 
     incidents = []
     for began, ended, timeline in groups:
+        # Only an old intervention is left of it, and later incidents may have been left out.
+        if ended < record.complete_since:
+            continue
         shift_s = record.to_clock_time(began) - began
         moved = tuple(to_clock_times(record, entry) for entry in timeline)
         ended_at = None if ended == inf else ended + shift_s
@@ -462,8 +465,13 @@ def _add_entry(timeline: list[TimelineEntry], entry: TimelineEntry) -> None:
     timeline.append(entry)
 
 
-def merge_recurrences(separate: Iterable[Incident]) -> tuple[Incident, ...]:
-    """Merge each run of identical incidents into one. Their durations may differ."""
+def merge_recurrences(
+    separate: Iterable[Incident], complete_since: float = -inf
+) -> tuple[Incident, ...]:
+    """Merge each run of identical incidents into one. Their durations may differ.
+
+    Incidents before the Unix time `complete_since` may be missing from `separate`.
+    """
     merged: list[Incident] = []
     first_timeline: tuple[TimelineEntry, ...] = ()
     count = 0
@@ -476,6 +484,8 @@ def merge_recurrences(separate: Iterable[Incident]) -> tuple[Incident, ...]:
         if follows_soon and has_ended and _outline(incident.timeline) == _outline(first_timeline):
             count += 1
             recurrence = TimelineEntry(incident.began, IncidentKind.RECURRED, occurrences=count)
+            if merged[-1].began < complete_since + RECURRENCE_WINDOW_S:
+                recurrence = recurrence._replace(bound=Bound.LOWER)
             timeline = (*first_timeline, recurrence)
             merged[-1] = replace(merged[-1], ended=incident.ended, timeline=timeline)
         else:

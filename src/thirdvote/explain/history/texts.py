@@ -34,7 +34,7 @@ def format_entry(entry: TimelineEntry, names: NodeNames) -> str:
         words = _PLURAL_WORDS
     text = template.format(nodes=nodes, length=format_length(entry), **words)
     if entry.kind is IncidentKind.RECURRED:
-        return f"{text}, for the {_format_ordinal(entry.occurrences)} time"
+        return f"{text}, for {entry.bound}the {_format_ordinal(entry.occurrences)} time"
     if entry.was_found:
         return f"{text}, at this time or earlier"
     return text if entry.is_dated else f"{text}, at this time or later"
