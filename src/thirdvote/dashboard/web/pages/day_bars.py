@@ -8,8 +8,10 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from thirdvote.api.shapes import ClusterView, Health
+from thirdvote.common.system.formatting import format_iso_ms
 from thirdvote.dashboard.context import DashboardContext
 from thirdvote.dashboard.web.pages.history import HistoryLoader
+from thirdvote.dashboard.web.pages.history_view import list_days
 
 # Even without an event, the days move on.
 MAX_AGE_S = 300.0
@@ -69,7 +71,18 @@ class DayBars:
         for view in views:
             # Take the key first, so that an event during the computation outdates the result.
             key = self._get_key(view)
-            history = await self._histories.load(view)
-            self._entries[view.name] = _Entry(key, time.monotonic(), history.days)
+            days = await self._assess_days(view)
+            self._entries[view.name] = _Entry(key, time.monotonic(), days)
         finished_at = time.monotonic()
         self._update_after = finished_at + PAUSE_FACTOR * (finished_at - started_at)
+
+    async def _assess_days(self, view: ClusterView) -> Days:
+        """Return a cluster's days. Those before a burst of events are read separately."""
+        history = await self._histories.load(view)
+        days = list(history.days)
+        *earlier_days, _ = enumerate(list_days(history.now))
+        for index, day in reversed(earlier_days):
+            if history.is_left_out(day):
+                history = await self._histories.load(view, {"until": format_iso_ms(day.until)})
+            days[index] = history.assess_day(day)
+        return tuple(days)

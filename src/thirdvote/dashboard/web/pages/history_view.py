@@ -169,15 +169,19 @@ class ClusterHistory:
     @property
     def days(self) -> tuple[Health | None, ...]:
         """The worst health of each day, oldest first. None means that it is unknown."""
-        starts = [self.now - age * DAY_S for age in range(DAY_BARS, 0, -1)]
-        return tuple(map(self._assess_day, map(Period, starts, [*starts[1:], inf])))
+        return tuple(map(self.assess_day, list_days(self.now)))
 
-    def _assess_day(self, day: Period) -> Health | None:
+    def is_left_out(self, day: Period) -> bool:
+        """Return whether some of a day's events were too many to read."""
+        return self.timeline.is_cut and day.since < self.timeline.known_since
+
+    def assess_day(self, day: Period) -> Health | None:
+        """Return the worst health of a day, or None if it is unknown."""
         if incidents := day.select(self.incidents):
             outages = (outage for incident in incidents for outage in incident.outages)
             has_outage = any(day.overlaps(outage.at, outage.until) for outage in outages)
             return Health.BAD if has_outage else Health.ODD
-        if not self.timeline.known_since < day.until <= self.known_until:
+        if self.is_left_out(day) or not self.timeline.known_since < day.until <= self.known_until:
             return None
         is_unknown = any(day.overlaps(*period) for period in self._unknown_periods)
         return None if is_unknown else Health.GOOD
@@ -292,6 +296,12 @@ class ClusterHistory:
 
     def format_nodes(self, nodes: Sequence[int]) -> str:
         return join_words(format_node(node, self.names) for node in nodes)
+
+
+def list_days(now: float) -> list[Period]:
+    """Return the periods of the day bars, oldest first."""
+    starts = [now - age * DAY_S for age in range(DAY_BARS, 0, -1)]
+    return list(map(Period, starts, [*starts[1:], inf]))
 
 
 def find_connect_times(view: ClusterView) -> dict[int, float]:

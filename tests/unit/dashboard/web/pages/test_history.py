@@ -37,6 +37,7 @@ from thirdvote.dashboard.web.pages.charts import (
     draw_legend,
     draw_plot,
 )
+from thirdvote.dashboard.web.pages.day_bars import DayBars
 from thirdvote.dashboard.web.pages.history import HistoryLoader
 from thirdvote.dashboard.web.pages.readiness import check_last_failover
 from thirdvote.dashboard.web.pages.timeline import LaneState, Span, build_timeline
@@ -45,6 +46,7 @@ from thirdvote.errors import UserError
 from thirdvote.explain.history.incidents import IncidentKind
 from thirdvote.explain.history.record import build_record
 from thirdvote.explain.history.states import Arbitrator
+from thirdvote.explain.history.texts import format_entry
 from thirdvote.explain.reasons import format_reason
 
 NOW = datetime.fromisoformat(dashboards.NOW).timestamp()
@@ -338,6 +340,17 @@ async def test_failure_that_lasts_is_listed_on_both_sides_of_a_gap(load):
     assert later.steps[0][1].endswith("at this time or earlier.")
 
 
+async def test_outage_that_was_recorded_during_a_gap_is_listed(load):
+    script = EventScript(ago(9)).cut_power(ago(3), 2)
+    script.events.pop()
+    script.add(ago(3) + 240, "quorum", 1, quorate=True).start(ago(3) + HOUR_S, 2)
+
+    history = await load(script.events, gaps=[HistoryGap(ago(4), ago(2), "events were dropped")])
+
+    (row,) = history.build_rows(9)
+    assert (row.outcome, row.length) == ("No quorum for 4 min", "1 h")
+
+
 @pytest.mark.parametrize("nodes", [(1,), BOTH])
 async def test_restore_is_no_outage(load, nodes):
     script = EventScript(ago(9)).cut_power(ago(6), 2).add(ago(2) + 20, "started")
@@ -562,6 +575,83 @@ async def test_old_failure_keeps_its_date_and_cause(load, store):
     (row,) = history.build_rows(9)
     assert (row.title, row.length) == ("Node 2 lost power or its network", "20 d")
     assert len((await store.read_history("office")).events) < 200
+
+
+def repeat(script, since, kind, node=None):
+    """Add more events than a small excerpt holds. None of them changes the cluster's state."""
+    for number in range(70):
+        script.add(since + number, kind, node)
+    return script
+
+
+@pytest.mark.usefixtures("small_excerpts")
+@pytest.mark.parametrize("noise", [("changed", 1), ("operator",)], ids=["heuristics", "commands"])
+@pytest.mark.parametrize(
+    "next_fault",
+    [
+        lambda script: script,
+        lambda script: script.cut_power(ago(4), 1),
+        lambda script: script.add(ago(4), "quorum", 1, quorate=False),
+        lambda script: script.add(ago(4), "started").start(ago(4) + 1, 1, quorate=False),
+    ],
+    ids=["none", "power", "quorum", "crash"],
+)
+async def test_excerpt_keeps_the_problems_that_last(store, noise, next_fault):
+    script = repeat(EventScript(ago(9)), ago(8), *noise).cut_power(ago(6), 2)
+    next_fault(repeat(script, ago(5), *noise))
+    await store_events(store, repeat(script, ago(1), *noise).events)
+
+    (expected,) = build_timeline(StoredHistory(script.events), NOW).incidents
+    (found,) = build_timeline(await store.read_history("office"), NOW).incidents
+
+    assert found.main_problem.kind is expected.main_problem.kind
+    starts = [
+        [item.began, *(outage.at for outage in item.outages[-1:])] for item in (found, expected)
+    ]
+    assert starts[0] == pytest.approx(starts[1], abs=1)
+
+
+@pytest.mark.usefixtures("small_excerpts")
+async def test_old_release_is_not_taken_for_the_last_incident(load):
+    script = EventScript(ago(30)).add(ago(20), "operator", 2, action=OperatorAction.RELEASE)
+    history = await load(repeat(flap(script, ago(10), 9), ago(1), "operator").events)
+    assert history.last_incident_at is None
+
+
+@pytest.mark.usefixtures("small_excerpts")
+async def test_later_boot_with_a_wrong_clock_changes_no_period(load):
+    script = EventScript(ago(30)).cut_power(ago(20), 2).start(ago(19), 2)
+    flap(script, ago(10), 9).add(60.0, "started").start(ago(2), *BOTH)
+
+    history = await load(script.events, until=format_iso(ago(19.5)))
+
+    assert [row.length for row in history.build_rows(9)] == ["1 d"]
+
+
+@pytest.mark.usefixtures("small_excerpts")
+@pytest.mark.parametrize(("count", "ending"), [(3, "the 3rd time"), (30, "at least the 5th time")])
+async def test_count_of_recurrences_says_if_it_is_cut(store, monkeypatch, count, ending):
+    monkeypatch.setattr("thirdvote.dashboard.state.excerpt.MAX_RECENT_EVENTS", 55)
+    await store_events(store, flap(EventScript(ago(9)), ago(1), count).events)
+    incidents = await store.incidents("office", ago(7))
+    assert format_entry(incidents[-1].timeline[-1], {}).endswith(f"for {ending}")
+
+
+@pytest.mark.usefixtures("small_excerpts")
+async def test_day_bars_reach_beyond_a_burst(tmp_path, store, monkeypatch):
+    monkeypatch.setattr("thirdvote.dashboard.web.pages.day_bars.WAIT_TIMEOUT_S", None)
+    script = flap(EventScript(ago(9)), ago(5.5), 1)
+    repeat(flap(script, ago(2.8), 1), ago(2.5), "operator")
+    await store_events(store, flap(script, ago(0.5), 20).events)
+    context = create_dashboard(tmp_path, JUST_CONNECTED, history=store).context
+
+    days = await DayBars(context, HistoryLoader(context)).load(
+        list(context.live_state.clusters.values())
+    )
+
+    # The failure before the first burst was not read, so its day must not look healthy.
+    good = Health.GOOD
+    assert days["office"] == (good, Health.ODD, good, good, None, good, Health.ODD)
 
 
 @pytest.mark.usefixtures("small_excerpts")
