@@ -91,7 +91,7 @@ async def test_target_of_an_earlier_version_is_not_new(office):
 
 @pytest.mark.parametrize(
     ("directory", "was_sent", "titles"),
-    [("data", False, []), ("new", True, []), ("new", False, [ALERT_TITLE])],
+    [("data", False, []), ("new", True, []), ("started", True, []), ("new", False, [ALERT_TITLE])],
 )
 async def test_restore_repeats_no_alert_known_to_be_sent(
     office, tmp_path, directory, was_sent, titles
@@ -105,6 +105,8 @@ async def test_restore_repeats_no_alert_known_to_be_sent(
 
     office.directory = tmp_path / directory
     office.directory.mkdir(exist_ok=True)
+    if directory == "started":
+        Outbox(office.directory).load()
     backup.seek(0)
     restore(backup, office.directory, str, force=True, now=datetime.now(UTC))
     await office.run(OLD)
