@@ -49,7 +49,7 @@ UNCONFIRMED_TEXT = (
 )
 NO_DEVICE_TEXT = "the Pushover account has no active device. Log in to the Pushover app"
 
-# Services that never confirm a message with a redirect, by apprise's name.
+# Services that never confirm a message with a web page or a redirect, by apprise's name.
 API_SERVICES = frozenset({"ntfy", "Gotify", "HomeAssistant", "Mattermost", "Apprise API"})
 
 # Services that confirm each message with a JSON object. A proxy that does not know the host name
@@ -244,7 +244,9 @@ def _find_false_success(service_name: str, response: Response) -> Failure | None
         has_no_device = service_name == "Pushover" and _PUSHOVER_NO_DEVICE in response.content
         return Failure(Cause.UNKNOWN, NO_DEVICE_TEXT) if has_no_device else None
     if _WEB_PAGE_RE.search(response.content):
-        return Failure(Cause.UNKNOWN, WEB_PAGE_TEXT)
+        # This is a proxy's maintenance page, or the way in which a webhook confirms each message.
+        cause = Cause.UNKNOWN if service_name in API_SERVICES else Cause.WEB_PAGE
+        return Failure(cause, WEB_PAGE_TEXT)
     # A program that only imitates the service may have delivered the message, so do not repeat it.
     if service_name in _JSON_SERVICES:
         return Failure(Cause.MAY_HAVE_ARRIVED, UNCONFIRMED_TEXT)
