@@ -7,7 +7,8 @@ from contextlib import suppress
 
 from thirdvote.common.system.tasks import wait_with_timeout
 from thirdvote.dashboard.context import DashboardContext
-from thirdvote.dashboard.notify.outbox import Outbox, run_sender
+from thirdvote.dashboard.notify.outbox import Outbox
+from thirdvote.dashboard.notify.sender import run_sender
 from thirdvote.dashboard.notify.targets import Target, collect_targets
 from thirdvote.dashboard.state.live_state import Change
 from thirdvote.errors import UserError

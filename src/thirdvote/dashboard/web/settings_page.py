@@ -38,7 +38,8 @@ from thirdvote.dashboard.notify import saved_targets
 from thirdvote.dashboard.notify.addresses import build_url
 from thirdvote.dashboard.notify.apprise_urls import add_options
 from thirdvote.dashboard.notify.email_form import ENCRYPTIONS, build_email_url
-from thirdvote.dashboard.notify.outbox import Outbox, run_sender
+from thirdvote.dashboard.notify.outbox import Outbox
+from thirdvote.dashboard.notify.sender import run_sender
 from thirdvote.dashboard.notify.target_labels import shorten_address
 from thirdvote.dashboard.notify.targets import Target, collect_targets
 from thirdvote.dashboard.web.actions import FormResult, audit
