@@ -15,8 +15,6 @@ class Retry(IntEnum):
     REPEAT = auto()
     # The same, but there was no response at all.
     HUNG = auto()
-    # The response is an outage if the target has ever confirmed a message, and else as `NEVER`.
-    REPEAT_IF_UNUSUAL = auto()
     # The service has refused the text.
     SHORTEN = auto()
     # The service forbids repeating the request.
@@ -63,7 +61,8 @@ class Cause(Enum):
 
     # These concern services that use HTTP.
     REQUEST_REFUSED = Retry.HOLD
-    WEB_PAGE = Retry.REPEAT_IF_UNUSUAL
+    # Its text has the advice. The empty hint only distinguishes it from `UNKNOWN`.
+    WEB_PAGE = (Retry.REPEAT, "")
     NO_TLS = (
         Retry.WAIT,
         "If the server has no TLS on this port, remove the s before ://, as in ntfy://",
