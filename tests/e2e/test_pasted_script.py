@@ -173,7 +173,9 @@ def test_killed_run_can_be_repeated_after_power_cut(lab):
     """Only one node has the new corosync.conf, so Corosync rejects the other node."""
     # A complete run shows which step writes the file on the second node.
     url = lab.token()
-    steps = [description for _, description in paste(lab, url, "--yes").steps]
+    result = paste(lab, url, "--yes")
+    assert_succeeded(lab, result, device_votes=1)
+    steps = [description for _, description in result.steps]
     write_step = next(
         index
         for index, step in enumerate(steps)

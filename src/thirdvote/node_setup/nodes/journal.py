@@ -56,7 +56,7 @@ class JournalEntry:
 
     # JOIN, COPY, TUNE or REMOVE. Empty if the entry on the node is corrupt.
     task: str
-    # The arbitrator's address, for JOIN and COPY.
+    # The arbitrator's address, except for TUNE.
     arbitrator: str = ""
     # The secret that confirms or revokes the run's certificate. See `join_common`.
     receipt: str = ""

@@ -14,6 +14,7 @@ The steps run in this order, and each is left out if there is nothing for it to 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 
 from thirdvote.core.portable.fault_tolerance import VoteCount
@@ -111,17 +112,24 @@ def plan(context: SetupContext, purge: bool, port: int) -> ChangePlan:
             "each of the two nodes loses quorum when the other node fails"
         )
 
+    # A killed run may have removed the device from corosync.conf without informing the arbitrator.
+    unfinished = cluster.journal_entry
+    arbitrator = unfinished.arbitrator if unfinished and unfinished.task == REMOVE else ""
+    if device is not None:
+        arbitrator = device.host or ""
+    entry = JournalEntry(REMOVE, arbitrator)
+
     edit = conf_edit.unchanged if device is None else conf_edit.without_device
     if needs_conf_change:
         # Until the reload, Corosync's quorum still includes the device in the expected votes.
         needs_vote = any(quorum.node_votes < quorum.quorum for quorum in quorums)
-        steps = _conf_change_steps(context, edit, running_hosts, stop_steps, needs_vote)
+        steps = _conf_change_steps(context, edit, running_hosts, stop_steps, needs_vote, entry)
     else:
         steps = stop_steps
     file_changes = node_files.plan_removal(cluster.hosts)
     steps += node_files.build_steps(file_changes)
-    if device is not None and device.host:
-        steps.append(_departure_step(context, device.host, port))
+    if arbitrator:
+        steps.append(_departure_step(context, arbitrator, port))
 
     follow_up = ""
     if purge:
@@ -133,7 +141,7 @@ def plan(context: SetupContext, purge: bool, port: int) -> ChangePlan:
     return ChangePlan(
         diff=conf_edit.unified_diff(cluster.conf_text, edit(cluster.conf_text), cluster.conf_path),
         steps=steps,
-        journal_entry=JournalEntry(REMOVE) if steps or cluster.journal_entry is not None else None,
+        journal_entry=entry if steps or unfinished is not None else None,
         summary=SUMMARY,
         done_message=f"the cluster {config.name!r} no longer has the arbitrator's vote",
         idle_message=f"the cluster {config.name!r} has no device: there is nothing to remove",
@@ -148,6 +156,7 @@ def _conf_change_steps(
     running_hosts: Sequence[Host],
     stop_steps: Sequence[SetupStep],
     needs_vote: bool,
+    entry: JournalEntry,
 ) -> list[SetupStep]:
     """Return the steps that stop the daemons and remove the device from corosync.conf.
 
@@ -166,8 +175,8 @@ def _conf_change_steps(
 
     description = "all nodes: wait for quorum without the device (corosync-quorumtool -s)"
     steps.append(SetupStep(description, partial(_wait_for_quorum, context)))
-    entry = JournalEntry(REMOVE, is_started=True)
-    steps += [SetupStep("", partial(write_entry, host, entry)) for host in context.cluster.hosts]
+    started = replace(entry, is_started=True)
+    steps += [SetupStep("", partial(write_entry, host, started)) for host in context.cluster.hosts]
     return steps
 
 

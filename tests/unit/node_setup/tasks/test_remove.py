@@ -12,7 +12,7 @@ from tests.support.setup_jobs import create_joined_cluster, make_remove_job
 from thirdvote.errors import UserError
 from thirdvote.node_setup.conf import cluster, conf_edit
 from thirdvote.node_setup.nodes import certificates
-from thirdvote.node_setup.nodes.journal import BACKUP_SUFFIX
+from thirdvote.node_setup.nodes.journal import BACKUP_SUFFIX, REMOVE, JournalEntry, write_entry
 from thirdvote.node_setup.nodes.running_cluster import CONF_PATH
 from thirdvote.node_setup.tasks import remove
 
@@ -50,6 +50,15 @@ def test_device_is_removed_and_certificates_stay(tmp_path):
         assert host.is_qdevice_running is False
         assert host.is_enabled is False
         assert certificates.has_database(host)
+
+
+def test_next_run_informs_the_arbitrator_after_a_kill(tmp_path):
+    fake_cluster = create_joined_cluster(tmp_path)
+    run_remove(fake_cluster)
+    for host in fake_cluster.hosts:
+        write_entry(host, JournalEntry(REMOVE, "10.0.0.9", is_started=True))
+
+    assert "inform 10.0.0.9 that the cluster has left" in run_remove(fake_cluster)
 
 
 def test_node_without_daemon_does_not_block_removal(tmp_path):
