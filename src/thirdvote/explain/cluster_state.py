@@ -22,6 +22,7 @@ from thirdvote.core.model.cluster import Absent, Cluster, KnownNode
 from thirdvote.core.model.event_details import DisconnectKind
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.reasons import ReasonCode
+from thirdvote.core.portable.fault_tolerance import VoteCount, count_reported_votes
 
 # A host that shuts down stops the daemon first, then its guests, and Corosync last. If other nodes
 # can reach it for longer than this, it is not shutting down.
@@ -472,3 +473,13 @@ class LastKnownCluster:
                 node.reachable_since = min(node.reachable_since, now)
             else:
                 node.reachable_since = inf
+
+
+def count_cluster_votes(cluster: Cluster) -> VoteCount:
+    """Return a connected cluster's votes. Each node has one unless it has reported otherwise."""
+    configured = {peer.node for node in cluster.nodes for peer in node.config_list}
+    nodes = configured or {node.node for node in cluster.nodes}
+    times = cluster.times
+    if times is None:
+        return count_reported_votes(nodes, cluster.algorithm, ())
+    return count_reported_votes(nodes, cluster.algorithm, times.votes, times.expected_votes)

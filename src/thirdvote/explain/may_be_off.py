@@ -1,6 +1,7 @@
 """The texts about the switch *may be off*, which allows a node to be shut down without an alert.
 
-`cluster_state.find_planned_absences` decides when the switch applies.
+`cluster_state.find_planned_absences` decides when the switch applies. The voting process imports
+this module, which must therefore not import the large `plan` package.
 """
 
 from __future__ import annotations
@@ -9,9 +10,8 @@ from collections.abc import Collection
 
 from thirdvote.core.model.cluster import Absent, Cluster
 from thirdvote.core.model.durations import format_duration
-from thirdvote.explain.cluster_state import find_overdue_nodes
-from thirdvote.explain.plan.plans import format_nodes_of
-from thirdvote.explain.risks import count_cluster_votes
+from thirdvote.core.model.node_names import format_nodes, names_by_id
+from thirdvote.explain.cluster_state import count_cluster_votes, find_overdue_nodes
 
 # Follows the names of the nodes.
 CONFIRMATION_TEXT = "can now be shut down without an alert"
@@ -39,8 +39,9 @@ def describe_switch(node: str, *, is_on: bool = False, for_s: int | None = None)
 
 def describe_overdue_nodes(cluster: Cluster | Absent) -> list[str]:
     """Return a clause for each node that has been off for longer than it may."""
+    names = names_by_id(cluster.names)
     return [
-        f"{format_nodes_of(cluster, [node])} has been off for more than {format_limit(for_s)}"
+        f"{format_nodes([node], names)} has been off for more than {format_limit(for_s)}"
         for node, for_s in find_overdue_nodes(cluster).items()
     ]
 

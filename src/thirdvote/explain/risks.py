@@ -9,7 +9,6 @@ from math import inf
 
 from thirdvote.core.model.cluster import Cluster
 from thirdvote.core.model.node_names import format_nodes, names_by_id
-from thirdvote.core.portable.fault_tolerance import VoteCount, count_reported_votes
 from thirdvote.core.portable.outlook import (
     Facts,
     Outlook,
@@ -18,6 +17,7 @@ from thirdvote.core.portable.outlook import (
     assess,
     describe_assumption,
 )
+from thirdvote.explain.cluster_state import count_cluster_votes
 from thirdvote.explain.findings import FindingKind
 
 # Far above the latency of any network on which one-second heartbeats work.
@@ -56,16 +56,6 @@ def collect_facts(cluster: Cluster) -> Facts:
         is_direct=cluster.direct,
         slow_nodes=format_nodes(slow, names_by_id(cluster.names)) if slow else "",
     )
-
-
-def count_cluster_votes(cluster: Cluster) -> VoteCount:
-    """Return a connected cluster's votes. Each node has one unless it has reported otherwise."""
-    configured = {peer.node for node in cluster.nodes for peer in node.config_list}
-    nodes = configured or {node.node for node in cluster.nodes}
-    times = cluster.times
-    if times is None:
-        return count_reported_votes(nodes, cluster.algorithm, ())
-    return count_reported_votes(nodes, cluster.algorithm, times.votes, times.expected_votes)
 
 
 def format_assumption(cluster: Cluster) -> str:

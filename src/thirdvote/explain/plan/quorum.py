@@ -29,7 +29,7 @@ from thirdvote.core.voting import ffsplit, lms, two_node_lms
 from thirdvote.core.voting.lms import VoteState
 from thirdvote.core.voting.view import RING_SEQUENCE_STEP, NodeView, Verdict, VotingView
 from thirdvote.errors import UserError
-from thirdvote.explain.risks import count_cluster_votes
+from thirdvote.explain.cluster_state import count_cluster_votes
 from thirdvote.types import (
     ALGORITHM_NAMES,
     Algorithm,
