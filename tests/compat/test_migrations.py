@@ -18,7 +18,7 @@ DUMP_SCRIPT = """
 import json, sqlite3, sys
 from contextlib import closing
 from pathlib import Path
-from types import SimpleNamespace
+from thirdvote.dashboard.notify.targets import Target
 from thirdvote.common.history.history_file import HistoryFile, HistoryQuery, read_events
 from thirdvote.core.model.event_details import EventDetails
 from thirdvote.core.model.events import LogEvent
@@ -31,7 +31,9 @@ outbox = Outbox(data)
 alerts = sorted(map(repr, outbox.load().items()))
 with closing(sqlite3.connect(outbox.path)) as database:
     keys = [key for (key,) in database.execute("SELECT DISTINCT target FROM waiting ORDER BY 1")]
-targets = [SimpleNamespace(key=key, wants=lambda *_: True) for key in keys]
+# The stored keys are hashes of the URLs, which this script does not know.
+Target.key = property(lambda target: target.url)
+targets = [Target("name", key) for key in keys]
 files = [HistoryFile(data / "history.db", 999, 999), StoreFile(data / "dashboard.db", 999)]
 for file in files:
     if "write" in sys.argv:
@@ -40,7 +42,12 @@ for file in files:
     file.close()
 
 dump = {"alerts": alerts}
-dump["queues"] = [repr(outbox.get_due_messages(target, float("inf"))) for target in targets]
+dump["queues"] = [
+    (target.key, message.id, message.time, item.cluster, item.is_urgent, item.title, item.lines)
+    for target in targets
+    for message in outbox.get_due_messages(target, float("inf"))
+    for item in message.items
+]
 for name in ("history.db", "dashboard.db"):
     pages = read_events(data / name, HistoryQuery(limit=999))
     dump[name] = [event for page in pages for event in json.loads(page)]

@@ -83,7 +83,7 @@ def test_pages_have_no_form_that_is_refused(fetch, link, path):
 
 def test_visitor_acts_as_the_administrator(fetch, link):
     fetch(link)
-    assert "All nodes must be on" in fetch("/act/may-be-off", b"cluster=homelab&node=2")
+    assert "pve2 must be on" in fetch("/act/may-be-off", b"cluster=homelab&node=2")
     poll_until(lambda: "admin asked to record" in fetch("/events"), "the audit event")
 
 
