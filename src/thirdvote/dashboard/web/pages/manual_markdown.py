@@ -5,6 +5,7 @@ Links and images stay relative, so they also work under a path prefix.
 
 from __future__ import annotations
 
+import posixpath
 import re
 from collections import Counter
 from collections.abc import Sequence
@@ -19,6 +20,9 @@ from markdown_it.token import Token
 from markupsafe import Markup
 
 from thirdvote.dashboard.web.pages.rendering import render_fragment
+
+# The dashboard serves neither the files outside docs/ nor the pages for contributors.
+_UNSERVED_DIRS = ("../", "contributing/")
 
 # A command in a console block, or else a line of output.
 _CONSOLE_RE = re.compile(
@@ -129,8 +133,8 @@ def _rewrite_links(tokens: Sequence[Token]) -> list[Token]:
             url = urlsplit(str(token.attrs["href"]))
             # The changelog is outside docs/ in the source, but among the other pages here.
             path = url.path.removeprefix("docs/").replace("../CHANGELOG.md", "CHANGELOG.md")
-            if path.startswith("../"):
-                source_file = path.removeprefix("../")
+            if path.startswith(_UNSERVED_DIRS):
+                source_file = posixpath.normpath(f"docs/{path}")
                 continue
             if not url.scheme:
                 token.attrs["href"] = url._replace(path=path.removesuffix(".md")).geturl()

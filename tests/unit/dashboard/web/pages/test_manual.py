@@ -79,8 +79,18 @@ def test_page_shows_no_markup(tmp_path, page):
     assert len(ids) == len(set(ids))
 
 
-def test_link_that_leaves_the_manual_names_its_file(tmp_path):
-    assert "CONTRIBUTING.md" in make_browser(tmp_path).get("/help/").text
+@pytest.mark.parametrize(
+    ("link", "source_file"),
+    [
+        ("../bench/README.md#method", "bench/README.md"),
+        ("contributing/glossary.md#voting", "docs/contributing/glossary.md"),
+        ("docs/contributing/glossary.md", "docs/contributing/glossary.md"),
+    ],
+)
+def test_link_that_leaves_the_manual_names_its_file(tmp_path, link, source_file):
+    file = tmp_path / "page.md"
+    file.write_text(f"# Title\n[Label]({link})\n", encoding="utf-8")
+    assert f"<p>Label ({source_file} in the source)</p>" in load_page(file).html
 
 
 @pytest.mark.parametrize("stands_by", [False, True])
