@@ -13,7 +13,7 @@ from pathlib import Path
 from bench.measurements import PARTS, ROWS
 
 ROOT = Path(__file__).parents[1]
-PAGES = ("README.md", "docs/*.md", "bench/*.md")
+PAGES = ("README.md", "docs/**/*.md", "bench/*.md")
 TABLE = re.compile(rf"(<!-- make docs: ({'|'.join(PARTS)}) -->\n).*?(<!-- end -->)", re.DOTALL)
 ROW = re.compile(rf"^(\| \[({'|'.join(ROWS)})\][^|]*\|).*", re.MULTILINE)
 

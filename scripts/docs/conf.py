@@ -8,7 +8,7 @@ release = __version__
 extensions = ["myst_parser", "scripts.docs.navigation"]
 
 root_doc = "README"
-include_patterns = ["*.md", "docs/*.md", "bench/README.md"]
+include_patterns = ["*.md", "docs/**.md", "bench/README.md"]
 # Without this, Sphinx would walk through the virtual environments.
 exclude_patterns = [".*", "build", "data", "dist"]
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from scripts.docs.reference import PARTS
 
 ROOT = Path(__file__).parents[2]
-PAGES = ("README.md", "docs/*.md", "bench/*.md")
+PAGES = ("README.md", "docs/**/*.md", "bench/*.md")
 PART = re.compile(rf"(<!-- make docs: ({'|'.join(PARTS)}) -->\n).*?(<!-- end -->)", re.DOTALL)
 
 

@@ -1,7 +1,7 @@
 """Fixtures for clusters of real Corosync nodes.
 
-`docs/development.md` describes these clusters. A test module configures its cluster with the
-constants `SETTINGS` and `NODES`.
+`docs/contributing/development.md` describes these clusters. A test module configures its cluster
+with the constants `SETTINGS` and `NODES`.
 """
 
 import os

@@ -15,7 +15,7 @@ from pathlib import Path
 from textwrap import dedent
 
 ROOT = Path(__file__).parents[2]
-DOC_PAGES = (ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md")))
+DOC_PAGES = (ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md")))
 
 # The groups are the name (None for "no test"), the code block, and the inline code.
 MARKED_BLOCK_PATTERN = re.compile(

@@ -30,5 +30,6 @@ Terms:
     probe       A VOTE_INFO message that changes no vote, sent to test whether a node responds.
 
 Start with `state_machine`, and follow the reading order under "How a vote is decided" in
-docs/architecture.md. Read the docstring of `release_time` before you change any timing.
+docs/contributing/architecture.md. Read the docstring of `release_time` before you change any
+timing.
 """
