@@ -326,10 +326,9 @@ def _drop_missing(table: Table) -> Table:
     return filtered
 
 
-def format_markdown(table: Table, columns: Iterable[str] = ()) -> str:
-    """Format a table with the given columns, or by default with all that occur in it."""
-    all_columns = dict.fromkeys(column for row in table.values() for column in row)
-    header = list(columns) or list(all_columns)
+def format_markdown(table: Table) -> str:
+    """Format a table with all columns that occur in it."""
+    header = list(dict.fromkeys(column for row in table.values() for column in row))
     lines = [["", *header], ["---"] * (len(header) + 1)]
     for label, row in table.items():
         lines.append([label, *(row.get(column, MISSING) for column in header)])

@@ -8,7 +8,6 @@ from dataclasses import replace
 from functools import cache, partial
 from itertools import chain
 from pathlib import Path
-from statistics import mode
 from typing import Any
 
 from bench import idle, soak_report
@@ -24,13 +23,13 @@ from bench.handover_table import (
     TUNED_NODES,
     Table,
     all_faults_title,
-    format_markdown,
     power_cuts_title,
 )
 from bench.machine import INVOCATION_FIELDS, extract_command, extract_version, format_invocation
 from bench.performance_tables import (
     COMPARED_SERVERS,
     FORMATTERS,
+    MET_TEXT,
     TARGETS_HEADER,
     format_table,
     format_target_row,
@@ -38,7 +37,6 @@ from bench.performance_tables import (
 )
 from bench.process import MIB
 from bench.results import THIRDVOTE_SAFE, Results
-from tests.e2e.lab.settings import QUICK_TOKEN_MS
 from thirdvote.core.portable.quorum_device import DEFAULT_TOKEN_MS
 
 RESULTS_DIRECTORY = Path(__file__).with_name("figures")
@@ -52,6 +50,7 @@ PACKET_LOSS_PATH = RESULTS_DIRECTORY / "packet_loss.json"
 PAUSES_PATH = RESULTS_DIRECTORY / "pauses.json"
 PERFORMANCE_PATH = RESULTS_DIRECTORY / "performance.json"
 SOAK_PATH = RESULTS_DIRECTORY / "soak.json"
+# No page shows these results. The simulator's tests read them.
 STEPS_PATH = RESULTS_DIRECTORY / "steps.json"
 
 # Both arbitrators with each corosync.conf, and then `thirdvote node`.
@@ -62,9 +61,6 @@ MAIN_SETUPS = (
     SETUP_LABELS[TUNED_NODES, "safe"],
     SETUP_LABELS[THIRDVOTE_NODES, "on both"],
 )
-
-# The stored results contain more setups than the table of all faults shows.
-ALL_FAULTS_COLUMNS = (*MAIN_SETUPS, SETUP_LABELS[DEFAULT_NODES, "fast"])
 
 # The faults in the summary table, and their row labels.
 SUMMARY_LABELS_BY_FAULT = {
@@ -100,7 +96,6 @@ def _list_runs() -> list[str]:
     """Return the line of `format_invocation` for each published run."""
     stored_results = [
         *map(_load_json, (APART_PATH, PACKET_LOSS_PATH, PAUSES_PATH, LOOP_TURNS_PATH)),
-        *_load_json(STEPS_PATH).values(),
         *_load_abuse_results().values(),
     ]
     runs = [
@@ -113,19 +108,17 @@ def _list_runs() -> list[str]:
     return list(dict.fromkeys(runs))
 
 
-def _find_usual_conditions() -> str:
-    """Return the version, date and machine that the most runs share."""
-    return mode(run.removeprefix(f"{extract_command(run)}, ") for run in _list_runs())
-
-
-def _format_conditions() -> str:
-    return f"Unless [Method](#method) says otherwise, the rest used {_find_usual_conditions()}."
-
-
 def _format_runs() -> str:
-    """List the commands, with their version, date and machine only if one of these is unusual."""
-    usual_suffix = f", {_find_usual_conditions()}"
-    return "\n".join(f"- {run.removesuffix(usual_suffix)}" for run in _list_runs())
+    """List the commands, grouped by their version, date and machine."""
+    items_by_conditions: dict[str, list[str]] = {}
+    for run in _list_runs():
+        command = extract_command(run)
+        conditions = run.removeprefix(f"{command}, ")
+        items_by_conditions.setdefault(conditions, []).append(f"- {command}")
+    return "\n\n".join(
+        "\n".join([f"With {conditions}:", "", *items])
+        for conditions, items in items_by_conditions.items()
+    )
 
 
 def _format_performance(name: str) -> str:
@@ -142,25 +135,12 @@ def _format_about() -> str:
 
 
 def _format_power_cuts() -> str:
-    default_table = _load_handover_table(power_cuts_title(DEFAULT_TOKEN_MS))
-    quick_table = _load_handover_table(power_cuts_title(QUICK_TOKEN_MS))
+    table = _load_handover_table(power_cuts_title(DEFAULT_TOKEN_MS))
     rows = []
-    for label in dict.fromkeys([*MAIN_SETUPS, *default_table]):
-        cells = [
-            table.get(label, {}).get(column, MISSING)
-            for table in (default_table, quick_table)
-            for column in (POWER_CUT_COLUMN, OVERLAP_COLUMN)
-        ]
+    for label in dict.fromkeys([*MAIN_SETUPS, *table]):
+        cells = [table[label].get(column, MISSING) for column in (POWER_CUT_COLUMN, OVERLAP_COLUMN)]
         rows.append([label, *cells])
-    quick = f"`token: {QUICK_TOKEN_MS}`"
-    return format_table(
-        ["", "failover", "overlap", f"failover, {quick}", f"overlap, {quick}"], rows
-    )
-
-
-def _format_all_faults() -> str:
-    table = _load_handover_table(all_faults_title(QUICK_TOKEN_MS))
-    return format_markdown(table, ALL_FAULTS_COLUMNS)
+    return format_table(["", "failover", "overlap"], rows)
 
 
 def _format_mean_failover(setup_label: str) -> str:
@@ -205,30 +185,8 @@ def _format_memory_cells() -> list[str]:
     return [qnetd, f"{thirdvote} (v{version})"]
 
 
-def _format_steps() -> str:
-    """Format how long after a ring change Corosync decides on quorum."""
-    header = [
-        "",
-        "failovers",
-        "lost node loses quorum, s after the ring change",
-        "surviving node gains quorum, s after the ring change",
-    ]
-    rows = []
-    for name, run in _load_json(STEPS_PATH).items():
-        lost_range = _format_trimmed_range(run["lost"])
-        survivor_range = _format_trimmed_range(run["survivor"])
-        rows.append([name, str(len(run["survivor"])), lost_range, survivor_range])
-    return format_table(header, rows)
-
-
-def _format_trimmed_range(sorted_times: list[float]) -> str:
-    """Format the range of the values, without the lowest and highest 2%."""
-    outlier_count = len(sorted_times) // 50
-    return f"{sorted_times[outlier_count]:.1f} to {sorted_times[-1 - outlier_count]:.1f}"
-
-
-def _format_targets() -> str:
-    """Format one table with the targets for failover, speed and memory."""
+def _list_all_target_rows() -> list[list[str]]:
+    """Return a row for each target for failover, speed and memory."""
     ratios = _load_handover_table(RATIOS_TITLE)
     rows = []
     for setup, max_ratio, baseline in TARGETS:
@@ -236,7 +194,17 @@ def _format_targets() -> str:
         label = f"failover, compared with {baseline} ({details})"
         ratio = ratios.get(str(setup), {}).get(baseline)
         rows.append(format_target_row(label, float(ratio) if ratio else None, max_ratio))
-    return format_table(TARGETS_HEADER, [*rows, *list_target_rows(_load_performance())])
+    return [*rows, *list_target_rows(_load_performance())]
+
+
+def _format_missed_targets() -> str:
+    """Count the targets that are met, and list those that are missed or were not measured."""
+    rows = _list_all_target_rows()
+    missed_rows = [cells for *cells, verdict in rows if verdict != MET_TEXT]
+    if not missed_rows:
+        return f"All {len(rows)} targets are met."
+    table = format_table(TARGETS_HEADER[:-1], missed_rows)
+    return f"Of {len(rows)} targets, **these are not met**:\n\n{table}"
 
 
 def _format_pauses() -> str:
@@ -289,15 +257,12 @@ def _format_abuse_summary() -> str:
 # Keyed by the name in the `<!-- make docs: NAME -->` marker.
 PARTS: dict[str, Callable[[], str]] = {
     **{name: partial(_format_performance, name) for name in FORMATTERS},
-    # These two replace their namesakes in `FORMATTERS`, which describe `python -m bench` alone.
+    # This replaces its namesake in `FORMATTERS`, which repeats a part of "runs".
     "about": _format_about,
-    "targets": _format_targets,
-    "conditions": _format_conditions,
+    "missed-targets": _format_missed_targets,
     "runs": _format_runs,
     "power-cuts": _format_power_cuts,
-    "all-faults": _format_all_faults,
     "handover-summary": _format_handover_summary,
-    "steps": _format_steps,
     "pauses": _format_pauses,
     "apart": partial(_format_servers, APART_PATH),
     "packet-loss": partial(_format_servers, PACKET_LOSS_PATH),

@@ -1,4 +1,4 @@
-"""Format the results of `python -m bench` as Markdown for bench/README.md."""
+"""Format the results of `python -m bench` as Markdown. bench/README.md shows some of the tables."""
 
 from __future__ import annotations
 
@@ -31,6 +31,7 @@ COMPARED_SERVERS = (QNETD, THIRDVOTE_SAFE)
 COMPARISON_HEADER = ("corosync-qnetd", "thirdvote")
 
 TARGETS_HEADER = ("", "measured", "target", "met")
+MET_TEXT = "yes"
 
 MEMORY_LABELS = {
     idle.TOTAL_MEMORY: "idle",
@@ -212,7 +213,7 @@ def format_target_row(label: str, value: float | None, limit: float) -> list[str
     """Return the cells for `TARGETS_HEADER`."""
     if value is None:
         return [label, MISSING, f"{limit:g}", MISSING]
-    return [label, format_number(value), f"{limit:g}", "yes" if value <= limit else "**No**"]
+    return [label, format_number(value), f"{limit:g}", MET_TEXT if value <= limit else "**No**"]
 
 
 def list_target_rows(results: Results) -> list[list[str]]:
@@ -234,7 +235,7 @@ def _environment_list(results: Results) -> str:
     return "\n".join(lines)
 
 
-# Keyed by the name in the `<!-- make docs: NAME -->` marker.
+# `python -m bench` prints them all. A page selects one with the `<!-- make docs: NAME -->` marker.
 FORMATTERS: dict[str, Callable[[Results], str]] = {
     "about": _environment_list,
     "targets": _targets_table,

@@ -17,7 +17,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from bench import documents
 from bench.handover import ARBITRATOR_FACTORIES
 from bench.machine import describe_invocation
 from bench.measurements import STEPS_PATH
@@ -129,7 +128,7 @@ def _parse_arguments() -> argparse.Namespace:
         default=DEFAULT_PARALLEL_CLUSTERS,
         help="clusters at the same time (default: %(default)s)",
     )
-    parser.add_argument("--write", action="store_true", help="update bench/README.md")
+    parser.add_argument("--write", action="store_true", help="save the results in bench/figures")
     return parser.parse_args()
 
 
@@ -146,7 +145,6 @@ def main() -> int:
     print(json.dumps(rows, indent=1))
     if arguments.write:
         _save(arguments, rows)
-        documents.main()
     return 0
 
 
