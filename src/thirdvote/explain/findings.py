@@ -44,27 +44,23 @@ class FindingKind(Enum):
 
     # The arbitrator and its host.
     ARBITRATOR_ANSWERS = ("arbitrator-answers", _OK)
-    """The arbitrator runs, and its control socket answers."""
+    """The arbitrator's control socket answers."""
     ARBITRATOR_NOT_RUNNING = ("arbitrator-not-running", _FAILURE)
-    """Nothing answers on the control socket, and no process holds the data directory."""
+    """No arbitrator runs with this data directory."""
     DATA_NOT_IN_USE = ("data-not-in-use", _WARNING)
-    """The running arbitrator uses another data directory than the one that was examined. Specify it
-    with `--data`."""
+    """The running arbitrator uses another data directory."""
     ARBITRATOR_HANGS = ("arbitrator-hangs", _FAILURE)
-    """A process holds the data directory, but its control socket is missing or does not answer
-    within 5 s."""
+    """The arbitrator runs, but its control socket is missing or does not answer within 5 s."""
     CONTROL_CLOSED = ("control-closed", _FAILURE)
-    """The control socket belongs to another user. Run the command as that user or as root."""
+    """The control socket belongs to another user."""
     PORT_CLOSED = ("port-closed", _FAILURE)
-    """The process runs, but its port does not answer on this host. The usual cause is a local
-    firewall."""
+    """The arbitrator runs, but its port does not answer on this host."""
     PORT_TAKEN = ("port-taken", _FAILURE)
-    """Another program uses the port, often a corosync-qnetd that is still enabled."""
+    """Another program, often corosync-qnetd, uses the port."""
     LISTENS_LOCALLY = ("listens-locally", _FAILURE)
-    """The arbitrator listens on an address that only this host can reach."""
+    """Only this host can reach the arbitrator's listening address."""
     VERSION_OLD = ("version-old", _NOTE)
-    """The running version is not the installed one. Restart the arbitrator when all nodes are
-    connected."""
+    """The running version is not the installed one."""
     TLS_NOT_REQUIRED = ("tls-not-required", _NOTE)
     """Nodes are admitted without a certificate, as with corosync-qnetd."""
     TEST_ALGORITHM = ("test-algorithm", _WARNING)
@@ -74,59 +70,54 @@ class FindingKind(Enum):
         _WARNING,
         "the arbitrator has room for more connections again",
     )
-    """Nine tenths of the possible connections are in use. The limit to raise is shown."""
+    """90% of the possible connections are in use."""
     OPEN_FILES_FEW = ("open-files-few", _NOTE)
-    """The limit of open files leaves room for fewer than 256 connections."""
+    """The limit of open files allows fewer than 256 connections."""
     ENROLMENT_NOT_RUNNING = ("enrolment-not-running", _WARNING)
-    """No cluster can be connected. Votes are not affected, and the process is restarted
-    automatically."""
+    """The enrolment process is down, and restarts automatically. Votes are not affected."""
     ENROLMENT_ALWAYS_OPEN = ("enrolment-always-open", _WARNING)
     """An enrolment window is always open."""
     DASHBOARD_NOT_RUNNING = ("dashboard-not-running", _WARNING)
-    """The dashboard and the metrics are not available, or the whole process is not running, which
-    also sends the notifications. Votes are not affected."""
+    """The dashboard and the metrics are unavailable, and possibly notifications. Votes are not
+    affected."""
     SETTING_WRONG = (
         "setting-wrong",
         _WARNING,
         "everything that is enabled in the arbitrator's settings works again",
     )
-    """A feature that votes do not depend on is off, because its setting has a mistake or its
-    server does not answer. Or a reload has failed, and the next start may fail too."""
+    """A feature is off because of a wrong setting or an unreachable server. Or a reload has failed,
+    and the next start may fail too."""
     NOTIFICATIONS_DROPPED = ("notifications-dropped", _WARNING)
-    """Some notifications were never delivered. A successful `thirdvote notify test` clears this
-    warning."""
+    """Some notifications were never delivered. A successful `thirdvote notify test` clears this."""
     DATA_MISSING = ("data-missing", _FAILURE)
     """There is no data directory, and no arbitrator runs."""
     DATA_OPEN = ("data-open", _WARNING)
-    """Other users can change files of the arbitrator, or read the certificate folder of
-    corosync-qnetd."""
+    """Other users can change the arbitrator's files, or read corosync-qnetd's certificate
+    folder."""
     KEY_OPEN = ("key-open", _FAILURE)
     """Other users can read a private key, token or password, or use the control socket. If someone
     may have done so, [replace the secrets](security.md#a-stolen-arbitrator)."""
     FILES_EXPOSED = ("files-exposed", _WARNING, "the arbitrator's files are private again")
     """Other users can or could read keys or passwords, or change the arbitrator's files."""
     DATA_OF_ANOTHER_USER = ("data-of-another-user", _FAILURE)
-    """Files in the data directory belong to another user, often because the arbitrator was once
-    started as root."""
+    """Files in the data directory belong to another user."""
     DATA_READ_ONLY = ("data-read-only", _FAILURE)
-    """Nothing can be written. Unless the arbitrator belongs to a group, it cannot give any vote
-    that needs a new record."""
+    """The data directory is read-only. Outside a group, this blocks votes that need a new
+    record."""
     DATA_FULL = ("data-full", _FAILURE)
     """Less than 10 MiB is free."""
     DATA_NEARLY_FULL = ("data-nearly-full", _WARNING)
     """Less than 200 MiB is free."""
     DATA_IN_MEMORY = ("data-in-memory", _WARNING, "the arbitrator's data is on a disk again")
-    """The data directory is on tmpfs, zram or an overlay file system in memory, so the ledger is
-    lost when the host restarts. Under the stock name, this is the case until THIRDVOTE_DATA is set
-    to a directory on a disk."""
+    """The data directory is in memory (tmpfs, zram or an overlay), so a reboot loses the ledger."""
     DATA_INODES_UNSTABLE = (
         "data-inodes-unstable",
         _WARNING,
         "the arbitrator's data is on a suitable file system now",
     )
-    """Inode numbers can change at a mount, so the ledger then looks like a copy. This applies to
-    Unraid's `/mnt/user`, FAT, exFAT, SMB without `serverino`, FUSE without `use_ino`, and mergerfs
-    before 2.41. The check cannot see the version of mergerfs, so ignore it with a later one."""
+    """Inode numbers can change, which makes the ledger look like a copy: on Unraid's `/mnt/user`,
+    FAT, exFAT, SMB without `serverino`, FUSE without `use_ino`, and mergerfs. Ignore this with
+    mergerfs 2.41 or later."""
     LEDGER_FAILING = ("ledger-failing", _FAILURE, "the arbitrator can write to its ledger again")
     """The running arbitrator cannot write to its ledger."""
     LEDGER_DAMAGED = ("ledger-damaged", _FAILURE)
@@ -143,8 +134,7 @@ class FindingKind(Enum):
     )
     """A certificate file is missing, damaged or does not match the others."""
     CERTIFICATE_ENDED = ("certificate-ended", _FAILURE)
-    """The certificate of the certificate authority or of the server expires within a day, or
-    has expired."""
+    """The CA's or the arbitrator's certificate expires within a day, or has expired."""
     CERTIFICATE_ENDS = (
         "certificate-ends",
         _WARNING,
@@ -156,145 +146,126 @@ class FindingKind(Enum):
         _WARNING,
         "a problem with the arbitrator's certificates is solved",
     )
-    """Certificates are not on record, are not valid yet, or their files have another fault. Nodes
-    are served."""
+    """Certificates are not on record, not valid yet, or otherwise faulty. Nodes are still
+    served."""
     CLOCK_NOT_SYNCHRONIZED = ("clock-not-synchronized", _NOTE)
-    """systemd reports that this clock is not synchronised with an NTP server."""
+    """This host's clock is not synchronised with NTP."""
     CLOCKS_DIFFER = ("clocks-differ", _WARNING)
     """The clocks of a node and of this host differ by more than 30 s."""
 
     # A group of arbitrators that share one vote.
     ETCD_FAILING = ("etcd-failing", _FAILURE, "etcd works again")
-    """etcd has no quorum, or this host cannot use it. A leader then stops voting after a few
-    seconds. While etcd has no quorum, no other arbitrator can take over."""
+    """etcd has no quorum, or this host cannot use it. A leader then stops voting within seconds.
+    Without etcd's quorum, no standby can take over."""
     NO_ARBITRATOR_LEADS = ("no-arbitrator-leads", _FAILURE)
-    """etcd works, but no arbitrator of the group is the leader. One may have left the group to vote
-    alone."""
+    """etcd works, but the group has no leader."""
     ETCD_MEMBER_SILENT = ("etcd-member-silent", _WARNING, "the etcd member {about} answers again")
-    """One etcd member does not answer. The others still have a majority, but may not be able to
-    lose another one."""
+    """One etcd member does not answer. The others still have a majority."""
     ETCD_SLOW = ("etcd-slow", _WARNING, "the disk of the etcd member {about} is fast again")
-    """etcd needs more than half a second for a write, because the disk of one of its members is
-    slow. Votes are late, and the leader may change."""
+    """A write to etcd takes more than half a second. Votes are late, and the leader may change."""
     ARBITRATOR_GONE = ("arbitrator-gone", _WARNING, "the arbitrator {about} is back")
-    """An arbitrator of the group is down or unreachable, or could not take over now. If you no
-    longer use it, it stays in the list for a week."""
+    """An arbitrator of the group is down, unreachable or unable to take over. A retired one stays
+    listed for a week."""
     ARBITRATOR_ALONE = ("arbitrator-alone", _WARNING)
-    """The group has only one arbitrator, so none can take over."""
+    """The group has only one arbitrator."""
     ARBITRATOR_CLOCKS_DIFFER = ("arbitrator-clocks-differ", _WARNING)
-    """The clocks of two arbitrators differ by more than a second, so their events are hard to
-    compare. Votes do not depend on the clocks."""
+    """The clocks of two arbitrators differ by more than a second. Votes are not affected."""
     ARBITRATOR_VERSIONS_DIFFER = ("arbitrator-versions-differ", _NOTE)
-    """The arbitrators of the group run different versions, as during an update."""
+    """The arbitrators of the group run different versions."""
     SETTINGS_OUTDATED = ("settings-outdated", _NOTE)
-    """Some settings of this arbitrator do not apply, because they were changed later on another
-    arbitrator of the group."""
+    """Later changes on another arbitrator of the group override some local settings."""
     ARBITRATOR_CERTIFICATES_DIFFER = ("arbitrator-certificates-differ", _FAILURE)
-    """The arbitrators have different certificate authorities, so nodes could not connect after a
-    change of leader. Or an arbitrator lacks the group's current keys, and cannot take over."""
+    """The arbitrators have different CAs, or one lacks the group's current keys."""
 
     ARBITRATOR_ADDRESSES_DIFFER = ("arbitrator-addresses-differ", _WARNING)
-    """The arbitrators of a group have no shared name or address. A cluster that knows only one of
-    them has no vote while another one leads. Or an arbitrator runs in a container that does not use
-    its host's network. `doctor` lowers the level to `note`."""
+    """A group has no shared name or address, so a cluster may miss the leader. Or one of its
+    containers does not use the host's network. `doctor` lowers the level to `note`."""
     ETCD_GROWS = ("etcd-grows", _WARNING)
-    """Nothing removes old revisions from the arbitrators' etcd, so it will be full in a few
-    months."""
+    """Nothing removes etcd's old revisions, so it will fill up within months."""
 
     # Clusters, as the arbitrator sees them.
     NO_CLUSTER_CONNECTED = ("no-cluster-connected", _WARNING)
-    """No cluster is connected, and none is listed as offline."""
+    """No cluster is connected or listed as offline."""
     CLUSTER_AWAITED = ("cluster-awaited", _NOTE)
-    """The arbitrator has just started, and no node of the cluster has connected again yet."""
+    """The arbitrator has just started, and the cluster has not reconnected yet."""
     CLUSTER_AT_RISK = ("cluster-at-risk", _WARNING)
-    """No node has failed, but the cluster has a warning. For example, it loses quorum if the
-    arbitrator fails."""
+    """No node has failed, but the cluster has a warning."""
     SETTINGS_OF_UNKNOWN_CLUSTER = ("settings-of-unknown-cluster", _NOTE)
-    """The settings have a section for a cluster that has never connected. Its name may be
-    misspelt."""
+    """The settings name a cluster that has never connected."""
     SETTINGS_CONTRADICT_CLUSTER = ("settings-contradict-cluster", _WARNING)
-    """The settings have timeouts for a cluster that differ from those that it reported. The
-    settings apply, but may be stale."""
+    """Timeouts in the settings override different ones that the cluster reported."""
     TIMES_OUTDATED = ("times-outdated", _NOTE)
-    """A cluster's corosync.conf has changed since it reported its timeouts, so the calculated
-    failover times may be wrong."""
+    """corosync.conf has changed since the cluster reported its timeouts, so failover forecasts may
+    be wrong."""
     NODE_NOT_CONNECTED = ("node-not-connected", _WARNING)
     """A configured node is not connected."""
     NODE_WITHOUT_VOTE = ("node-without-vote", _WARNING)
     """The cluster is split, or a connected node does not have the vote."""
     VOTE_WAITS = ("vote-waits", _WARNING)
-    """The cluster has no quorum, or is failing over. `thirdvote status` shows whether you have to
-    act."""
+    """The cluster has no quorum, or is failing over."""
     TAKEOVER_UNFINISHED = ("takeover-unfinished", _WARNING)
     """A Proxmox VE node with a stale configuration must stay off until `thirdvote-take-over` has
     run on the node that took over."""
     REPLICATION_DISABLED = ("replication-disabled", _NOTE)
-    """A Proxmox VE node has just rejoined after a takeover, which disabled the replication jobs."""
+    """A node has just rejoined after a takeover, which disabled the replication jobs."""
     GUEST_MAY_RUN_TWICE = ("guest-may-run-twice", _FAILURE)
     """A Proxmox VE node with a stale configuration has returned too early, so a guest may be
     running on two nodes. The finding disappears after ten minutes, even if the danger remains."""
     NODE_REFUSED = ("node-refused", _WARNING)
-    """A node is refused, for example because another cluster has the same name, or its certificate
-    is not accepted."""
+    """The arbitrator refuses a node."""
     OVERLAP_POSSIBLE = ("overlap-possible", _NOTE)
-    """The cluster's policy allows quorum on two sides for some time. It needs fencing."""
+    """The cluster's policy allows temporary quorum on two sides, so it needs fencing."""
     FAILOVER_AT_RISK = ("failover-at-risk", _NOTE)
     """A setting, such as `wait_for_all` or a raised `token`, can prevent failover."""
     NODES_BEHIND_PROXY = ("nodes-behind-proxy", _NOTE)
-    """The nodes connect through a proxy, such as Docker's on a NAS or a load balancer. It hides
-    whether a lost node is off. NAT can look the same until the cluster has reported which of the
-    two it is."""
+    """The nodes connect through a proxy, which hides whether a lost node is off. NAT can look the
+    same until the cluster has reported."""
     STOCK_ARBITRATOR = ("stock-arbitrator", _NOTE)
     """This arbitrator is a corosync-qnetd."""
 
     # A node and its Corosync configuration.
     NODE_NOT_REACHED = ("node-not-reached", _WARNING)
-    """SSH as root asks for a password or fails, so all information about this node comes from the
-    others."""
+    """SSH as root fails or asks for a password, so only the other nodes describe this node."""
     PROGRAM_MISSING = ("program-missing", _FAILURE)
     """A program of Corosync or corosync-qdevice is not installed."""
     COROSYNC_NOT_RUNNING = ("corosync-not-running", _FAILURE)
-    """Corosync is not running on this node, or does not report its votes."""
+    """Corosync is not running, or does not report its votes."""
     COROSYNC_OLD = ("corosync-old", _FAILURE)
-    """Corosync 2 runs on this node, as in SLES 12 and 15. Version 3 is required."""
+    """The node runs Corosync 2, as in SLES 12 and 15. Version 3 is required."""
     COROSYNC_HANGS = ("corosync-hangs", _FAILURE)
     """Corosync does not answer within 10 s."""
     NOT_QUORATE = ("not-quorate", _FAILURE)
-    """This side of the cluster has too few votes, so it has no quorum."""
+    """This side of the cluster has too few votes for quorum."""
     RUNS_ALONE = ("runs-alone", _NOTE)
-    """Somebody has given this node quorum without the other nodes and the arbitrator. Its other
-    findings are left out."""
+    """This node was forced to have quorum alone. Its other findings are omitted."""
     NODES_MISSING = ("nodes-missing", _WARNING)
     """Corosync does not see a configured node."""
     LINK_DOWN = ("link-down", _WARNING)
-    """One of Corosync's links to another node is down."""
+    """A Corosync link to another node is down."""
     UNIT_NOT_ENABLED = ("unit-not-enabled", _WARNING)
-    """A daemon is running, but will not start at the next boot."""
+    """A running daemon will not start at the next boot."""
     TWO_DAEMONS_ENABLED = ("two-daemons-enabled", _WARNING)
     """corosync-qdevice and thirdvote-node are both enabled. The next boot starts thirdvote-node."""
     CONF_UNREADABLE = ("conf-unreadable", _FAILURE)
-    """corosync.conf is missing or not valid. The cause is shown, and usually the line."""
+    """corosync.conf is missing or invalid."""
     CONF_NOT_IN_FORCE = ("conf-not-in-force", _WARNING)
-    """corosync.conf was changed and not reloaded, or a change needs a restart of Corosync."""
+    """A change to corosync.conf needs a reload or a restart of Corosync."""
     CLUSTER_RENAMED = ("cluster-renamed", _WARNING)
     """The certificate is for the old cluster name, which Corosync uses until it is restarted."""
     NOT_ENCRYPTED = ("not-encrypted", _WARNING)
-    """corosync.conf does not turn on encryption between the nodes. Some builds of Corosync 3.2
-    require encryption."""
+    """corosync.conf does not turn on encryption, which some builds of Corosync 3.2 require."""
     CONF_DIFFERS = ("conf-differs", _FAILURE)
-    """The corosync.conf files of two nodes describe different clusters. The keys that differ are
-    shown."""
+    """The corosync.conf files of two nodes describe different clusters."""
     NO_DEVICE = ("no-device", _WARNING)
     """There is no quorum device, although the cluster would be safer with one."""
     DEVICE_SECTION_INVALID = ("device-section-invalid", _FAILURE)
-    """corosync-qdevice exits at startup because of an invalid key in quorum.device."""
+    """An invalid key in quorum.device keeps corosync-qdevice from starting."""
     DEVICE_EXCLUDED = ("device-excluded", _FAILURE)
-    """two_node, last_man_standing, auto_tie_breaker or allow_downscale is on. Corosync does not
-    allow a device with any of these."""
+    """two_node, last_man_standing, auto_tie_breaker or allow_downscale is on, which rules out a
+    device."""
     VOTES_UNEQUAL = ("votes-unequal", _FAILURE)
-    """The votes of the nodes and the device do not match, so the device does not start, or the
-    cluster loses quorum after a failure although it has a device. Also reported if a running node
-    has more votes than in corosync.conf."""
+    """The votes of the nodes and the device do not match, so the device does not start or cannot
+    keep quorum. Or a running node has more votes than in corosync.conf."""
     ODD_NODES = ("odd-nodes", _WARNING)
     """The number of nodes is odd. Without a device, more of them could fail while the arbitrator is
     down."""
@@ -302,58 +273,49 @@ class FindingKind(Enum):
     """expected_votes is not the sum of all votes. If it is too low, a node that starts alone can
     have quorum."""
     DEVICE_TLS_OFF = ("device-tls-off", _WARNING)
-    """TLS is off on the node, so any host can pretend to be the arbitrator."""
+    """TLS is off on the node, so any host can pose as the arbitrator."""
     HAND_OVER_SLOW = ("hand-over-slow", _NOTE)
-    """quorum.device.timeout is so long that the other node waits longer than necessary after a
-    power cut. Run `tune`. If you chose the timeout, pass a shorter one."""
+    """A long quorum.device.timeout delays failover after a power cut."""
     TIMEOUT_SHORT = ("timeout-short", _NOTE)
-    """quorum.device.timeout is so short that a node that is left alone loses its quorum when the
-    arbitrator pauses for 2 s."""
+    """quorum.device.timeout is so short that a lone node loses quorum if the arbitrator pauses for
+    2 s."""
     SBD_RESETS = ("sbd-resets", _FAILURE)
-    """Pacemaker's SBD fences the node, because quorum.device.sync_timeout is longer than the
-    timeout of SBD's watchdog. Run `tune`."""
+    """SBD fences the node, because quorum.device.sync_timeout exceeds its watchdog's timeout."""
     ARBITRATOR_TO_BE_TOLD = ("arbitrator-to-be-told", _NOTE)
-    """The cluster may have a long timeout, which the stock daemon does not report. After `pvecm
-    qdevice setup`, it also lacks the helper files. Run `tune`."""
+    """The cluster may have an unreported long timeout, or lacks the helper files."""
     ARBITRATOR_NOT_TOLD = ("arbitrator-not-told", _WARNING)
-    """The arbitrator assumes other timeouts than the nodes have, which the stock daemon does not
-    report. Run `tune`."""
+    """The arbitrator assumes other timeouts than the nodes have."""
     STOPS_BEFORE_GUESTS = ("stops-before-guests", _NOTE)
-    """At shutdown, the Proxmox VE node loses the arbitrator's vote before its guests have
-    stopped. If it is the last node and has HA guests, its watchdog fences it while they are
-    running. Run `tune`."""
+    """At shutdown, the node loses the vote before its guests stop. If it is the last node and has
+    HA guests, it is fenced."""
     BOOT_GUARD_FILES = ("boot-guard-files", _NOTE)
-    """A helper file, such as the boot guard or the upgrade hook, is missing or outdated on a node.
-    `tune` installs the current files."""
+    """A helper file is missing or outdated on a node."""
     ARBITRATOR_ON_ITS_NODE = ("arbitrator-on-its-node", _FAILURE)
-    """The arbitrator runs on a node of its own cluster or as a guest there, or nodes reach it
-    through such a node: the cluster would lose two votes at once."""
+    """The arbitrator runs on a node or guest of its own cluster, or is reached through one: two
+    votes would fail together."""
     ARBITRATOR_ELSEWHERE = ("arbitrator-elsewhere", _WARNING)
-    """The node seems to use a different arbitrator from the one on this host."""
+    """The node does not seem to use this host's arbitrator."""
 
     # A node's quorum device and its vote.
     DEVICE_VOTES = ("device-votes", _OK)
-    """The device is connected and casts the arbitrator's vote."""
+    """The device casts the arbitrator's vote."""
     DEVICE_NOT_RUNNING = ("device-not-running", _FAILURE)
-    """The device's daemon is not running. Corosync shows the flag NR if it was stopped, and NA if
-    it was killed."""
+    """The device's daemon was stopped (Corosync's flag NR) or killed (NA)."""
     DEVICE_HANGS = ("device-hangs", _FAILURE)
-    """The device's daemon does not answer. If `doctor` has not examined that node itself, the
-    daemon may have crashed."""
+    """The device's daemon does not answer. Seen from another node, a crash looks the same."""
     DEVICE_NOT_CONNECTED = ("device-not-connected", _FAILURE)
-    """The device's daemon runs, but has no connection to the arbitrator."""
+    """The device's daemon runs, but is not connected to the arbitrator."""
     DEVICE_WAITS = ("device-waits", _WARNING)
-    """The device is connected and waits for the arbitrator's decision."""
+    """The device waits for the arbitrator's decision."""
     DEVICE_CASTS_ALONE = ("device-casts-alone", _WARNING)
-    """The device has no connection to the arbitrator and keeps voting, as 2nodelms and test do."""
+    """The device keeps voting without the arbitrator, as 2nodelms and test do."""
     VOTE_REFUSED = ("vote-refused", _WARNING)
-    """The device does not have the vote, for example because another side has it. If `doctor` has
-    not examined that node itself, the device may simply be disconnected."""
+    """The device does not have the vote. Seen from another node, a disconnected device looks the
+    same."""
     HEURISTICS_FAIL = ("heuristics-fail", _WARNING)
     """The commands in quorum.device.heuristics fail."""
     DEVICE_SETTINGS_OLD = ("device-settings-old", _WARNING)
-    """The device's daemon still uses an old address or timeout, from before a change to
-    corosync.conf."""
+    """The device's daemon still uses an old address or timeout."""
 
     # A node's certificates.
     NODE_DATABASE_MISSING = ("node-database-missing", _FAILURE)
@@ -363,61 +325,54 @@ class FindingKind(Enum):
     NODE_DATABASE_OPEN = ("node-database-open", _WARNING)
     """Every user of the node can read the cluster's private key."""
     NODE_AUTHORITY_MISSING = ("node-authority-missing", _FAILURE)
-    """The node does not trust any certificate authority."""
+    """The node trusts no CA."""
     NODE_CERTIFICATE_MISSING = ("node-certificate-missing", _FAILURE)
     """The node has no certificate of its cluster."""
     NODE_KEY_MISSING = ("node-key-missing", _FAILURE)
     """The certificate's private key is missing."""
     NODE_CERTIFICATE_OF_ANOTHER_AUTHORITY = ("node-certificate-of-another-authority", _FAILURE)
-    """The certificate is signed by a certificate authority that the node does not trust."""
+    """The node does not trust the CA that signed its certificate."""
     NODE_CERTIFICATE_OF_ANOTHER_CLUSTER = ("node-certificate-of-another-cluster", _FAILURE)
-    """The certificate's name is not totem.cluster_name, often because the cluster was renamed."""
+    """The certificate's name is not totem.cluster_name, often after a rename."""
     NODE_CERTIFICATE_ENDED = ("node-certificate-ended", _FAILURE)
     """The certificate has expired or is not valid yet."""
     NODE_CERTIFICATE_ENDS = ("node-certificate-ends", _WARNING)
     """The certificate expires within 60 days."""
     NODE_CERTIFICATES_DIFFER = ("node-certificates-differ", _WARNING)
-    """The nodes have different certificates: one of them missed the last enrolment."""
+    """The nodes have different certificates: one missed the last enrolment."""
     NODE_CERTIFICATE_REVOKED = ("node-certificate-revoked", _FAILURE)
     """The arbitrator on this host has revoked the certificate."""
 
     # The connection from a node to the arbitrator.
     ARBITRATOR_REACHED = ("arbitrator-reached", _OK)
-    """The arbitrator answers. If TLS is on, it also accepts the node's certificate. The round trip
-    is shown."""
+    """The arbitrator answers and, with TLS, accepts the node's certificate."""
     NAME_UNKNOWN = ("name-unknown", _FAILURE)
     """The node cannot resolve quorum.device.net.host."""
     NAMES_DIFFER = ("names-differ", _WARNING)
     """Two nodes resolve the arbitrator's name to different addresses."""
     ARBITRATOR_BY_NAME = ("arbitrator-by-name", _NOTE)
-    """The device needs a DNS server each time it connects, and that server may be a guest of this
-    cluster. An address is safer."""
+    """The device needs DNS each time it connects. An address is safer."""
     ARBITRATOR_ALWAYS_THE_SAME = ("arbitrator-always-the-same", _WARNING)
-    """The name in quorum.device.net.host belongs to several arbitrators, and the node always tries
-    the same one first."""
+    """quorum.device.net.host resolves to several arbitrators, and the node always tries the same
+    one first."""
     CONNECTION_REFUSED = ("connection-refused", _FAILURE)
-    """The connection is refused. The arbitrator is stopped or has a new address, a firewall rejects
-    the connection, or Docker does not publish the port."""
+    """The arbitrator's host refuses the connection."""
     CONNECTION_TIMED_OUT = ("connection-timed-out", _FAILURE)
-    """The host does not answer within 6 s, or there is no route to it. It is down or has a new
-    address, or the network is down."""
+    """The arbitrator's host is unreachable, or does not answer within 6 s."""
     NO_ARBITRATOR_ANSWERS = ("no-arbitrator-answers", _FAILURE)
-    """TCP works, but no arbitrator responds. The arbitrator hangs, or another program uses the
-    port."""
+    """The port accepts connections, but no arbitrator responds."""
     TLS_DIFFERS = ("tls-differs", _FAILURE)
     """One side requires TLS and the other has it off."""
     TLS_FAILS = ("tls-fails", _FAILURE)
     """The TLS handshake fails before certificates are checked."""
     ANOTHER_ARBITRATOR = ("another-arbitrator", _FAILURE)
-    """The arbitrator's certificate is signed by an unknown certificate authority: the arbitrator
-    was set up again, or it is another one."""
+    """The node does not trust the CA that signed the arbitrator's certificate."""
     SERVER_CERTIFICATE_ENDED = ("server-certificate-ended", _WARNING)
-    """The arbitrator's certificate has expired or is not valid yet. Stock nodes accept it
-    nevertheless."""
+    """The arbitrator's certificate has expired or is not valid yet. Stock nodes still accept it."""
     SERVER_CERTIFICATE_WRONG = ("server-certificate-wrong", _FAILURE)
-    """The server presents a certificate that is not an arbitrator's."""
+    """The server's certificate is not an arbitrator's."""
     CERTIFICATE_REFUSED = ("certificate-refused", _FAILURE)
-    """TLS works, but the arbitrator does not accept the node's certificate."""
+    """The arbitrator rejects the node's certificate."""
     PATH_SLOW = ("path-slow", _WARNING)
     """The round trip takes more than half a second. Use a longer timeout."""
 
