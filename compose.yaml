@@ -1,4 +1,4 @@
-# The arbitrator, for `docker compose up -d`. docs/installation.md explains more.
+# The arbitrator, for `docker compose up -d`. docs/docker.md explains more.
 # With Podman, use the quadlet packaging/podman/thirdvote.container instead of this file.
 # Put your own changes in compose.override.yaml, which updates do not overwrite.
 services:

@@ -8,37 +8,37 @@ TUNING_QUESTIONS = {
     "forgot my password": "dashboard#reset-or-change-the-password",
     "how do I uninstall this": "installation#remove-everything",
     "turn off second server at night to save power": (
-        "maintenance#while-a-node-is-off maintenance#shut-down-a-node-without-an-alert"
+        "everyday#while-a-node-is-off everyday#shut-down-a-node-without-an-alert"
     ),
-    "TASK ERROR: cluster not ready - no quorum? (500)": "troubleshooting#no-quorum",
-    "install on synology": "installation#nas getting-started#on-a-nas",
+    "TASK ERROR: cluster not ready - no quorum? (500)": "outages#no-quorum",
+    "install on synology": "getting-started#on-a-nas",
     "get a telegram message when something breaks": (
         "dashboard#notifications notifications#targets getting-started#3-set-up-notifications"
     ),
-    "my NAS got a new IP": "installation#change-the-arbitrators-address",
-    "one server is dead, what now": "high-availability#a-node-has-died",
+    "my NAS got a new IP": "maintenance#change-the-arbitrators-address",
+    "one server is dead, what now": "outages#a-node-has-died",
     "curl: (6) Could not resolve host: diskstation.local": (
         "setup-errors#the-node-cannot-download-or-start-it"
     ),
     "pvecm status only shows 2 votes": "troubleshooting#the-vote-is-missing",
     "can I reboot the NAS safely": (
-        "maintenance#restart-the-arbitrator maintenance#restart-the-arbitrators-host-meanwhile"
+        "everyday#restart-the-nas"
     ),
     "both servers rebooted on their own": "troubleshooting#nodes-have-restarted-by-themselves",
     "which ports do I need to open in the firewall": "installation#ports-and-data",
     "upgrade to the latest version with docker": "updating#docker updating#updating",
     "VM did not start on the other node": (
-        "high-availability#if-an-ha-guest-stays-down high-availability#non-ha-guests"
+        "high-availability#if-an-ha-guest-stays-down outages#non-ha-guests"
     ),
     "emails are not coming through": "notifications#if-a-notification-does-not-arrive",
     "I already have a qdevice on a pi, how to migrate": (
         "switching-over#switch-over switching-over#switching-over-from-corosync-qnetd"
     ),
-    "adding a third server": "maintenance#add-or-replace-nodes",
+    "adding a third server": "other-clusters#add-nodes",
     "corosync-not-running": "findings#level-failure",
     "how long until my VMs come back after a crash": (
         "how-it-works#how-long-failover-takes how-it-works#how-it-works"
-        " guarantees#failover-times high-availability#a-node-has-died"
+        " guarantees#failover-times outages#a-node-has-died"
     ),
 }
 
@@ -49,7 +49,7 @@ HELD_OUT_QUESTIONS = {
         "other-platforms#raspberry-pi other-platforms#32-bit-systems"
     ),
     "power outage UPS shutdown order": (
-        "maintenance#shut-down-with-a-ups maintenance#delay-the-shutdown-with-nut"
+        "maintenance#shut-down-with-a-ups other-platforms#delay-the-shutdown-with-nut"
     ),
     "Error: listen tcp4 0.0.0.0:5403: bind: address already in use": (
         "setup-errors#the-arbitrator-does-not-start"
@@ -59,28 +59,28 @@ HELD_OUT_QUESTIONS = {
     ),
     "how to check that failover really works": "high-availability#test-failover",
     "same VM is running on both servers": "recovery#a-guest-runs-on-both-nodes",
-    "put the web UI behind nginx": "monitoring#behind-a-proxy installation#behind-a-proxy",
+    "put the web UI behind nginx": "monitoring#behind-a-proxy docker#behind-a-proxy",
     "pvecm expected 1 does nothing": (
-        "troubleshooting#no-quorum recovery#when-pvecm-expected-1-is-safe"
+        "outages#no-quorum recovery#when-pvecm-expected-1-is-safe"
     ),
     "how do I back up the config": "backup#make-a-backup backup#backup-and-restore",
     "get alerted if the NAS itself goes down": (
         "dashboard#heartbeat notifications#monitoring-the-arbitrator"
     ),
     "fixed the broken server, can I just turn it back on": (
-        "high-availability#the-failed-node-is-repaired"
-        " high-availability#before-you-start-a-failed-node high-availability#start-the-node"
+        "outages#bring-a-node-back"
+        " outages#before-you-start-a-failed-node outages#start-the-node"
     ),
     "error: pve2 (192.168.178.42) cannot be reached over ssh": (
         "setup-errors#it-stops-with-an-error-or-warning"
     ),
-    "installing proxmox updates with apt": "maintenance#upgrade-packages",
+    "installing proxmox updates with apt": "everyday#upgrade-packages",
     "NAS and one server are both dead, need my VMs running": (
-        "troubleshooting#one-node-alone troubleshooting#the-arbitrator-is-down"
+        "outages#one-node-alone outages#the-arbitrator-is-down"
     ),
     "grafana prometheus": "monitoring#prometheus metrics#metrics",
-    "no space left on device": "installation#if-the-disk-is-full",
-    "reinstalled proxmox on one node": "high-availability#replace-a-node",
+    "no space left on device": "troubleshooting#if-the-disk-is-full",
+    "reinstalled proxmox on one node": "maintenance#replace-a-node",
     "data-read-only": "findings#level-failure",
     "going on holiday, shut down the whole cluster": "maintenance#switch-everything-off",
 }
@@ -98,7 +98,7 @@ OWNER_QUESTIONS = {
     "WireGuard": "connecting-clusters#vpn-on-the-nodes",
     "VPS": "installation#where-the-arbitrator-can-run",
     "node keeps rebooting by itself": "troubleshooting#nodes-have-restarted-by-themselves",
-    "/etc/pve is read only permission denied": "troubleshooting#no-quorum",
+    "/etc/pve is read only permission denied": "outages#no-quorum",
     "how do I know it's working": "getting-started#check-that-it-is-working",
     "host key verification failed": "setup-errors#it-stops-with-an-error-or-warning",
     "container restart loop": "setup-errors#the-arbitrator-does-not-start",

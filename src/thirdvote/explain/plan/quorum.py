@@ -6,7 +6,7 @@ votes. The simulation uses Corosync's arithmetic (`VoteCount`) and the arbitrato
 `apply_failure` leads from one state to the next. Nodes, the arbitrator and the network can all fail
 in the same step. The result is the settled state: the rings have changed, the remaining nodes have
 reported them, the algorithm has decided, and the vote has moved. In reality, that takes some time
-under the `safe` handover policy (see docs/how-it-works.md). A node that no other host can reach
+under the `safe` handover policy (see docs/voting.md). A node that no other host can reach
 counts as down, although it may still be running without quorum.
 
 A device that loses its arbitrator stops voting, with two exceptions that keep the vote until the
