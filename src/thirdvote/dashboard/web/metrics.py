@@ -138,7 +138,7 @@ ARBITRATOR_METRICS: tuple[MetricSpec[Status], ...] = (
     ),
     (
         "thirdvote_refused_nodes",
-        "Nodes whose attempts to connect are being refused",
+        "Nodes that are being refused",
         _count_refused_nodes,
     ),
     (
@@ -192,12 +192,12 @@ CLUSTER_METRICS: tuple[MetricSpec[ClusterView], ...] = (
     ),
     (
         "thirdvote_cluster_partitions",
-        "Partitions that the arbitrator sees. More than 1 means that the cluster is split",
+        "Partitions that the arbitrator sees. More than 1 means a split",
         lambda view: len(view.condition.partitions),
     ),
     (
         "thirdvote_cluster_may_fail_nodes",
-        "How many more nodes can fail without a loss of quorum",
+        "How many more nodes can fail without losing quorum",
         lambda view: view.condition.may_fail,
     ),
     (
@@ -207,7 +207,7 @@ CLUSTER_METRICS: tuple[MetricSpec[ClusterView], ...] = (
     ),
     (
         "thirdvote_cluster_vote_waits",
-        "1: a partition is waiting until it can safely get the arbitrator's vote",
+        "1: a partition is waiting for the arbitrator's vote",
         lambda view: bool(view.cluster and view.cluster.waiting),
     ),
     (
@@ -252,7 +252,7 @@ NODE_METRICS: tuple[MetricSpec[NodeSample], ...] = (
     ),
     (
         "thirdvote_node_round_trip_seconds",
-        "Latest round-trip time between a connected node and the arbitrator",
+        "Latest round-trip time of a connected node",
         lambda sample: sample.node.round_trip_s if sample.node else None,
     ),
 )
@@ -265,7 +265,7 @@ PROBLEMS_METRIC = ("thirdvote_arbitrator_problems", "Problems of the arbitrator 
 CLUSTERS_METRIC = ("thirdvote_clusters", "Clusters by health")
 OMITTED_CLUSTERS_METRIC = (
     "thirdvote_clusters_left_out",
-    "Clusters whose metrics are omitted from this response, because there are too many",
+    "Clusters without metrics, because there are too many",
 )
 NODE_INFO_METRIC = (
     "thirdvote_node",
@@ -394,7 +394,7 @@ def event_metrics_since_start(counters: EventCounters) -> Iterator[Metric]:
     )
     yield CounterMetricFamily(
         "thirdvote_refused_connections",
-        "Refused connections. Those beyond the log's rate limit are not counted",
+        "Refused connections, except those beyond the log's rate limit",
         value=counters.refused,
     )
     yield CounterMetricFamily(
@@ -409,7 +409,7 @@ def event_metrics_since_start(counters: EventCounters) -> Iterator[Metric]:
     )
     yield _histogram(
         "thirdvote_round_trip_seconds",
-        "Round-trip times between the arbitrator and all nodes",
+        "Round-trip times of all nodes",
         counters.round_trips,
     )
 
