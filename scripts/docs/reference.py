@@ -140,7 +140,11 @@ def format_shared_settings() -> str:
 
 def format_cluster_settings() -> str:
     """Tabulate the settings that can be set for a single cluster."""
-    rows = [[f"`{option.name}`", f"`{option.metavar}`", option.help] for option in CLUSTER_OPTIONS]
+    global_help = {option.name: option.help for option in OPTIONS}
+    rows = []
+    for option in CLUSTER_OPTIONS:
+        meaning = "as above" if option.help == global_help.get(option.name) else option.help
+        rows.append([f"`{option.name}`", f"`{option.metavar}`", meaning])
     return _format_table(["Setting", "Value", "Meaning"], rows)
 
 
@@ -187,9 +191,12 @@ def format_findings() -> str:
 
 
 def format_metrics() -> str:
-    """Tabulate the Prometheus metrics, except for the standard process metrics."""
-    rows = [[f"`{name}`", kind, help_text] for name, kind, help_text in list_metrics()]
-    return _format_table(["Metric", "Type", "Meaning"], rows)
+    """Tabulate the Prometheus metrics by type, except for the standard process metrics."""
+    rows_by_type: dict[str, list[list[str]]] = {}
+    for name, kind, help_text in list_metrics():
+        rows_by_type.setdefault(kind, []).append([f"`{name}`", help_text])
+    tables = [_format_table([kind.title(), "Meaning"], rows) for kind, rows in rows_by_type.items()]
+    return "\n\n".join(tables)
 
 
 def format_routes() -> str:
