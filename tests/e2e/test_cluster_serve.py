@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 NAME = "home lab"
 
 
-# The bound in docs/how-it-works.md for a node that is lost just after its first vote.
+# The bound in docs/guarantees.md for a node that is lost just after its first vote.
 LONE_QUORUM_TIMEOUT_S = 40
 VOTE_LOSS_TIMEOUT_S = 60
 NAME_LOOKUP_TIMEOUT_S = 60
@@ -46,7 +46,7 @@ def test_clusters_shows_both_nodes_and_the_reason(cluster):
 
     listing = cluster.arbitrator.thirdvote("clusters")
     assert "it reaches the other node" in listing
-    assert "2 nodes in 1 cluster" in cluster.arbitrator.thirdvote("status")
+    assert "2 nodes in 1 cluster" in cluster.arbitrator.thirdvote("status", "--verbose")
 
 
 def test_clusters_shows_the_missing_node(cluster):

@@ -28,6 +28,7 @@ SUGGESTED_COMMAND_RE = re.compile(
 # The commands whose output is searched for suggestions.
 COMMANDS = (
     ("status",),
+    ("status", "--verbose"),
     ("clusters",),
     ("clusters", CLUSTER),
     ("history", CLUSTER),

@@ -6,7 +6,9 @@ The output has these parts:
    terminal, a cluster appears as in the dashboard's banner. Otherwise, this part has the plain
    form that scripts parse, such as "all well: 1 cluster, 2 nodes, every node is connected".
 2. Remarks that are not problems, such as clusters that were shut down cleanly.
-3. Advice, and a table of details. On a terminal, one line replaces both, except with `--verbose`.
+3. Warnings about unusual settings, and advice. A terminal shows the advice only with `--verbose`,
+   because the cluster's summary there already names the main risk.
+4. A line with the version or, with `--verbose`, a table of details.
 """
 
 from __future__ import annotations
@@ -58,7 +60,7 @@ HANDOVER_TEXTS = {
     "stock": "stock: the vote moves as it does with corosync-qnetd",
 }
 
-# The table below the summary, as (heading, text) pairs.
+# The table of `--verbose`, as (heading, text) pairs.
 Details = list[tuple[str, str]]
 
 
@@ -91,18 +93,25 @@ class ArbitratorReport:
             self._show_standby()
         else:
             self._show_summary(advice, is_verbose=is_verbose)
+        for warning in _warn_about_settings(self._status):
+            output.line((warning, output.STYLE_WARNING))
+
         # Advice would distract from a problem's steps.
         if self.problems:
             advice = []
-        if output.is_terminal() and not is_verbose:
-            output.paragraph((self._format_footer(has_advice=bool(advice)), output.STYLE_DIM))
-        else:
+        is_advice_hidden = bool(advice) and output.is_terminal() and not is_verbose
+        if not is_advice_hidden:
             for text in advice:
                 output.line(text.sentence)
                 output.what_to_do(text)
+
+        if is_verbose:
             details = _describe_arbitrator(self._status, backend.list_status_rows(self._status))
             output.line()
             output.columns([((name, output.STYLE_BOLD), text) for name, text in details])
+        else:
+            footer = self._format_footer(is_advice_hidden=is_advice_hidden)
+            output.paragraph((footer, output.STYLE_DIM))
         backend.show_members(self._status)
 
     def _show_standby(self) -> None:
@@ -250,12 +259,12 @@ class ArbitratorReport:
             hint = ". To connect one, run `thirdvote enroll open`" if can_enroll else ""
             output.line(f"no cluster is connected{hint}")
 
-    def _format_footer(self, *, has_advice: bool) -> str:
+    def _format_footer(self, *, is_advice_hidden: bool) -> str:
         status = self._status
         uptime = format_duration(status["uptime_s"], max_units=1)
         text = f"thirdvote {status['version']}, up {uptime}"
         dashboard = status.get("dashboard")
-        if has_advice:
+        if is_advice_hidden:
             return f"{text}. Add --verbose for advice"
         if dashboard and dashboard["listen"] != "off":
             return f"{text}. Dashboard: thirdvote dashboard"
@@ -309,6 +318,20 @@ def _show_outlook(view: ClusterView) -> None:
         output.line(f"  {reminder}")
 
 
+def _warn_about_settings(status: StatusResponse) -> Iterator[str]:
+    """Yield a sentence for each setting that is risky or has no effect, but is not a problem."""
+    if status.get("test_algorithm"):
+        yield "the algorithm `test` is allowed: in a cluster with it, every partition has the vote"
+    if (enrolment := status.get("enrolment")) and enrolment["always"]:
+        yield "an enrolment window is always open (enroll-always)"
+    if outdated := status.get("group", {}).get("outdated_settings"):
+        subject = "1 setting was" if len(outdated) == 1 else f"{len(outdated)} settings were"
+        yield (
+            f"{subject} changed later on another arbitrator, whose value applies. "
+            "`thirdvote config` shows it"
+        )
+
+
 def _describe_arbitrator(status: StatusResponse, group_details: Details) -> Details:
     running = f"thirdvote {status['version']} for {format_duration(status['uptime_s'])}"
     if status.get("group", {}).get("leads"):
@@ -338,9 +361,6 @@ def _describe_arbitrator(status: StatusResponse, group_details: Details) -> Deta
         details.append(("enrolment", _describe_enrolment(enrolment)))
     if (dashboard := status.get("dashboard")) is not None:
         details.append(("dashboard", _describe_dashboard(dashboard)))
-    if status["test_algorithm"]:
-        warning = "test is allowed: in a cluster with it, every partition has the vote"
-        details.append(("algorithms", warning))
     return details
 
 
@@ -364,8 +384,7 @@ def _describe_connections(status: StatusResponse) -> str:
 def _describe_enrolment(enrolment: dict[str, Any]) -> str:
     if is_child_down(enrolment):
         return "is not running"
-    prefix = "a window is always open (enroll-always). " if enrolment["always"] else ""
-    return f"{prefix}`thirdvote enroll status` shows which clusters can connect"
+    return "`thirdvote enroll status` shows which clusters can connect"
 
 
 def _describe_dashboard(dashboard: dict[str, Any]) -> str:

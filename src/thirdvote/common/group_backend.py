@@ -70,7 +70,7 @@ class GroupBackend(Protocol):
         """Return a client for the leader's enrolment, or None once the local arbitrator leads."""
 
     def list_status_rows(self, status: StatusResponse) -> list[tuple[str, str]]:
-        """Return the (label, text) rows that the group adds to `thirdvote status`."""
+        """Return the (label, text) rows that the group adds to `thirdvote status --verbose`."""
 
     def show_members(self, status: StatusResponse) -> None:
         """Print a line for each arbitrator of the group."""

@@ -98,16 +98,11 @@ class NotLeaderError(UserError):
 
 
 def list_status_rows(group_json: dict[str, Any]) -> list[tuple[str, str]]:
-    """Return the (label, text) rows that the group adds to `thirdvote status`."""
+    """Return the (label, text) rows that the group adds to `thirdvote status --verbose`."""
     name = group_json["name"]
     if group_json["leads"]:
         name += f": this arbitrator has led since {format_datetime(group_json['since'])}"
-    rows = [("group", name), ("etcd", _describe_etcd(group_json))]
-    if outdated := group_json.get("outdated_settings"):
-        subject = "1 was" if len(outdated) == 1 else f"{len(outdated)} were"
-        text = f"{subject} changed later on another arbitrator, whose value applies"
-        rows.append(("settings", f"{text}. `thirdvote config` shows it"))
-    return rows
+    return [("group", name), ("etcd", _describe_etcd(group_json))]
 
 
 def show_members(group_json: dict[str, Any]) -> None:

@@ -154,5 +154,5 @@ def test_status_reports_outdated_local_settings(data, capsys, group):
     with fake_arbitrator(data, replace(group, outdated_settings=("handover",))):
         run_command(data, "status")
 
-    notice = "1 was changed later on another arbitrator, whose value applies. `thirdvote config"
+    notice = "1 setting was changed later on another arbitrator, whose value applies. `thirdvote"
     assert notice in capsys.readouterr().out

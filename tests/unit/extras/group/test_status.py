@@ -20,10 +20,12 @@ def run_status(control, *options):
 
 
 def test_group_is_listed_by_the_leader(status):
-    lines = status(story=CONNECTED_STORY, group=to_json(with_third_arbitrator())).splitlines()
+    group = to_json(with_third_arbitrator())
+    lines = status(story=CONNECTED_STORY, group=group).splitlines()
+    verbose_lines = status("--verbose", story=CONNECTED_STORY, group=group).splitlines()
 
     assert lines[0] == "1 problem:"
-    assert "etcd       3 members, all answer, version 3.4.23" in lines
+    assert "etcd       3 members, all answer, version 3.4.23" in verbose_lines
     member_lines = lines[-3:]
     names_and_roles = [line.split()[:2] for line in member_lines]
     assert names_and_roles == [
