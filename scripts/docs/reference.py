@@ -66,7 +66,7 @@ def format_commands() -> str:
 def _list_command_rows(
     parent: click.Group, parent_context: click.Context, name: str
 ) -> Iterator[list[str]]:
-    """Yield the row for a command, followed by those of its subcommands."""
+    """Yield the row for a command, if it can run by itself, and those of its subcommands."""
     command = parent.get_command(parent_context, name)
     assert command is not None, "the group lists it"
     context = click.Context(command, info_name=name, parent=parent_context)
@@ -76,7 +76,8 @@ def _list_command_rows(
         usage += [piece for piece in command.collect_usage_pieces(context) if piece != "[OPTIONS]"]
     first_paragraph = (command.help or "").split("\n\n")[0]
     options = [parameter.opts[0] for parameter in command.params if _is_own_option(parameter)]
-    yield [f"`{' '.join(usage)}`", first_paragraph, _format_names(options)]
+    if not isinstance(command, click.Group) or command.invoke_without_command:
+        yield [f"`{' '.join(usage)}`", first_paragraph, _format_names(options)]
 
     if isinstance(command, click.Group):
         for subcommand_name in command.list_commands(context):
