@@ -21,9 +21,7 @@ TUNING_QUESTIONS = {
         "setup-errors#the-node-cannot-download-or-start-it"
     ),
     "pvecm status only shows 2 votes": "troubleshooting#the-vote-is-missing",
-    "can I reboot the NAS safely": (
-        "everyday#restart-the-nas"
-    ),
+    "can I reboot the NAS safely": ("everyday#restart-the-nas"),
     "both servers rebooted on their own": "troubleshooting#nodes-have-restarted-by-themselves",
     "which ports do I need to open in the firewall": "installation#ports-and-data",
     "upgrade to the latest version with docker": "updating#docker updating#updating",
@@ -60,16 +58,15 @@ HELD_OUT_QUESTIONS = {
     "how to check that failover really works": "high-availability#test-failover",
     "same VM is running on both servers": "recovery#a-guest-runs-on-both-nodes",
     "put the web UI behind nginx": "monitoring#behind-a-proxy docker#behind-a-proxy",
-    "pvecm expected 1 does nothing": (
-        "outages#no-quorum recovery#when-pvecm-expected-1-is-safe"
+    "pvecm expected 1 does nothing": ("outages#no-quorum recovery#when-pvecm-expected-1-is-safe"),
+    "how do I back up the config": (
+        "backup#make-a-backup backup#backup-and-restore everyday#back-up"
     ),
-    "how do I back up the config": "backup#make-a-backup backup#backup-and-restore",
     "get alerted if the NAS itself goes down": (
         "dashboard#heartbeat notifications#monitoring-the-arbitrator"
     ),
     "fixed the broken server, can I just turn it back on": (
-        "outages#bring-a-node-back"
-        " outages#before-you-start-a-failed-node outages#start-the-node"
+        "outages#bring-a-node-back outages#before-you-start-a-failed-node outages#start-the-node"
     ),
     "error: pve2 (192.168.178.42) cannot be reached over ssh": (
         "setup-errors#it-stops-with-an-error-or-warning"
