@@ -2,6 +2,14 @@
 
 mutmut numbers the mutants of a function, so any edit renames them. This script identifies a mutant
 by its function and its changed line instead, as do the files in tests/mutants.
+
+For each survivor:
+
+- If a test is missing, state a consequence, such as "withheld at 79 s, granted at 81 s". Constants
+  and properties are not mutated, so do not import the figures. Similar fields, and `any` and `all`,
+  are not swapped, so use values that distinguish them.
+- If no caller can observe the change, list it with the reason in `tests/mutants`.
+- Never remove a wait only because no test fails without it.
 """
 
 from __future__ import annotations

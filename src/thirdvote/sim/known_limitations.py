@@ -6,6 +6,11 @@ in docs/guarantees.md, and has the time limit that is stated there. Change both 
 A *ring* is a membership that Corosync has installed. A node's daemon passes the vote to Corosync by
 *polling*. In a new ring, a node keeps reporting its old quorum until all members have polled, or
 Corosync stops waiting for them. `corosync.py` describes these steps.
+
+A one-way link has caused an overlap of 8.6 s at `token: 3000`. The setting `token` prevents this,
+but adds about 1.3 s to a failover at `token: 1000`. Real nodes overlapped in none of 22 runs with
+default link settings, but in 4 of 5 with a ping timeout above the token timeout. An unreported
+`totem.token` above 3000 causes an overlap in about 1 of 27,000 simulated clusters with two faults.
 """
 
 from __future__ import annotations

@@ -2,6 +2,13 @@
 look for schedules that break an invariant of the simulator, or let a guest run on two nodes.
 
 Each one is made small, and printed so that it can be copied into `REGRESSION_SCHEDULES`.
+
+Random runs pass without these rules, which are needed nevertheless:
+
+- The final TCP ACK check matters if a hung daemon's host becomes reachable just before its release.
+- The exemption for HA guests adds up worst cases that never coincide in the model.
+- The wait for a sleeping daemon matters if the daemon falls asleep just as its ring changes.
+- The wait after a confirmed NACK matters if Corosync does not report its loss of quorum.
 """
 
 import argparse
