@@ -223,6 +223,10 @@ class Client:
         """Create a token for `thirdvote join`."""
         return self._request(operations.MAKE_TOKEN, body=asked)
 
+    def close_token(self, token_id: str) -> shapes.ClosedToken:
+        """Invalidate one join token. `enrolment` lists the IDs."""
+        return self._request(operations.CLOSE_TOKEN, token_id)
+
     def release(self, name: str, nodes: Iterable[int]) -> shapes.Released:
         """Declare that lost nodes are powered off, so that the vote can move sooner.
 

@@ -1,5 +1,6 @@
 """Tests for listing and closing tokens, and for what a new password closes."""
 
+import asyncio
 import io
 import re
 
@@ -7,8 +8,10 @@ import pytest
 from starlette.testclient import TestClient
 
 from tests.support.command_line import run_thirdvote
-from tests.support.servers.dashboard import DASHBOARD_PASSWORD, log_in
+from tests.support.servers.dashboard import DASHBOARD_PASSWORD, log_in, serve_dashboard
 from tests.support.servers.dashboard_actions import run_action_harness
+from thirdvote.api.shapes import MakeToken
+from thirdvote.client import Client
 from thirdvote.control_client import ControlClient
 from thirdvote.core.settings import ENROLMENT_SOCKET
 from thirdvote.enrolment.token_store import TokenStore
@@ -58,6 +61,18 @@ def test_token_is_listed_and_closed_alone(harness):
     ]
     harness.call_api("DELETE", f"/enrolment/tokens/{second}")
     assert list_owners(harness.arbitrator.data) == []
+
+
+async def test_python_client_closes_a_token(harness):
+    def make_and_close(api):
+        api.make_token(MakeToken(cluster="web"))
+        (token,) = api.enrolment().https.tokens
+        api.close_token(token.id)
+        return api.enrolment().https.tokens
+
+    async with serve_dashboard(harness.dashboard) as port:
+        api = Client(f"http://127.0.0.1:{port}", harness.token)
+        assert await asyncio.to_thread(make_and_close, api) == ()
 
 
 def test_reset_closes_only_what_the_dashboard_opened(harness, monkeypatch, capsys):
