@@ -248,6 +248,7 @@ def advise_on_newer_disks(cluster: Cluster | Absent) -> Steps:
     step = Step(
         title=f"protect the disks on {nodes} before {_its(stale)} return",
         caution="they may have the newest data, which HA can then overwrite within seconds",
+        manual=manual.BEFORE_REJOIN,
     )
     return (_add_replication_details(step, cluster, stale),)
 
@@ -270,13 +271,14 @@ def advise_on_resuming_replication(cluster: Cluster, returned: Collection[int]) 
     step = Step(
         title=f"save any needed disks, {wait}then restore replication and HA states",
         caution="replication or a migration overwrites the disks",
+        manual=manual.SAVE_DISKS,
     )
     return (_add_replication_details(step, cluster, returned),)
 
 
 def _add_replication_details(step: Step, cluster: Cluster | Absent, stale: Collection[int]) -> Step:
     """Add where to find the commands for a step, or else how to find out whether it applies."""
-    step = replace(step, host=format_surviving_node(cluster, stale), manual=manual.BEFORE_REJOIN)
+    step = replace(step, host=format_surviving_node(cluster, stale))
     if cluster.has_replication:
         text = "the takeover's log has the commands for your guests"
         return replace(step, text=text, command=f"cat {TAKE_OVER_LOG}")
