@@ -246,6 +246,8 @@ def clusters_headline(
         return f"Waiting for {format_count(awaited, 'cluster')}"
     if not views:
         return "No cluster has connected yet"
+    if len(views) == 1:
+        return "The cluster is healthy"
     return f"All {len(views):,} clusters are healthy"
 
 

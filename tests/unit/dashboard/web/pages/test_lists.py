@@ -120,6 +120,7 @@ def test_search_appears_for_long_or_filtered_list():
         (VIEWS, "shop is not connected"),
         ([HEALTHY_VIEW, SPLIT_VIEW], "b has a warning"),
         ([SPLIT_VIEW, DEGRADED_VIEW], "2 clusters have warnings"),
+        ([HEALTHY_VIEW], "The cluster is healthy"),
         ([HEALTHY_VIEW, HEALTHY_VIEW], "All 2 clusters are healthy"),
         ([], "No cluster has connected yet"),
     ],
