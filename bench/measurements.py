@@ -138,7 +138,8 @@ def _format_power_cuts() -> str:
     table = _load_handover_table(power_cuts_title(DEFAULT_TOKEN_MS))
     rows = []
     for label in dict.fromkeys([*MAIN_SETUPS, *table]):
-        cells = [table[label].get(column, MISSING) for column in (POWER_CUT_COLUMN, OVERLAP_COLUMN)]
+        measured = table.get(label, {})
+        cells = [measured.get(column, MISSING) for column in (POWER_CUT_COLUMN, OVERLAP_COLUMN)]
         rows.append([label, *cells])
     return format_table(["", "failover", "overlap"], rows)
 
@@ -256,8 +257,10 @@ def _format_abuse_summary() -> str:
 
 # Keyed by the name in the `<!-- make docs: NAME -->` marker.
 PARTS: dict[str, Callable[[], str]] = {
-    **{name: partial(_format_performance, name) for name in FORMATTERS},
-    # This replaces its namesake in `FORMATTERS`, which repeats a part of "runs".
+    **{
+        name: partial(_format_performance, name)
+        for name in ("memory", "one-cluster", "latency", "restart")
+    },
     "about": _format_about,
     "missed-targets": _format_missed_targets,
     "runs": _format_runs,
