@@ -20,7 +20,8 @@ import sys
 from thirdvote.dashboard.notify.delivery import send
 from thirdvote.dashboard.notify.messages import build_test_message
 for url in sys.argv[1:]:
-    print(send(url, build_test_message("")))
+    failure = send(url, build_test_message(""))
+    print(failure.cause.name if failure else "sent")
 """
 
 
@@ -71,9 +72,6 @@ def test_old_apprise_rejects_untrusted_certificate(mail_server, tmp_path):
         text=True,
         check=True,
     )
-    verified_error, *form_errors = result.stdout.splitlines()
 
-    assert "certificate verify failed" in verified_error
-    assert "&verify=no" in verified_error
-    assert form_errors == ["None", "None"]
+    assert result.stdout.splitlines() == ["UNTRUSTED_CERTIFICATE", "sent", "sent"]
     assert len(mail_server.messages) == 2
