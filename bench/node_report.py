@@ -35,8 +35,8 @@ def measure_run(node: ProxmoxNode) -> tuple[float, int]:
     lines_before = len(node.run("journalctl", "--quiet").splitlines())
     first_ticks = int(node.shell(TICKS_SCRIPT))
     started_at = time.monotonic()
-    # Without the pause, the service would reach systemd's start limit.
-    node.shell(f"for run in $(seq {RUNS}); do systemctl start {REPORT_SERVICE.name}; sleep 2; done")
+    # systemd allows five starts in ten seconds, and the timer may have used one.
+    node.shell(f"for run in $(seq {RUNS}); do systemctl start {REPORT_SERVICE.name}; sleep 3; done")
     duration_s = time.monotonic() - started_at
     second_ticks = int(node.shell(TICKS_SCRIPT))
     lines = len(node.run("journalctl", "--quiet").splitlines()) - lines_before
