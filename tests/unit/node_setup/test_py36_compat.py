@@ -1,18 +1,13 @@
 """Tests that the stand-ins for Python 3.6 behave like the real `dataclasses`."""
 
+# With this, classes keep their annotations in `__dict__`, as they do in Python 3.6.
+from __future__ import annotations
+
 import dataclasses
-import sys
 
 import pytest
 
 from thirdvote.node_setup import py36_compat
-
-pytestmark = [
-    pytest.mark.may_skip,
-    pytest.mark.skipif(
-        sys.version_info >= (3, 14), reason="classes no longer keep their annotations in `__dict__`"
-    ),
-]
 
 
 @pytest.fixture(params=[dataclasses, py36_compat], ids=["real", "stand-in"])
