@@ -1,7 +1,5 @@
 """Tests for the lab itself: its network faults, power cuts and process cleanup."""
 
-import os
-import select
 import signal
 import subprocess
 import sys
@@ -13,6 +11,7 @@ import pytest
 from tests.e2e.lab.machine import Machine
 from tests.e2e.lab.namespaces import LabCommandError
 from tests.e2e.lab.network import Switch
+from tests.support.waiting import has_exited, poll_until
 
 pytestmark = pytest.mark.slow
 
@@ -58,12 +57,6 @@ def switch_and_machines(real_nodes, tmp_path):
             stack.callback(machine.end)
             machine.power_on()
         yield switch, machines
-
-
-def has_exited(pidfd, timeout_s):
-    """Return whether a process exits within the timeout, which makes its pidfd readable."""
-    readable, _, _ = select.select([pidfd], [], [], timeout_s)
-    return bool(readable)
 
 
 def can_reach(machine, other):
@@ -155,15 +148,12 @@ def test_lab_processes_exit_with_their_owner(real_nodes, tmp_path, signal_number
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
     )
-    with owner, ExitStack() as stack:
+    with owner:
         assert owner.stdout is not None
-        pidfds = [os.pidfd_open(int(pid)) for pid in owner.stdout.readline().split()]
-        for pidfd in pidfds:
-            stack.callback(os.close, pidfd)
-        assert len(pidfds) == 3
-        assert not any(has_exited(pidfd, timeout_s=0) for pidfd in pidfds)
+        pids = [int(pid) for pid in owner.stdout.readline().split()]
+        assert len(pids) == 3
+        assert not any(map(has_exited, pids))
 
         owner.send_signal(signal_number)
 
-        for pidfd in pidfds:
-            assert has_exited(pidfd, timeout_s=EXIT_TIMEOUT_S)
+        poll_until(lambda: all(map(has_exited, pids)), "all processes exit", EXIT_TIMEOUT_S)

@@ -1,6 +1,7 @@
 """Waiting for a condition in synchronous tests. Async tests use `loop_clock.wait_until`."""
 
 import time
+from pathlib import Path
 
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 
@@ -27,3 +28,14 @@ def pause_after_poll(started_at, interval_s):
     """
     backoff_s = min(BACKOFF_FACTOR * (time.monotonic() - started_at), MAX_BACKOFF_S)
     time.sleep(max(interval_s, backoff_s))
+
+
+def has_exited(pid):
+    """Return whether a process that is not our child has exited, even if nobody has reaped it."""
+    # A pidfd would be simpler, but conda's Python lacks `os.pidfd_open`.
+    try:
+        status = Path(f"/proc/{pid}/status").read_text(encoding="ascii").splitlines()
+    except (FileNotFoundError, ProcessLookupError):
+        return True
+    # The main thread can be a zombie while other threads still hold the files open.
+    return "State:\tZ (zombie)" in status and "Threads:\t1" in status

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import select
 import signal
 import subprocess
 import sys
@@ -12,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.support.ports import free_port
+from tests.support.waiting import has_exited, poll_until
 
 # Runs thirdvote under the program name that is given as the first argument.
 DISPATCH_SCRIPT = (
@@ -54,13 +54,8 @@ class QnetdDaemon:
         return self._run_as("corosync-qnetd-tool", "-p", str(self.socket), *arguments)
 
     def wait_for_end(self):
-        """Wait for the daemon to exit. It is not our child, so this uses a pidfd."""
-        with suppress(ProcessLookupError):
-            descriptor = os.pidfd_open(self.pid)
-            try:
-                assert select.select([descriptor], [], [], WAIT_TIMEOUT_S)[0], "it has not ended"
-            finally:
-                os.close(descriptor)
+        pid = self.pid
+        poll_until(lambda: has_exited(pid), "the daemon exits", WAIT_TIMEOUT_S)
 
     def _run_as(self, program, *arguments):
         environment = {
