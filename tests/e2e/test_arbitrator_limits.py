@@ -7,6 +7,7 @@ import contextlib
 import resource
 import socket
 import struct
+import sys
 import time
 from pathlib import Path
 
@@ -257,9 +258,10 @@ def test_connection_flood_does_not_flood_the_log(tmp_path):
 
 
 def test_idle_memory_is_within_budget(tmp_path):
-    """An idle arbitrator uses about 33 MiB, give or take a few hundred KiB. Its budget is 35."""
+    """An idle arbitrator uses about 33 MiB on the image's Python 3.11, and 41 MiB on 3.15."""
+    budget_mib = 35 if sys.version_info < (3, 12) else 43
     with arbitrator_process(tmp_path) as arbitrator:
-        assert resident_kib(arbitrator) <= 35 * 1_024
+        assert resident_kib(arbitrator) <= budget_mib * 1_024
 
 
 def resident_kib(arbitrator):

@@ -31,7 +31,7 @@ from thirdvote.control_client import ControlClient
 
 pytestmark = pytest.mark.slow
 
-ENROLMENT_LIBRARIES = ("asyncssh", "cryptography", "_rust.abi3.so")
+ENROLMENT_LIBRARIES = ("asyncssh", "cryptography", "_rust.abi3")
 
 # A short timeout, for tests in which the process exits when idle.
 IDLE_TIMEOUT_S = 0.3
@@ -277,7 +277,7 @@ def test_only_the_enrolment_process_has_the_ca_key(tmp_path):
         child = enrolment_pid(arbitrator)
         assert not [name for name in ENROLMENT_LIBRARIES if name in read_maps(arbitrator.pid)]
         # Positive control: the enrolment process does map the library.
-        assert "_rust.abi3.so" in read_maps(child)
+        assert "_rust.abi3" in read_maps(child)
         assert not [path for path in open_files(arbitrator.pid) if path.endswith("ca.key")]
 
         arbitrator_memory = read_memory(arbitrator.pid)
