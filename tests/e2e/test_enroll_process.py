@@ -26,7 +26,7 @@ from tests.support.servers.arbitrator_process import (
     ArbitratorProcess,
     arbitrator_process,
 )
-from tests.support.waiting import poll_until
+from tests.support.waiting import has_exited, poll_until
 from thirdvote.control_client import ControlClient
 
 pytestmark = pytest.mark.slow
@@ -75,14 +75,6 @@ def ssh_connection(port):
         yield f"127.0.0.1:{client.getsockname()[1]}"
 
 
-def is_running(pid):
-    try:
-        os.kill(pid, 0)
-    except ProcessLookupError:
-        return False
-    return "State:\tZ" not in Path(f"/proc/{pid}/status").read_text(encoding="ascii")
-
-
 def wait_until_idle(arbitrator):
     poll_until(lambda: arbitrator.status()["enrolment"]["idle"], "the enrolment is idle")
 
@@ -97,7 +89,7 @@ def wait_for_idle_stops(arbitrator, count):
 
 
 def wait_until_gone(pid):
-    poll_until(lambda: not is_running(pid), f"process {pid} has exited")
+    poll_until(lambda: has_exited(pid), f"process {pid} has exited")
 
 
 def run_thirdvote(arbitrator, *words):
@@ -174,7 +166,7 @@ def test_process_exits_with_the_arbitrator(tmp_path):
         assert (arbitrator.data / "enroll.sock").exists()
     finally:
         assert arbitrator.stop() == 0
-    assert not is_running(child)
+    assert has_exited(child)
     assert not (arbitrator.data / "enroll.sock").exists()
 
 
@@ -344,7 +336,7 @@ def test_connection_flood_does_not_burden_the_arbitrator(tmp_path):
             assert node.preinit(b"web") is not None
         assert cpu_time_s(arbitrator.pid) - before < 0.5
         assert arbitrator.log().count("enrolment") < 60
-        assert is_running(enrolment_pid(arbitrator))
+        assert not has_exited(enrolment_pid(arbitrator))
     finally:
         arbitrator.stop()
 
