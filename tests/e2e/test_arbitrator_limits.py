@@ -258,8 +258,8 @@ def test_connection_flood_does_not_flood_the_log(tmp_path):
 
 
 def test_idle_memory_is_within_budget(tmp_path):
-    """An idle arbitrator uses about 33 MiB on the image's Python 3.11, and 41 MiB on 3.15."""
-    budget_mib = 35 if sys.version_info < (3, 12) else 43
+    """It uses about 34 MiB on the image's Python 3.11, 36 on 3.12, 37 on 3.13, and then 41."""
+    budget_mib = {11: 35, 12: 37, 13: 38}.get(sys.version_info.minor, 43)
     with arbitrator_process(tmp_path) as arbitrator:
         assert resident_kib(arbitrator) <= budget_mib * 1_024
 
