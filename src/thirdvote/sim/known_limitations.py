@@ -11,6 +11,7 @@ A one-way link has caused an overlap of 8.6 s at `token: 3000`. The setting `tok
 but adds about 1.3 s to a failover at `token: 1000`. Real nodes overlapped in none of 22 runs with
 default link settings, but in 4 of 5 with a ping timeout above the token timeout. An unreported
 `totem.token` above 3000 causes an overlap in about 1 of 27,000 simulated clusters with two faults.
+No excuse covers the longer overlap if a daemon is killed on a one-way link, so searches report it.
 """
 
 from __future__ import annotations
