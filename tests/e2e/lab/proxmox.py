@@ -34,7 +34,11 @@ PVE_UNITS = {
     "spiceproxy": "pveproxy.service",
     "pve-ha-crm": "pvedaemon.service watchdog-mux.service",
     "pve-ha-lrm": "pve-ha-crm.service pveproxy.service",
-    "pve-guests": "pve-ha-crm.service pve-ha-lrm.service pvestatd.service spiceproxy.service",
+    "pve-sdn-commit": "corosync.service",
+    "pve-guests": (
+        "pve-ha-crm.service pve-ha-lrm.service pvestatd.service spiceproxy.service "
+        "pve-sdn-commit.service"
+    ),
 }
 
 # The units that stop guests, for which they need quorum.
