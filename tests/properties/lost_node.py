@@ -25,6 +25,9 @@ MAX_TRANSIT_S = 0.05
 # Events that are at least this far apart are not simultaneous.
 MIN_GAP_S = 0.001
 
+# Corosync's default token timeout.
+DEFAULT_TOKEN_S = 3.0
+
 # The event at time 0 on the arbitrator's clock.
 START = 0
 
@@ -150,7 +153,9 @@ def quorum_ends(scenario, loss, change, others_lost, timing):
     end = alive_until
     if change is not None:
         ring = scenario.add_event(
-            START, _earliest_ring_change(daemon, loss, change, timing), change.at + timing.skew
+            START,
+            _earliest_ring_change(daemon, loss, change, timing),
+            _latest_ring_change(daemon, loss, change, timing),
         )
         if daemon is DaemonState.ENDED and change.at < loss.at + MIN_DAEMON_RESTART_S:
             return ring  # The whole node has left.
@@ -193,6 +198,18 @@ def _earliest_ring_change(daemon, loss, change, timing):
         - timing.heuristics
         - min(timing.token, timing.infer_token_timeout(change.at, loss.last_alive_at))
     )
+
+
+def _latest_ring_change(daemon, loss, change, timing):
+    """Return the latest time of the ring change.
+
+    A node that can receive but not send forms its new ring one token timeout after the others. The
+    rule covers that if the settings say so, and up to the default for a daemon that it saw die.
+    """
+    latest = change.at + timing.skew
+    if daemon is DaemonState.DIED and loss.is_daemon_dead:
+        return max(latest, change.at + RING_CHANGE_SKEW_S + min(timing.token, DEFAULT_TOKEN_S))
+    return latest
 
 
 def _add_last_poll(scenario, loss, change, timing):

@@ -16,6 +16,7 @@ from thirdvote.sim.schedule import (
     ChangeSettings,
     HangDaemon,
     KillArbitrator,
+    KillDaemon,
     OneWayLoss,
     PowerCut,
     Schedule,
@@ -46,6 +47,12 @@ DELAYED_VOTE = make_schedule(
 EXCEPTIONS = {
     "unseen hang": (make_schedule(ISOLATED, HANG), 30.0),
     "one-way loss": (make_schedule(*CANNOT_SEND, token_ms=3_000, timeout_ms=2_500), 6.1),
+    "one-way loss without daemon": (
+        make_schedule(
+            OneWayLoss(at=9.0, source=2, target=1), KillDaemon(at=35.0, node=2), token_ms=10_000
+        ),
+        9.0,
+    ),
     "delayed vote": (DELAYED_VOTE, 4.0),
     "majority": (
         make_schedule(
@@ -93,6 +100,14 @@ def test_exception_ends_at_its_limit(schedule, limit_s, monkeypatch):
     [
         pytest.param(make_schedule(NODES_SPLIT, HANG), id="hang on a reachable host"),
         pytest.param(make_schedule(*CANNOT_SEND, has_token_setting=True), id="token is configured"),
+        pytest.param(
+            make_schedule(OneWayLoss(at=9.0, source=2, target=1), HANG, token_ms=3_000),
+            id="daemon hangs on a one-way link",
+        ),
+        pytest.param(
+            make_schedule(OneWayLoss(at=9.0, source=2, target=1), KillDaemon(at=9.0, node=2)),
+            id="daemon is killed on a one-way link",
+        ),
         pytest.param(
             make_schedule(OneWayLoss(at=9.0, source=1, target=2), ISOLATED),
             id="loss in the other direction",

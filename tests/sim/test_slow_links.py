@@ -53,8 +53,9 @@ class TestFailedAttempts:
 
         outcome = run_without_overlap(setup, *faults)
 
-        # Corosync needs up to 7 s to detect the split, and then waits for up to 30 s.
-        assert (outcome.went_on_without(2, lost=1) or inf) < 30.0 + 38.0
+        # Corosync needs up to 7 s to detect the split, and then waits for up to 30 s. Without TLS,
+        # the daemon looks killed, which adds 3 s for a one-way link.
+        assert (outcome.went_on_without(2, lost=1) or inf) < 30.0 + (38.0 if tls else 41.0)
 
     @pytest.mark.parametrize("seed", range(8))
     def test_attempts_may_stop_arriving(self, seed):

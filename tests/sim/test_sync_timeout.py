@@ -25,4 +25,5 @@ def test_survivor_loses_quorum_only_briefly(killed_at):
     (lost_at,) = outcome.lost_quorum(1)
     failover_at = outcome.went_on_without(1, lost=2)
     assert failover_at is not None
-    assert failover_at - lost_at < 1.0
+    # The lost node may have formed its ring late, but no later than its device timed out.
+    assert failover_at - lost_at < SETUP.timeout_s + 0.25

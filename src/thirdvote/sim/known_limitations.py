@@ -11,7 +11,6 @@ A one-way link has caused an overlap of 8.6 s at `token: 3000`. The setting `tok
 but adds about 1.3 s to a failover at `token: 1000`. Real nodes overlapped in none of 22 runs with
 default link settings, but in 4 of 5 with a ping timeout above the token timeout. An unreported
 `totem.token` above 3000 causes an overlap in about 1 of 27,000 simulated clusters with two faults.
-No excuse covers the longer overlap if a daemon is killed on a one-way link, so searches report it.
 """
 
 from __future__ import annotations
@@ -42,8 +41,10 @@ class Excuse(Enum):
     # the quorum of an old ring.
     MAJORITY = auto()
     # A node that can receive but not send forms its ring a token timeout late, and the arbitrator's
-    # settings lack that timeout.
+    # settings lack that timeout. The arbitrator has not seen the node's daemon die or hang.
     ONE_WAY_LOSS = auto()
+    # The same, but the arbitrator has seen that, and the token timeout is above the default.
+    ONE_WAY_LOSS_WITHOUT_DAEMON = auto()
     # A vote that was first cast while the ring was breaking counts in the new ring, until the
     # daemon polls again. `thirdvote node` does not cast such a vote.
     DELAYED_VOTE = auto()
@@ -69,6 +70,7 @@ def overlap_limit_s(excuse: Excuse, setup: Setup) -> float:
     return {
         Excuse.MAJORITY: setup.sync_timeout_s,
         Excuse.ONE_WAY_LOSS: first_poll_s + 0.2 * setup.token_s,
+        Excuse.ONE_WAY_LOSS_WITHOUT_DAEMON: 1.2 * setup.token_s - 3.0,
         Excuse.DELAYED_VOTE: 2 * setup.heartbeat_s if setup.withdraws_vote else inf,
         Excuse.DELAYED_VOTE_WITHOUT_DAEMON: inf,
         Excuse.UNSEEN_FAILURE: stale_quorum_s,
@@ -150,9 +152,13 @@ class KnownLimitations:
     def _find_excuses(self, node: int, dropped: int) -> set[Excuse]:
         pair = (node, dropped)
         delayed = [self.nodes[member] for member in pair if self._counts_delayed_vote(member)]
+        lags = self._lags_after_one_way_loss(dropped, behind=node)
+        is_seen_dead = self._is_seen_dead(self.nodes[dropped].daemon)
+        has_slow_token = self.setup.token_s > DEFAULT_TOKEN_MS / 1000
         conditions = {
             Excuse.MAJORITY: self._outvotes(node, dropped) or self._outvotes(dropped, node),
-            Excuse.ONE_WAY_LOSS: self._lags_after_one_way_loss(dropped, behind=node),
+            Excuse.ONE_WAY_LOSS: lags and not is_seen_dead,
+            Excuse.ONE_WAY_LOSS_WITHOUT_DAEMON: lags and is_seen_dead and has_slow_token,
             Excuse.DELAYED_VOTE: bool(delayed),
             Excuse.DELAYED_VOTE_WITHOUT_DAEMON: any(
                 host.daemon.process in (ProcessState.OFF, ProcessState.SUSPENDED)
@@ -272,6 +278,13 @@ class KnownLimitations:
         if self._hung_unseen(daemon, after=now - vote_lifetime_s):
             return True
         return self._died_unseen(daemon) and daemon.died_at >= now - self.setup.timeout_s
+
+    def _is_seen_dead(self, daemon: Daemon) -> bool:
+        """Return whether the daemon is killed or hangs now, and the arbitrator could see that."""
+        if daemon.process is ProcessState.SUSPENDED:
+            return not self._hung_unseen(daemon, after=self.engine.now)
+        is_killed = daemon.process is ProcessState.OFF and daemon.is_dead
+        return is_killed and not self._died_unseen(daemon)
 
     def _hung_unseen(self, daemon: Daemon, after: float) -> bool:
         """Return whether the daemon hung at or after that time, unknown to the arbitrator."""

@@ -712,7 +712,7 @@ def test_evicted_cluster_is_treated_as_unknown():
     assert world.votes() == {1: WAIT}  # Corosync waits this long for a killed daemon.
     assert "node 2" in world.snapshot().waiting
 
-    world.pass_time(4.0 + 7.5, node1)  # Node 2 may detect the loss of node 1 later.
+    world.pass_time(4.0 + 7.5 + 3.0, node1)  # Node 2 may detect the loss of node 1 later.
     assert world.votes() == {1: ACK}
 
 
@@ -819,12 +819,15 @@ class TestUnreportedSyncTimeout:
         assert world.votes() == {1: WAIT}
 
         node1.quorum(1, quorate=False)
+        world.pass_time(3.0, node1)  # On a one-way link, node 2 began to wait that much later.
+        assert world.votes() == {1: WAIT}
+
         world.pass_time(0.5, node1)
         assert world.votes() == {1: vote}
 
     def test_configured_sync_timeout_applies_otherwise(self):
         world, node1 = self.kill_node2(is_polled=True)
-        world.pass_time(29.0, node1)
+        world.pass_time(32.0, node1)
         assert world.votes() == {1: WAIT}
 
         world.pass_time(2.0, node1)

@@ -96,7 +96,7 @@ class TestSilentNode:
     """Node 2 is connected, but has been silent since 980, and its ring changed at 987.
 
     If it is cut off, it has given up by 980 + 2 H = 996. If its daemon hangs, it can be quorate
-    until 987 + S + skew + margin = 1017.25. Only a TCP check tells the two apart.
+    until 987 + 3 + S + skew + margin = 1020.25. Only a TCP check tells the two apart.
     """
 
     def make_scene(self):
@@ -111,7 +111,7 @@ class TestSilentNode:
             pytest.param(-inf, False, (ReasonCode.SILENT, 996.2), id="not checked"),
             pytest.param(999.94, False, (ReasonCode.SILENT, 996.2), id="check is outdated"),
             pytest.param(999.96, False, None, id="cut off"),
-            pytest.param(999.96, True, (ReasonCode.HANGS, 1017.25), id="hung"),
+            pytest.param(999.96, True, (ReasonCode.HANGS, 1020.25), id="hung"),
         ],
     )
     def test_release_needs_a_current_tcp_check(self, checked_at, acknowledged, expected):

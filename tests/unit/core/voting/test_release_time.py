@@ -46,6 +46,7 @@ LEASE = Lease(lease_ms=1_000, timeout_ms=500, sync_timeout_ms=1_000)
 #   0.573   D = 0.191 * 3              5.623   skew + C + D: from R to the first poll
 #   1.146   a queued vote, 2 D         10.073  0.9 C + C + D: from giving up to the first poll
 #   7.896   detection, 2.25 * 3 + 2 D  13.519  7.896 + 5.623: an unseen ring and its first poll
+#   3       how much later a node with a dead daemon may form its ring, on a one-way link
 STOCK = NodeTiming(H, T, S, heuristics=0, token=3, token_known=True, votes_without_arbitrator=False)
 HEURISTICS = replace(STOCK, heuristics=2)
 GUESSED_TOKEN = replace(STOCK, token_known=False)
@@ -308,8 +309,8 @@ class TestSettled:
     @pytest.mark.parametrize(
         ("changed_at", "others", "expiry"),
         [
-            (109, (), 139.25),  # Hung: R + S + 0.25
-            (109, (lost_node(POWER_CUT, node_id=3),), 169.25),  # One more S
+            (109, (), 142.25),  # Hung: R + 3 + S + 0.25
+            (109, (lost_node(POWER_CUT, node_id=3),), 172.25),  # One more S
             (160.9, (), 171.88),  # Silent, with a token of 60.9 / 2.03 = 30: R + C + 5.73 + 0.25
         ],
     )
@@ -333,9 +334,9 @@ class TestSettled:
         (POWER_CUT, (104, 109), {}, 132.419),
         (POWER_CUT, (104, 109), {"last_activity_at": LONG_AGO}, 132.419),
         (POWER_CUT, (109,), {"is_retrying": True}, 139.25),  # It may not poll: R + S + 0.25
-        (KILLED, (109,), {}, 139.25),
-        (KILLED, (130,), {"last_activity_at": 125}, 160.25),
-        (HANGS, (130,), {"last_activity_at": 125}, 160.25),
+        (KILLED, (109,), {}, 142.25),
+        (KILLED, (130,), {"last_activity_at": 125}, 163.25),
+        (HANGS, (130,), {"last_activity_at": 125}, 163.25),
         # Case 7 is never earlier than case 6: 90 + 78.96 + 0.2 + 6.146
         (replace(POWER_CUT, behind_since=90), (104, 109), {}, 175.306),
     ],
@@ -411,7 +412,7 @@ class TestWorstCase:
         [
             (KILLED, 0, (60,), STOCK, 113.2),  # c + T + 0.2
             (KILLED, 105, (60,), STOCK, 115.2),  # 105 + T + 0.2
-            (KILLED, 0, (104, 109), STOCK, 139.25),  # R + S + 0.25
+            (KILLED, 0, (104, 109), STOCK, 142.25),  # R + 3 + S + 0.25
             (KILLED, 0, (), STOCK, 121.096),  # c + T + 0.2 + 7.896
             (KILLED, 100, (), STOCK, 138.146),  # 100 + S + 0.25 + 7.896
             (HANGS, 0, (60,), STOCK, 126.2),  # g + T + 0.2
@@ -456,7 +457,7 @@ class TestWorstCase:
     def test_observed_sync_timeout_shortens_only_its_own_wait(self):
         observed = RingChange(109, 109, waited_until=124)
         node = lost_node(KILLED, ring_change(104), observed)
-        assert quorum_expiry(node) == pytest.approx(134.25)  # 104 + S + 0.25
+        assert quorum_expiry(node) == pytest.approx(137.25)  # 104 + 3 + S + 0.25
 
 
 class TestFormulas:
@@ -506,18 +507,19 @@ class TestFormulas:
         [
             (HANGS, None, 118.2),  # e + H + T + 0.2
             (replace(HANGS, may_vote_until=120), None, 120.2),
-            (HANGS, 109, 139.25),  # R + S + 0.25
+            (HANGS, 109, 142.25),  # R + 3 + S + 0.25
             (HANGS, 160, 170.323),  # It may have resumed, and be asleep: R + 10.123 + 0.2
             (KILLED, None, 113.2),  # c + T + 0.2
-            (KILLED, 102, 132.25),  # R + S + 0.25
+            (KILLED, 102, 135.25),  # R + 3 + S + 0.25
+            (KILLED, 112, 143.2),  # A late ring waits only if it forms by c + T: 113 + S + 0.2
             # Its ring may change 3.05 s before the survivor's, and so before c + T = 113.
             (KILLED, 116.04, 146.29),
             (KILLED, 116.05, 126.373),  # It may have been restarted: R + 10.123 + 0.2
             (KILLED, ring_change(130, earliest=116), 160.25),
             # The survivor's sync wait shows S to be shorter, but T still applies.
-            (KILLED, RingChange(104, 104, waited_until=116), 116.25),
+            (KILLED, RingChange(104, 104, waited_until=116), 119.25),
             (KILLED, RingChange(102, 102, waited_until=106), 113.2),
-            (KILLED, RingChange(104, 104, waited_until=140), 134.25),
+            (KILLED, RingChange(104, 104, waited_until=140), 137.25),
             (GAVE_UP, None, 116.2),
             (GAVE_UP, 115, 126.273),  # 116 + 10.073 + 0.2
             (GAVE_UP, 130, 140.323),  # It may be asleep after a later attempt: R + 10.123 + 0.2
@@ -549,7 +551,12 @@ class TestFormulas:
             (GAVE_UP, 130, HEURISTICS, 142.323),
             (KILLED, 118.04, HEURISTICS, 148.29),
             (KILLED, 118.05, HEURISTICS, 130.373),
-            (KILLED, 104, replace(STOCK, sync_timeout=60), 164.25),
+            (KILLED, 104, replace(STOCK, sync_timeout=60), 167.25),
+            # A dead daemon's late ring counts with the token timeout, but with at most 3 s.
+            (KILLED, 104, replace(STOCK, token=1), 135.25),
+            (KILLED, 104, replace(STOCK, token=5), 137.25),
+            (KILLED, 104, replace(STOCK, token=5, one_way_delay=5), 139.25),
+            (KILLED, 130, replace(STOCK, timeout=1), 133.823),  # R + 3 + D + 0.25
             # A node that cannot send forms its ring 3 s later.
             (KILLED, 104, ONE_WAY, 137.25),
             (POWER_CUT, 113, ONE_WAY, 126.273),
@@ -611,7 +618,7 @@ class TestFormulas:
             # For a dead daemon, it adds S or 7.896 s, whichever is longer.
             (HANGS, None, STOCK, 148.2, 148.2),
             (KILLED, None, STOCK, 143.2, 143.2),
-            (KILLED, 109, STOCK, 169.25, 169.25),
+            (KILLED, 109, STOCK, 172.25, 172.25),
             (KILLED, None, replace(STOCK, sync_timeout=5), 121.219, 121.219),
             # A stopped node loses its members within 7.896 s. New members poll within P + C + D.
             (STOPPED, None, STOCK, 110.896, 108.573),
@@ -637,7 +644,7 @@ class TestFormulas:
             (replace(assume_lost(100), may_vote_until=120), None, 120.7),
             (POWER_CUT, 101, 103.2),  # a + L + 0.2
             (replace(POWER_CUT, last_echo_at=105), 101, 103.2),
-            (HANGS, 103, 105.823),  # R + P + D + 0.25
+            (HANGS, 103, 106.823),  # R + 3 + D + 0.25
             # A lease that expired more than 0.1 s before R saves P, and most of the margin.
             (POWER_CUT, 103.1, 105.923),
             (POWER_CUT, 103.11, 103.783),  # R + D + 0.1

@@ -261,9 +261,10 @@ class TestLostNode:
         node2.leave(ConnectionEnd.CLOSED)
         world.pass_time(after, node1)
         node1.membership(ring(1, 14), 1)
-        assert world.remaining_wait_s() == pytest.approx(SYNC_TIMEOUT_S, abs=1.5)
+        wait_s = SYNC_TIMEOUT_S + 3.0  # On a one-way link, node 2 forms its ring that much later.
+        assert world.remaining_wait_s() == pytest.approx(wait_s, abs=1.5)
 
-        world.pass_time(SYNC_TIMEOUT_S, node1)
+        world.pass_time(wait_s, node1)
         assert world.votes() == {1: WAIT}
 
         world.pass_time(2.0, node1)
