@@ -12,16 +12,21 @@ from thirdvote.core.voting.safety_check import SafetyCheck
 from thirdvote.sim.corosync import Corosync
 from thirdvote.sim.faults import run
 from thirdvote.sim.invariants import MAX_OVERLAP_S, Invariant
+from thirdvote.sim.known_limitations import Excuse, KnownLimitations
 from thirdvote.sim.schedule import (
     ChangeSettings,
     HangDaemon,
+    Heal,
     KillArbitrator,
     KillDaemon,
     OneWayLoss,
     PowerCut,
+    PowerOn,
     Schedule,
     Setup,
+    Shutdown,
     Split,
+    StopDaemon,
 )
 from thirdvote.types import Algorithm, Handover
 
@@ -78,6 +83,57 @@ EXCEPTIONS = {
 }
 
 
+# Schedules that the searches have found, by the only exception that applies to each.
+RARE_EXCEPTIONS = {
+    Excuse.ONE_WAY_LOSS_WITHOUT_DAEMON: EXCEPTIONS["one-way loss without daemon"][0],
+    Excuse.FLAPPING_LINK: make_schedule(
+        Split(at=7.5, sides=((2,), (0, 1))),
+        Heal(at=9.7),
+        StopDaemon(at=10.0, node=2),
+        seed=637094,
+        extreme=True,
+    ),
+    Excuse.MIXED_DAEMONS: make_schedule(
+        Shutdown(at=19.9, node=3),
+        PowerOn(at=60.0, host=3),
+        OneWayLoss(at=60.1, source=0, target=3),
+        Split(at=63.9, sides=((1, 2), (3,))),
+        seed=383212,
+        nodes=3,
+        algorithm=Algorithm.LMS,
+        token_ms=3_000,
+        thirdvote_nodes=(1, 2),
+    ),
+    Excuse.ONE_WAY_REJOIN: make_schedule(
+        Split(at=3.0, sides=((1, 2), (3, 4))),
+        OneWayLoss(at=3.2, source=3, target=1),
+        Split(at=100.0, sides=((0, 1, 3, 4), (2,))),
+        seed=151031,
+        until=200.0,
+        nodes=4,
+        token_ms=30_000,
+        has_token_setting=True,
+    ),
+}
+
+
+@pytest.mark.parametrize(("excuse", "schedule"), RARE_EXCEPTIONS.items())
+def test_rare_overlap_has_exactly_one_excuse(excuse, schedule, monkeypatch):
+    excuses = set()
+    real_find_excuses = KnownLimitations._find_excuses
+
+    def record_excuses(limitations, *pair):
+        excuses.update(current := real_find_excuses(limitations, *pair))
+        return current
+
+    monkeypatch.setattr(KnownLimitations, "_find_excuses", record_excuses)
+    outcome = run(schedule)
+
+    assert outcome.failure is None
+    assert outcome.measurements.excused_overlap_s > MAX_OVERLAP_S
+    assert excuses == {excuse}
+
+
 @pytest.mark.parametrize(("schedule", "limit_s"), EXCEPTIONS.values(), ids=EXCEPTIONS)
 def test_exception_ends_at_its_limit(schedule, limit_s, monkeypatch):
     outcome = run(schedule)
@@ -112,6 +168,7 @@ def test_exception_ends_at_its_limit(schedule, limit_s, monkeypatch):
             make_schedule(OneWayLoss(at=9.0, source=1, target=2), ISOLATED),
             id="loss in the other direction",
         ),
+        pytest.param(make_schedule(ISOLATED, thirdvote_nodes=(1,)), id="mixed, but no boot"),
     ],
 )
 def test_similar_fault_does_not_excuse_early_release(schedule, monkeypatch):

@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 from thirdvote.core.portable.quorum_device import DEFAULT_TOKEN_MS
 from thirdvote.sim.arbitrator import Arbitrator
-from thirdvote.sim.corosync import quorum_threshold
+from thirdvote.sim.corosync import DETECTION_TOKENS, quorum_threshold
 from thirdvote.sim.daemon import NEVER, Daemon, Host, ProcessState
 from thirdvote.sim.engine import Engine
 from thirdvote.sim.network import Network
@@ -57,6 +57,13 @@ class Excuse(Enum):
     GRANTED_BEFORE_SAFE = auto()
     # After two faults, a node waits for a token that is slower than the arbitrator assumes.
     SLOW_TOKEN = auto()
+    # The link between the nodes has returned after only one of them had formed a new ring.
+    FLAPPING_LINK = auto()
+    # Some nodes run `thirdvote node`. Another has booted, and has not reached the arbitrator since.
+    MIXED_DAEMONS = auto()
+    # The others changed their ring because of a one-way link among them, just as the node was cut
+    # off. The arbitrator takes that for the time at which the node's own ring has changed.
+    ONE_WAY_REJOIN = auto()
 
 
 def overlap_limit_s(excuse: Excuse, setup: Setup) -> float:
@@ -76,6 +83,9 @@ def overlap_limit_s(excuse: Excuse, setup: Setup) -> float:
         Excuse.UNSEEN_FAILURE: stale_quorum_s,
         Excuse.GRANTED_BEFORE_SAFE: stale_quorum_s if setup.withdraws_vote else inf,
         Excuse.SLOW_TOKEN: 2.5 * setup.token_s,
+        Excuse.FLAPPING_LINK: 2.25 * setup.token_s + 1.5 * setup.timeout_s,
+        Excuse.MIXED_DAEMONS: inf,
+        Excuse.ONE_WAY_REJOIN: inf,
     }[excuse]
 
 
@@ -170,6 +180,12 @@ class KnownLimitations:
             ),
             Excuse.GRANTED_BEFORE_SAFE: self._was_granted_before_safe(pair),
             Excuse.SLOW_TOKEN: any(map(self._awaits_slow_token, pair)),
+            Excuse.FLAPPING_LINK: self._has_missed_ring_change(dropped, of=node),
+            Excuse.MIXED_DAEMONS: any(map(self._has_booted_among_leases, pair)),
+            Excuse.ONE_WAY_REJOIN: (
+                self._was_cut_off_during_rejoin(dropped, winner=node)
+                or self._was_cut_off_during_rejoin(node, winner=dropped)
+            ),
         }
         return {excuse for excuse, applies in conditions.items() if applies}
 
@@ -239,6 +255,34 @@ class KnownLimitations:
             for fault in self.applied[self._first_active_fault :]
             if isinstance(fault, OneWayLoss)
         )
+
+    def _has_missed_ring_change(self, node: int, of: int) -> bool:
+        """Return whether the node is still in the ring that the other has left, and reaches it."""
+        ring = self.nodes[node].corosync.ring
+        other_ring = self.nodes[of].corosync.ring
+        is_left_behind = of in ring.members and ring.since < other_ring.since
+        # Without a stall, the token could pass again, so the link must have returned.
+        return is_left_behind and not ring.stalled
+
+    def _has_booted_among_leases(self, node: int) -> bool:
+        """Return whether the arbitrator cannot know that this node has no lease."""
+        is_mixed = bool(self.setup.thirdvote_nodes) and node not in self.setup.thirdvote_nodes
+        is_unknown = not self.nodes[node].daemon.has_joined and node in self._unreachable_since
+        return is_mixed and is_unknown and self._reports_old_ring(node)
+
+    def _was_cut_off_during_rejoin(self, node: int, winner: int) -> bool:
+        """Return whether the winner's ring formed before Corosync could have noticed the loss."""
+        cut_off_at = self._unreachable_since.get(node)
+        if cut_off_at is None or not self._reports_old_ring(node):
+            return False
+        others = self.nodes.keys() - {node}
+        has_one_way_link = any(
+            {fault.source, fault.target} <= others
+            for fault in self.applied[self._first_active_fault :]
+            if isinstance(fault, OneWayLoss)
+        )
+        noticed_at = cut_off_at + DETECTION_TOKENS * self.setup.token_s
+        return has_one_way_link and self.nodes[winner].corosync.ring.since < noticed_at
 
     @property
     def _token_is_configured(self) -> bool:

@@ -202,6 +202,7 @@ class NodeDaemon(Daemon):
                 raise AssertionError(kind)
         if self.connected:
             self.is_dead = False
+            self.has_joined = True
 
     def _on_alarm(self) -> None:
         self._step(interface.TimerExpired())

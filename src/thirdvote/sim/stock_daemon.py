@@ -269,6 +269,7 @@ class StockDaemon(Daemon):
         if self.session is not None and self.session.state is SessionState.JOINED:
             self._log("is connected")
             self.is_dead = False
+            self.has_joined = True
             outputs = self.session.send_initial_state()
             self._set_vote(Vote.WAIT_FOR_REPLY)
             self._handle_outputs(outputs)
