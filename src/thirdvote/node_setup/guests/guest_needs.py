@@ -94,9 +94,13 @@ _CPU_FLAGS: dict[str, tuple[str, ...]] = {
 }
 
 _FILE_STORAGES = ("dir", "nfs", "cifs", "cephfs", "glusterfs")
-_REMOTE_STORAGES = ("rbd", "iscsi", "iscsidirect", "zfs")
+_REMOTE_STORAGES = ("rbd", "iscsi", "iscsidirect", "nvmeof", "zfs")
 _SHARED_STORAGES = (*_REMOTE_STORAGES, "nfs", "cifs", "cephfs", "glusterfs")
 _LOCAL_STORAGES = ("lvm", "lvmthin", "btrfs")
+
+# Each of these names in a storage's `content` admits a guest's disks.
+_VM_CONTENTS = frozenset({"images", "vm-vol"})
+_CONTAINER_CONTENTS = frozenset({"rootdir", "ct-vol"})
 
 # What to do about a file whose storage is lost, by its kind of content.
 _FILE_REMEDIES = {
@@ -137,13 +141,16 @@ class Target:
     mappings: dict[str, Section]
     now: float
 
-    def has_zfs(self, content: str) -> bool:
-        """Return whether both nodes have a ZFS storage for this kind of content."""
+    def has_zfs(self, guest: Guest) -> bool:
+        """Return whether both nodes have a ZFS storage that accepts the guest's disks."""
+        contents = _VM_CONTENTS if guest.is_vm else _CONTAINER_CONTENTS
         return any(
             self.get_status(name, self.name).get("status") == "available"
             and self.get_status(name, self.source_name).get("status") == "available"
             for name, storage in self.storages.items()
-            if storage.kind == "zfspool" and content in storage.get("content", content)
+            if storage.kind == "zfspool"
+            # By default, a ZFS storage accepts the disks of all guests.
+            and contents.intersection(storage.get_list("content") or contents)
         )
 
     def is_shared(self, storage: Section) -> bool:
@@ -433,7 +440,7 @@ class GuestNeeds:
         return GuestFinding(STAYS_DOWN, f"{self._node} lacks the storage {storage.name}. {remedy}")
 
     def _judge_local_disk(self, storage: Section) -> GuestFinding:
-        if not self._target.has_zfs("images" if self._guest.is_vm else "rootdir"):
+        if not self._target.has_zfs(self._guest):
             remedy = self._advice.describe_joint_volume() or (
                 "Add ZFS storage for it to both nodes and check again, "
                 "or shut it down and move its disks to shared storage"

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Mapping
 from thirdvote.node_setup.guests.guest_config import Guest, Section, parse_options
 from thirdvote.node_setup.guests.guest_facts import NodeProbe
 
-# The settings that name a storage's servers: NFS, SMB and GlusterFS, iSCSI, Ceph, and LINSTOR.
-_SERVER_KEYS = ("server", "server2", "portal", "monhost", "controller")
+# The settings that name a storage's servers: NFS, SMB and GlusterFS, iSCSI, NVMe, Ceph, LINSTOR.
+_SERVER_KEYS = ("server", "server2", "portal", "portals", "monhost", "controller")
 
 # A storage at such an address is made of the nodes' own disks.
 _LOOPBACK_NAMES = ("localhost", "127.0.0.1", "::1")

@@ -91,6 +91,9 @@ def lacks(name, remedy):
 VM_CASES = [
     ("", "", CLEAR),
     *((f"scsi1: {name}:vm-100-disk-1", "", CLEAR) for name in ("san", "lun", "zfs-san")),
+    ("scsi1: nvme:nvme-eui.1", "", CLEAR),
+    ("scsi1: by-portals:nvme-eui.1", "", SELF_SERVED.format("by-portals")),
+    ("scsi1: on-nvme:vm-100-disk-1", "", SELF_SERVED.format("by-portals")),
     ("scsi1: san:vm-100-disk-2", "", lacks(
         "a disk on san", "If it is not really shared, turn that option off, and check again")),
     *((f"scsi1: {name}:100/a.raw", "", CLEAR) for name in ("nas", "smb", "cephfs")),
@@ -637,6 +640,26 @@ def test_cluster_without_zfs_takes_one_line():
         "Add ZFS storage for it to both nodes and check again, "
         "or shut it down and move its disks to shared storage"
     )
+
+
+@pytest.mark.parametrize(
+    ("content", "accepted_kinds"),
+    [
+        ("images,rootdir", ("vm", "ct")),
+        ("images", ("vm",)),
+        ("rootdir", ("ct",)),
+        ("vm-vol,vm-state", ("vm",)),
+        ("ct-vol", ("ct",)),
+        ("vm-state", ()),
+    ],
+)
+@pytest.mark.parametrize(("kind", "key"), [("vm", "scsi1"), ("ct", "mp0")])
+def test_zfs_storage_must_accept_the_guests_disks(content, accepted_kinds, kind, key):
+    files = make_files(**{kind: f"{key}: thin:vm-100-disk-1"})
+    heading = "zfspool: tank\n"
+    files["storage.cfg"] = files["storage.cfg"].replace(heading, f"{heading}\tcontent {content}\n")
+
+    assert ("Add ZFS storage" not in describe(files)) == (kind in accepted_kinds)
 
 
 def test_disk_stays_down_if_the_other_node_has_no_lvm():
