@@ -32,6 +32,7 @@ from thirdvote.node_setup.failover import dependencies
 from thirdvote.node_setup.failover.timeouts import uses_heuristics
 from thirdvote.node_setup.nodes import network_path, node_files
 from thirdvote.node_setup.nodes.running_cluster import (
+    PROXMOX_CONF_PATH,
     QuorumStatus,
     RunningCluster,
     query_quorum,
@@ -102,11 +103,16 @@ def _read_sync_timeout_ms(cluster: RunningCluster) -> int:
 
 
 def _has_ha_resources(host: Host) -> bool | None:
-    """Return None if the file cannot be read, as it cannot while pve-cluster is stopped."""
+    """Return None if /etc/pve cannot be read, as it cannot while pve-cluster is stopped."""
     resources = host.run("cat", HA_RESOURCES_PATH)
-    if resources.status:
-        return None
-    return bool(re.search(r"^\s*[^#\s]", resources.text, re.MULTILINE))
+    if resources.status == 0:
+        return bool(re.search(r"^\s*[^#\s]", resources.text, re.MULTILINE))
+    # Proxmox VE creates the directory at boot, but the file only with the first HA resource. Only
+    # a listing tells a missing file from an error, and corosync.conf shows that pmxcfs is mounted.
+    directory, _, name = HA_RESOURCES_PATH.rpartition("/")
+    listing = host.run("ls", PROXMOX_CONF_PATH, directory)
+    is_missing = listing.status == 0 and name not in listing.text.split()
+    return False if is_missing else None
 
 
 def has_wait_for_all(cluster: RunningCluster) -> bool:
