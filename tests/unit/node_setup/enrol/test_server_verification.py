@@ -5,9 +5,11 @@ clients: the Python code of `tune` and `remove`, `thirdvote-take-over` and `thir
 """
 
 import shutil
+import ssl
 import subprocess
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from http import HTTPStatus
 from types import SimpleNamespace
 
@@ -16,6 +18,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.serialization import pkcs12
 
+from tests.e2e.lab.debian import ROOT
 from tests.support.fakes.node_scripts import NODE_FILES
 from tests.support.ports import free_port
 from tests.support.samples.certificate_requests import (
@@ -45,6 +48,13 @@ from thirdvote.node_setup.execution.host import LocalHost
 
 pytestmark = [pytest.mark.slow, needs_nss_tools]
 
+# scripts/test-programs installs it there.
+OPENSSL_4 = ROOT / "build/openssl4/bin/openssl"
+WITH_OPENSSL_4 = [
+    pytest.mark.versions,
+    pytest.mark.skipif(not OPENSSL_4.exists(), reason="needs OpenSSL 4"),
+]
+
 # Importing the key and exporting it again takes NSS seconds, so this copies the bundle instead.
 POST_SCRIPT = r"""
 corosync_value() { if [[ $1 == *.host ]]; then echo "$HOST"; else echo 2; fi; }
@@ -70,8 +80,14 @@ def post_with_python(database, host, port):
     authenticated_requests.send_departure(host, port, credentials)
 
 
-def post_with_script(database, host, port):
-    text = (NODE_FILES / "thirdvote-take-over").read_text().replace('main "$@"', POST_SCRIPT)
+def read_script(name, openssl):
+    """Return a script's text. If `openssl` is a path, the script runs that program."""
+    text = (NODE_FILES / name).read_text()
+    return text.replace(" PATH=", f" PATH={openssl.parent}:") if openssl else text
+
+
+def post_with_script(database, host, port, openssl=None):
+    text = read_script("thirdvote-take-over", openssl).replace('main "$@"', POST_SCRIPT)
     text = text.replace("PORT=5443", f"PORT={port}").replace("tmpdir=/run", f"tmpdir={database}")
     text = text.replace("/etc/corosync/qdevice/net/nssdb", str(database))
     result = subprocess.run(
@@ -86,8 +102,8 @@ def post_with_script(database, host, port):
     assert result.stderr == ""
 
 
-def post_with_report(database, host, port):
-    text = (NODE_FILES / "thirdvote-report").read_text().partition("\ndaemon=")[0]
+def post_with_report(database, host, port, openssl=None):
+    text = read_script("thirdvote-report", openssl).partition("\ndaemon=")[0]
     text = text.replace("PORT=5443", f"PORT={port}")
     text = text.replace("/etc/corosync/qdevice/net/nssdb", str(database))
     script = f"server={host}:5403\n{text}{REPORT_SCRIPT}"
@@ -97,10 +113,20 @@ def post_with_report(database, host, port):
     assert output == ""
 
 
-@pytest.fixture(
-    params=[post_with_python, post_with_script, post_with_report],
-    ids=["python", "script", "report"],
-)
+def list_clients(name, post):
+    """Return a script as parameters, with the host's OpenSSL and with version 4."""
+    with_openssl_4 = partial(post, openssl=OPENSSL_4)
+    return [
+        pytest.param(post, id=name),
+        pytest.param(with_openssl_4, id=f"{name}-openssl4", marks=WITH_OPENSSL_4),
+    ]
+
+
+REPORT_CLIENTS = list_clients("report", post_with_report)
+SHELL_CLIENTS = [*list_clients("script", post_with_script), *REPORT_CLIENTS]
+
+
+@pytest.fixture(params=[pytest.param(post_with_python, id="python"), *SHELL_CLIENTS])
 def post(request):
     return request.param
 
@@ -149,18 +175,22 @@ def enrol(data, cluster, ca_path=None, now=None):
     return database
 
 
-def replace_server_certificate(data, common_name, valid_from):
-    """Give the server a certificate without extensions, as corosync-qnetd's tool signs them."""
+def replace_server_certificate(data, common_name, valid_from, dns_name=None):
+    """Give the server a certificate like those of corosync-qnetd's tool, which name no purpose."""
     pki = paths.pki_layout(data)
     ca = rollover.read_authority(pki)
-    certificate = x509.CertificateBuilder(
+    builder = x509.CertificateBuilder(
         issuer_name=ca.certificate.subject,
         subject_name=x509.Name.from_rfc4514_string(f"CN={common_name}"),
         public_key=x509_utils.read_key(pki.server_key, "key").public_key(),
         serial_number=1,
         not_valid_before=valid_from.replace(tzinfo=None),
         not_valid_after=valid_from.replace(tzinfo=None) + timedelta(days=2),
-    ).sign(ca.key, hashes.SHA256())
+    )
+    if dns_name:
+        names = x509.SubjectAlternativeName([x509.DNSName(dns_name)])
+        builder = builder.add_extension(names, critical=False)
+    certificate = builder.sign(ca.key, hashes.SHA256())
     pki.server_certificate.write_bytes(x509_utils.certificate_pem(certificate))
 
 
@@ -254,15 +284,124 @@ def test_server_of_another_ca_gets_nothing(post, serve, senders, data, tmp_path,
     assert senders == []
 
 
-def test_cluster_cannot_pose_as_the_arbitrator(post, serve, senders, data):
+@pytest.mark.parametrize(
+    "name",
+    ["branch", "Qnetd Server 2", "My Qnetd Server", "x\nCN=Qnetd Server", "x,O=Qnetd Server"],
+)
+def test_cluster_cannot_pose_as_the_arbitrator(post, serve, senders, data, name):
     """Like one from corosync-qnetd, its certificate has no extension that limits it to clients."""
     port = serve(data)
-    replace_server_certificate(data, "branch", datetime.now(UTC))
+    replace_server_certificate(data, name, datetime.now(UTC))
 
     with pytest.raises(UserError, match=r"not for an arbitrator|no request was sent"):
         post(enrol(data, "office"), "127.0.0.1", port)
 
     assert senders == []
+
+
+@pytest.mark.parametrize("post", REPORT_CLIENTS)
+def test_case_of_the_arbitrators_name_is_ignored(post, serve, senders, data):
+    port = serve(data)
+    replace_server_certificate(data, "qnetd server", datetime.now(UTC))
+
+    post(enrol(data, "office"), "127.0.0.1", port)
+
+    assert senders == ["office"]
+
+
+@pytest.mark.parametrize("post", REPORT_CLIENTS)
+def test_dns_name_overrides_the_common_name(post, serve, senders, data):
+    """The arbitrator would take this certificate for that of the cluster "branch"."""
+    port = serve(data)
+    replace_server_certificate(data, "Qnetd Server", datetime.now(UTC), dns_name="branch")
+
+    with pytest.raises(UserError, match="no request was sent"):
+        post(enrol(data, "office"), "127.0.0.1", port)
+
+    assert senders == []
+
+
+def load_server_context(data, extra_certificate=b""):
+    """Return a TLS context with the server's certificate, followed by another in PEM."""
+    pki = paths.pki_layout(data)
+    chain = data / "chain.pem"
+    chain.write_bytes(pki.server_certificate.read_bytes() + extra_certificate)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(chain, pki.server_key)
+    return context
+
+
+def build_quoting_certificate(pem):
+    """Return a certificate whose name contains another one, with line breaks and without."""
+    # OpenSSL's PEM reader takes each 254 characters of a long line for a line of their own.
+    width = 254
+    padded = "".join(line.ljust(width) for line in pem.splitlines())
+    # s_client starts the line with ` 1 s:O=`. Older versions add two spaces, and quote the comma.
+    first_filler = "," * (width - len(" 1 s:O="))
+    second_filler = "x" * (width - 3)
+    text = f"{first_filler}{padded}{second_filler}{padded}\n{pem}"
+    name = x509.Name([x509.NameAttribute(x509.NameOID.ORGANIZATION_NAME, text)])
+    key = curve_key()
+    now = datetime.now(UTC).replace(tzinfo=None)
+    certificate = x509.CertificateBuilder(
+        issuer_name=name,
+        subject_name=name,
+        public_key=key.public_key(),
+        serial_number=1,
+        not_valid_before=now,
+        not_valid_after=now,
+    ).sign(key, hashes.SHA256())
+    return x509_utils.certificate_pem(certificate)
+
+
+@pytest.mark.parametrize("post", REPORT_CLIENTS)
+def test_certificate_inside_a_name_is_ignored(post, serve, senders, data, monkeypatch):
+    """A server can add any certificate to its chain, and s_client prints its name."""
+    quoted = paths.pki_layout(data).server_certificate.read_text()
+    replace_server_certificate(data, "branch", datetime.now(UTC))
+    context = load_server_context(data, build_quoting_certificate(quoted))
+    monkeypatch.setattr(https_tls, "_create_context", lambda *args: context)
+
+    with pytest.raises(UserError, match=r"not for an arbitrator|no request was sent"):
+        post(enrol(data, "office"), "127.0.0.1", serve(data))
+
+    assert senders == []
+
+
+@pytest.mark.parametrize("post", SHELL_CLIENTS)
+@pytest.mark.parametrize("has_same_ca", [True, False], ids=["cluster", "foreign"])
+def test_server_that_changes_gets_nothing(post, serve, senders, data, monkeypatch, has_same_ca):
+    """A script verifies the server in one connection, and sends its request in the next."""
+    other = data.with_name("other")
+    server_certificates.ensure(other)
+    if has_same_ca:
+        key = paths.pki_layout(other).server_key.read_bytes()
+        shutil.copytree(data, other, dirs_exist_ok=True)
+        paths.pki_layout(other).server_key.write_bytes(key)
+        replace_server_certificate(other, "branch", datetime.now(UTC))
+    genuine = load_server_context(data)
+    contexts = [load_server_context(other), genuine]
+
+    def select_context(connection, name, _):
+        # The takeover first looks for an address that answers, without a server name.
+        if name is not None:
+            connection.context = contexts.pop()
+
+    genuine.sni_callback = select_context
+    monkeypatch.setattr(https_tls, "_create_context", lambda *args: genuine)
+
+    with pytest.raises(UserError, match=r"no request was sent|status 3: curl: \(90\)"):
+        post(enrol(data, "office"), "127.0.0.1", serve(data))
+
+    assert (contexts, senders) == ([], [])
+
+
+def test_report_leaves_no_event_on_the_arbitrator(senders, data):
+    """The connection that only verifies the server is no bad request."""
+    with run_https_service(data) as server:
+        post_with_report(enrol(data, "office"), "127.0.0.1", server.port)
+
+    assert (senders, server.events) == (["office"], [])
 
 
 def test_closed_port_is_no_answer(post, data):
