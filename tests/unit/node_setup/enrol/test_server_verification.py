@@ -103,7 +103,7 @@ def post_with_script(database, host, port, openssl=None):
 
 
 def post_with_report(database, host, port, openssl=None):
-    text = read_script("thirdvote-report", openssl).partition("\ndaemon=")[0]
+    text = read_script("thirdvote-report", openssl).partition("\nIFS=. read")[0]
     text = text.replace("PORT=5443", f"PORT={port}")
     text = text.replace("/etc/corosync/qdevice/net/nssdb", str(database))
     script = f"server={host}:5403\n{text}{REPORT_SCRIPT}"
