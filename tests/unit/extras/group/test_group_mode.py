@@ -90,3 +90,15 @@ async def test_group_settings_apply_after_failed_reload(tmp_path, monkeypatch):
 
         await settings_check
         assert process._settings == replace(settings, handover=Handover.FAST)
+
+
+async def test_stopping_leader_warns_about_a_late_change(tmp_path, monkeypatch):
+    """The control socket stays open after the last upload, so the successor lacks this change."""
+    monkeypatch.setattr(resources, "raise_fd_limit", lambda: 1_024)
+    ledger = f"etcd://127.0.0.1:{free_port()}"
+    settings = Settings(str(tmp_path), ledger=ledger, tls=TlsSupport.UNSUPPORTED, history=False)
+
+    async with unstarted_leader(settings) as process:
+        assert await process._server.names.save() == ""
+        await process._stop_voting()
+        assert "may be lost" in await process._server.names.save()
