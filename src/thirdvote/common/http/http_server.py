@@ -15,6 +15,7 @@ import time
 from asyncio import sslproto
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING
@@ -83,6 +84,24 @@ _PROXY_HEADER_RE = re.compile(
 )
 
 
+@dataclass(slots=True)
+class _AcceptedSocket:
+    """A client's socket, which is ours until an asyncio transport takes it over."""
+
+    sock: socket.socket
+    has_transport: bool = False
+
+    def disconnect(self) -> None:
+        """End the connection without waiting for the client."""
+        if not self.has_transport:
+            self.sock.close()
+            return
+        # The transport may still be waiting for the end of TLS. Only it may close the socket, or
+        # asyncio would confuse it with the next one that gets the same descriptor.
+        with suppress(OSError):  # Usually, it has done so already.
+            self.sock.shutdown(socket.SHUT_RDWR)
+
+
 class HttpServer:
     """Serves an ASGI application, with one task per connection.
 
@@ -140,6 +159,7 @@ class HttpServer:
         is no such connection, it gets a slot in `_rejected_limiter` instead, and a 503 response.
         """
         address = f"{host}:{port}"
+        accepted = _AcceptedSocket(sock)
 
         def evict() -> None:
             message = "connection closed: the slowest makes room for others"
@@ -147,7 +167,7 @@ class HttpServer:
             task.cancel()
 
         def on_done(_: asyncio.Task[None]) -> None:
-            sock.close()
+            accepted.disconnect()
             limiter.release(slot)
             self._tasks.discard(task)
             self._last_used_at = time.monotonic()
@@ -165,17 +185,18 @@ class HttpServer:
             )
             limiter = self._rejected_limiter
             limiter.acquire(slot)
-        task = asyncio.create_task(self._serve(sock, (host, port), slot, rejection))
+        task = asyncio.create_task(self._serve(accepted, (host, port), slot, rejection))
         self._tasks.add(task)
         task.add_done_callback(on_done)
 
     async def _serve(
         self,
-        sock: socket.socket,
+        accepted: _AcceptedSocket,
         client: tuple[str, int],
         slot: ConnectionSlot,
         rejection: HttpError | None,
     ) -> None:
+        sock = accepted.sock
         loop = asyncio.get_running_loop()
         reader = asyncio.StreamReader()
         protocol = asyncio.StreamReaderProtocol(reader)
@@ -188,6 +209,7 @@ class HttpServer:
                     tls_context = self._get_tls_context()
                     if tls_context is not None and await reject_plain_http(sock):
                         return
+                    accepted.has_transport = True
                     transport, _ = await loop.connect_accepted_socket(
                         lambda: protocol,
                         sock,

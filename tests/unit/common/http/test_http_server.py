@@ -15,7 +15,7 @@ from http import HTTPStatus
 
 import pytest
 
-from tests.support.loop_clock import advance_loop_clock, wait_until
+from tests.support.loop_clock import advance_loop_clock, settle, wait_until
 from tests.support.samples.tls_material import make_authority
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from thirdvote.common.children.child_process import EventReporter
@@ -25,6 +25,7 @@ from thirdvote.common.http.http_connection import SimpleResponse
 from thirdvote.common.http.http_server import TLS_BUFFER_BYTES, HttpServer
 from thirdvote.common.net.accept_queue import AcceptQueue
 from thirdvote.common.net.tcp import listen_tcp
+from thirdvote.common.net.tls import TlsStream
 from thirdvote.dashboard.web.certificate import TlsContextLoader
 from thirdvote.errors import UserError
 
@@ -373,6 +374,43 @@ async def test_idle_connections_are_evicted_for_new_clients():
 
         assert not busy_reader.at_eof()
         assert all(reader.at_eof() for reader, _ in idle_connections)
+
+
+async def test_eviction_at_the_end_of_a_handshake_is_clean(tmp_path):
+    """Closing the socket behind asyncio's back would break the next user of its descriptor."""
+    authority = make_authority(tmp_path)
+    client_context = create_client_context(authority)
+    loop = asyncio.get_running_loop()
+    events = []
+    # The clients' sockets exist in advance, so that only the server reuses a descriptor.
+    with socket.socket() as evicted, socket.socket() as second, socket.socket() as third:
+        async with run_server(events, create_server_context(authority), 1) as port:
+            address = ("127.0.0.1", port)
+            evicted.connect(address)
+            evicted.setblocking(False)
+            tls = TlsStream(client_context, "page")
+            while not tls.do_handshake():
+                evicted.send(tls.data_to_send())
+                tls.feed(await loop.sock_recv(evicted, 65_536))
+            await settle()
+
+            # The server learns of both in the same iteration of its event loop.
+            second.connect(address)
+            evicted.send(tls.data_to_send())
+            async with asyncio.timeout(WAIT_TIMEOUT_S / 2):
+                with suppress(ConnectionError):
+                    while await loop.sock_recv(evicted, 65_536):
+                        pass
+            await settle()
+
+            third.connect(address)
+            reader, writer = await asyncio.open_connection(
+                sock=third, ssl=client_context, server_hostname="page"
+            )
+            assert await request_succeeds(reader, writer)
+            writer.transport.abort()
+
+    assert [event for event in events if event["level"] != "info"] == []
 
 
 async def test_stalled_readers_are_evicted_for_new_clients():
