@@ -1,7 +1,11 @@
 """Create a data directory and two backups of it.
 
-It has votes, certificates, tokens, history, a timeout report, a node that may be off, a queued
-notification, and a login with its time zone.
+It has tokens, history, queued notifications, a named target, a login with its time zone, and three
+clusters:
+
+    office   Has votes, certificates, a timeout report, and a node that may be off.
+    depot    Node 1 may be off, with a limit. Node 2 has sent its own report, and is unflushed.
+    attic    Was revoked while its node was connected.
 
 To create them with the program in CHECKOUT:
 
@@ -16,22 +20,34 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+from functools import partial
 from pathlib import Path
 
 import httpx2
 
 from tests.support.fakes.node_pair import connect_fake_pairs
+from tests.support.fakes.nodes import create_cluster_tls_context
 from tests.support.ports import free_port
 from tests.support.samples.certificate_requests import make_csr
-from tests.support.servers.arbitrator_process import ArbitratorProcess
+from tests.support.servers.arbitrator_process import ArbitratorProcess, ring
 from tests.support.waiting import poll_until
 from thirdvote.control_client import ControlClient
+from thirdvote.core.settings import Settings
 from thirdvote.dashboard.notify.outbox import Outbox
+from thirdvote.dashboard.notify.saved_targets import add_target
 
 PASSPHRASE = "correct horse battery"
 
 # Nothing listens here, so messages stay in the queue. The recorded queues have this URL's hash.
 NOTIFY_URL = "json://127.0.0.1:1"
+
+# The Settings page has saved this target.
+SAVED_URL = f"{NOTIFY_URL}/saved"
+SAVED_NAME = "Anna's phone"
+
+CLUSTER_COUNT = 3
+
+OFF_LIMIT_S = 50_400
 
 LOGIN_ZONE = "Asia/Tokyo"
 
@@ -57,6 +73,24 @@ TIMEOUT_REPORT = {
     "files_checksum": 1_234_567_890,
 }
 
+# The report that node 2 of depot sends.
+NODE_REPORT = {
+    "node": 2,
+    "ring": "1.9",
+    "token": 4_000,
+    "consensus": 12_000,
+    "timeout": 2_750,
+    "sync_timeout": 31_000,
+    "wait_for_all": False,
+    "config_version": 5,
+    "votes": 1,
+    "expected_votes": 3,
+    "links": [0, 1],
+    "links_down": [[1, 1]],
+    "watchdog": True,
+    "files": {},
+}
+
 
 def thirdvote(*arguments, text=""):
     """Run a command with `text` as its standard input, and return its output."""
@@ -79,16 +113,49 @@ def log_in(address):
     return f"{cookie.name}={cookie.value}"
 
 
+def request(arbitrator, command, cluster, **fields):
+    with ControlClient(arbitrator.control_path) as client:
+        return client.request({"command": command, "cluster": cluster, **fields})
+
+
 async def split_and_heal(arbitrator):
     async with connect_fake_pairs(arbitrator, "office") as (pair,):
         await pair.split()
         outbox = Outbox(arbitrator.data)
         await asyncio.to_thread(poll_until, outbox.next_attempt_at, "a notification has failed")
         await pair.heal()
-        with ControlClient(arbitrator.control_path) as client:
-            client.request({"command": "may-be-off", "cluster": "office", "node": 2})
-            client.request({"command": "tell-times", "cluster": "office", "times": TIMEOUT_REPORT})
-        await asyncio.sleep(3)  # Let the history and the dashboard store the events.
+        request(arbitrator, "may-be-off", "office", node=2)
+        request(arbitrator, "tell-times", "office", times=TIMEOUT_REPORT)
+
+
+def join_and_revoke(arbitrator):
+    control = ("--control", arbitrator.control_path)
+    with arbitrator.node() as node:
+        node.join(b"attic", 1, create_cluster_tls_context(arbitrator.data, "attic"))
+        node.send_node_lists(ring(1, 1), configured=(1, 2), members=(1,))
+        thirdvote("ca", "revoke", "attic", "--force", "--data", arbitrator.data, *control)
+        node.wait_until_closed()
+
+
+def has_unflushed_node(arbitrator):
+    """Search the ledger's files, because opening the database could change them."""
+    return any(b'"unflushed"' in path.read_bytes() for path in arbitrator.data.glob("ledger.db*"))
+
+
+async def rejoin_and_stop(arbitrator):
+    """Stop the arbitrator while node 2 still runs, because a shutdown would flush its disk."""
+    async with connect_fake_pairs(arbitrator, "depot") as (pair,):
+        request(arbitrator, "may-be-off", "depot", node=1, for_s=OFF_LIMIT_S)
+        # A short token timeout proves sooner that node 2 has the newer copy of /etc/pve.
+        request(arbitrator, "tell-times", "depot", times=TIMEOUT_REPORT | {"token": 1_000})
+        await pair.split()
+        await pair.heal()
+        await asyncio.to_thread(join_and_revoke, arbitrator)
+        # Meanwhile, the history and the dashboard store the events.
+        is_unflushed = partial(has_unflushed_node, arbitrator)
+        await asyncio.to_thread(poll_until, is_unflushed, "node 2 is unflushed")
+        request(arbitrator, "node-report", "depot", report=NODE_REPORT)
+        assert await asyncio.to_thread(arbitrator.stop) == 0
 
 
 def main(output_dir):
@@ -117,8 +184,9 @@ def main(output_dir):
         thirdvote("dashboard", "token", "--act", *data)
         cookie_file = Path(temp_dir) / COOKIE_FILE
         cookie_file.write_text(log_in(arbitrator.environment["THIRDVOTE_DASHBOARD"]))
+        add_target(Settings(str(arbitrator.data)), SAVED_URL, SAVED_NAME)
         asyncio.run(split_and_heal(arbitrator))
-        assert arbitrator.stop() == 0
+        asyncio.run(rejoin_and_stop(arbitrator))
         passphrase_file = Path(temp_dir) / "passphrase"
         passphrase_file.write_text(PASSPHRASE)
         thirdvote("backup", output_dir / "backup.bin", *data)

@@ -45,9 +45,10 @@ def test_switch_survives_backup_and_restore(directory, tmp_path):
 def test_switch_survives_upgrade(release, tmp_path):
     unpack((COMPAT_DIR / release / "data.tar.gz").read_bytes(), tmp_path)
     with arbitrator_process(tmp_path) as arbitrator:
-        (offline,) = request(arbitrator, "snapshot")["snapshot"]["absent"]
-    assert offline["may_be_off"] == [2]
-    assert offline["off_limits"] == []
+        clusters = request(arbitrator, "snapshot")["snapshot"]["absent"]
+    (office,) = (cluster for cluster in clusters if cluster["name"] == "office")
+    assert office["may_be_off"] == [2]
+    assert office["off_limits"] == []
 
 
 def test_switch_with_a_limit_survives_rollback(directory, tmp_path, monkeypatch):
@@ -55,4 +56,5 @@ def test_switch_with_a_limit_survives_rollback(directory, tmp_path, monkeypatch)
     with arbitrator_process(directory) as arbitrator:
         (offline,) = request(arbitrator, "snapshot")["snapshot"]["absent"]
     assert offline["may_be_off"] == [2]
+    assert offline["off_limits"] == [{"node": 2, "for_s": 50_400, "exceeded": False}]
     assert offline["names"][0]["name"] == "pve2"

@@ -27,7 +27,8 @@ def assert_report_intact(directory, new_name="pve1"):
             client.request({"command": "name-nodes", "cluster": "office", "names": names})
 
     assert (times["token_ms"], times["timeout_ms"]) == (4_000, 2_750)
-    _, line = (directory / "data" / "names.jsonl").read_text().splitlines()
+    lines = (directory / "data" / "names.jsonl").read_text().splitlines()
+    (line,) = (line for line in lines if json.loads(line).get("cluster") == "office")
     assert new_name in line
     assert json.loads(line)["times"] == TIMEOUT_REPORT | {"told_on": times["told_on"]}
 
@@ -63,15 +64,18 @@ def test_rollback_keeps_a_raise_until_tune(tmp_path, monkeypatch):
             with ControlClient(arbitrator.control_path) as client:
                 for request in requests:
                     client.request({"cluster": "office", **request})
-            return arbitrator.clusters()["office"]["times"]["token_ms"]
+        entries = (tmp_path / "data" / "names.jsonl").read_text().splitlines()
+        # The stored value includes the effect of `consensus`.
+        return json.loads(entries[-1])["times"]["token"]
 
     tune = {"command": "tell-times", "times": TIMEOUT_REPORT}
+    rename = {"command": "name-nodes", "names": [{"node": 1, "name": "pve1"}]}
     report = TIMEOUT_REPORT | {"node": 1, "ring": "1.1", "consensus": 4_800, "votes": 1}
     report |= {"expected_votes": 3, "links": [], "links_down": [], "watchdog": False, "files": {}}
     run_arbitrator(tune, {"command": "node-report", "report": report | {"consensus": 12_000}})
 
     with monkeypatch.context() as rollback:
         rollback.setenv("PYTHONPATH", str(export_source(LAST_RELEASE, tmp_path / "old")))
-        assert run_arbitrator() == 10_000
+        assert run_arbitrator(rename) == 10_000
         run_arbitrator(tune)
     assert run_arbitrator({"command": "node-report", "report": report}) == 4_000
