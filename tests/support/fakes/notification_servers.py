@@ -46,6 +46,15 @@ class FakeNotificationServer:
     def port(self):
         return self._server.server_address[1]
 
+    def with_tls(self, certificate):
+        """Speak TLS from the first byte, with the chain and key in a PEM file. Return self."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(certificate)
+        # A client that closes with an unread ticket would reset the connection.
+        context.num_tickets = 0
+        self._server.socket = context.wrap_socket(self._server.socket, server_side=True)
+        return self
+
     def __enter__(self):
         self._thread.start()
         return self

@@ -13,7 +13,7 @@ from cryptography.x509.oid import NameOID
 
 _PEM = serialization.Encoding.PEM
 
-# Python 3.13 does not trust a CA without this extension.
+# Python 3.13's default context does not trust a CA without this extension.
 CA_KEY_USAGE = x509.KeyUsage(
     key_cert_sign=True,
     crl_sign=True,
@@ -65,8 +65,11 @@ class Authority:
         return make_authority(directory, common_name, self)
 
 
-def make_authority(directory, common_name="Test CA", signer=None):
-    """Create a CA, which is self-signed unless `signer` is another `Authority`."""
+def make_authority(directory, common_name="Test CA", signer=None, *, is_ca=True, has_usage=True):
+    """Create a CA, which is self-signed unless `signer` is another `Authority`.
+
+    Without `has_usage`, it limits neither its usage nor the path, like a plain `openssl req -x509`.
+    """
     directory.mkdir(parents=True, exist_ok=True)
     key = ec.generate_private_key(ec.SECP256R1())
     if signer is None:
@@ -75,14 +78,24 @@ def make_authority(directory, common_name="Test CA", signer=None):
     else:
         issuer = signer.certificate.subject
         issuer_key = signer.key
-    certificate = _build_certificate(common_name, key, issuer, issuer_key, is_ca=True)
+    certificate = _build_certificate(
+        common_name, key, issuer, issuer_key, is_ca=is_ca, has_usage=has_usage
+    )
     authority = Authority(directory, key, certificate)
     authority.path.write_bytes(certificate.public_bytes(_PEM))
     return authority
 
 
 def _build_certificate(
-    common_name, key, issuer, issuer_key, *, is_ca=False, valid_from=ONE_HOUR_AGO, hosts=()
+    common_name,
+    key,
+    issuer,
+    issuer_key,
+    *,
+    is_ca=False,
+    has_usage=True,
+    valid_from=ONE_HOUR_AGO,
+    hosts=(),
 ):
     start = datetime.now(UTC) + valid_from
     builder = (
@@ -94,7 +107,8 @@ def _build_certificate(
         .not_valid_before(start)
         .not_valid_after(start + timedelta(days=VALID_DAYS))
         .add_extension(
-            x509.BasicConstraints(ca=is_ca, path_length=0 if is_ca else None), critical=True
+            x509.BasicConstraints(ca=is_ca, path_length=0 if is_ca and has_usage else None),
+            critical=True,
         )
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         .add_extension(
@@ -102,7 +116,7 @@ def _build_certificate(
             critical=False,
         )
     )
-    if is_ca:
+    if is_ca and has_usage:
         builder = builder.add_extension(CA_KEY_USAGE, critical=True)
     if hosts:
         builder = builder.add_extension(

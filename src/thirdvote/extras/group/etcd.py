@@ -45,6 +45,7 @@ from thirdvote.extras.group.etcd_operations import (
 )
 from thirdvote.extras.group.grpc import GrpcConnection, GrpcError
 from thirdvote.extras.group.protobuf import DecodedMessage, encode_message
+from thirdvote.trust import create_verifying_context
 
 T = TypeVar("T")
 
@@ -503,15 +504,7 @@ def _create_tls_context(url: EtcdUrl) -> ssl.SSLContext:
     # OpenSSL's own error would not say that a file is not UTF-8.
     for name in filter(None, (url.ca, url.cert, url.key)):
         clean_pem_or_der(_read_file(name, Path.read_bytes), f"etcd's TLS file {name}")
-    if url.ca:
-        context = _read_file(url.ca, lambda path: ssl.create_default_context(cafile=path))
-    else:
-        context = ssl.create_default_context()
-    # Python 3.13 rejects a CA without a key usage extension, such as `openssl req -x509` creates.
-    # etcd and its tools accept it.
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    # Allow `ca` to be an intermediate CA, as etcdctl and Python 3.13 do.
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context = _read_file(url.ca, create_verifying_context) if url.ca else create_verifying_context()
     context.set_alpn_protocols(["h2"])
     if url.cert:
         _read_file(url.cert, lambda path: context.load_cert_chain(path, url.key))
