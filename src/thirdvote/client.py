@@ -31,6 +31,7 @@ from thirdvote.api.codec import from_json
 from thirdvote.api.operations import PREFIX, AnyOperation, Operation
 from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.errors import NotFound, UserError, convert_os_error, describe_error
+from thirdvote.trust import create_verifying_context
 
 T = TypeVar("T")
 
@@ -370,9 +371,10 @@ class Client:
 
 
 class _PinnedNameConnection(HTTPSConnection):
-    """An HTTPS connection that expects `_SERVER_NAME` if it trusts the arbitrator's own CA.
+    """An HTTPS connection that expects `_SERVER_NAME` if its context checks no host name.
 
-    That CA also issues the nodes' certificates, which must not be accepted as the server's.
+    The arbitrator's CA also issues the nodes' certificates, which must not be accepted as the
+    server's.
     """
 
     def __init__(
@@ -380,27 +382,38 @@ class _PinnedNameConnection(HTTPSConnection):
     ) -> None:
         super().__init__(host, port, timeout=timeout, context=context)
         self._tls_context = context
-        # `ssl` represents a subject as a tuple of RDNs, each a tuple of (type, value) pairs.
-        arbitrator_ca_subject = ((("commonName", _AUTHORITY_NAME),),)
-        trusted_subjects = [authority["subject"] for authority in context.get_ca_certs()]
-        self._trusts_arbitrator_ca = arbitrator_ca_subject in trusted_subjects
 
     def connect(self) -> None:
+        if self._tls_context.check_hostname:
+            super().connect()
+            return
         HTTPConnection.connect(self)
-        expected_name = _SERVER_NAME if self._trusts_arbitrator_ca else self.host
-        self.sock = self._tls_context.wrap_socket(self.sock, server_hostname=expected_name)
+        self.sock = self._tls_context.wrap_socket(self.sock, server_hostname=_SERVER_NAME)
+        if not _is_for_arbitrator(self.sock.getpeercert()):
+            self.close()
+            error = ssl.SSLCertVerificationError()
+            error.verify_message = "it is not an arbitrator's certificate"
+            raise error
+
+
+def _is_for_arbitrator(certificate: Any) -> bool:
+    """Compare names as OpenSSL does: DNS names override common names, and case is ignored."""
+    dns_names = [value for kind, value in certificate.get("subjectAltName", ()) if kind == "DNS"]
+    attributes = [attribute for rdn in certificate["subject"] for attribute in rdn]
+    common_names = [value for kind, value in attributes if kind == "commonName"]
+    return _SERVER_NAME.lower() in map(str.lower, dns_names or common_names)
 
 
 def _create_tls_context(ca: str | None) -> ssl.SSLContext:
-    if ca is None:
-        return ssl.create_default_context()
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    # `ca` may be an intermediate CA.
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     with convert_os_error(
         f"{ca} cannot be used as a certificate authority", "name a file in PEM format"
     ):
-        context.load_verify_locations(ca)
+        context = create_verifying_context(ca)
+    # `ssl` represents a subject as a tuple of RDNs, each a tuple of (type, value) pairs.
+    arbitrator_ca_subject = ((("commonName", _AUTHORITY_NAME),),)
+    trusted_subjects = [authority["subject"] for authority in context.get_ca_certs()]
+    # OpenSSL 4 refuses to check a name with a space, so `_PinnedNameConnection` does that.
+    context.check_hostname = arbitrator_ca_subject not in trusted_subjects
     return context
 
 

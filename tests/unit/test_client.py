@@ -7,14 +7,17 @@ default. In a degraded cluster, node 2 is lost.
 import asyncio
 import doctest
 import re
+import ssl
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
+from tests.support.fakes.notification_servers import FakeHeartbeatServer
 from tests.support.ports import free_port
 from tests.support.samples.clusters import build_cluster, build_degraded_cluster
+from tests.support.samples.tls_material import make_authority
 from tests.support.servers.dashboard import NOW, FakeHistoryStore, create_dashboard, serve_dashboard
 from thirdvote import client
 from thirdvote.api import operations
@@ -163,6 +166,46 @@ async def test_https_requires_the_arbitrators_ca(tmp_path):
         with pytest.raises(UserError, match="speaks HTTPS only") as raised:
             await asyncio.to_thread(Client(address.replace("https", "http")).status)
         assert "https://" in raised.value.hint
+
+
+@pytest.fixture
+def openssl_4(monkeypatch):
+    """Imitate OpenSSL 4, which refuses to check a host name with a space."""
+    wrap_socket = ssl.SSLContext.wrap_socket
+
+    def wrap_or_refuse(context, sock, **options):
+        if context.check_hostname and " " in options["server_hostname"]:
+            raise ssl.SSLError("unknown error")
+        return wrap_socket(context, sock, **options)
+
+    monkeypatch.setattr(ssl.SSLContext, "wrap_socket", wrap_or_refuse)
+
+
+@pytest.mark.usefixtures("openssl_4")
+@pytest.mark.parametrize(
+    ("common_name", "hosts", "is_own_ca", "is_accepted"),
+    [
+        ("Qnetd Server", (), True, True),
+        ("QNetd Server", (), True, True),
+        ("Qnetd Server", (), False, False),
+        ("Qnetd Server", ("localhost",), True, False),
+        ("Qnetd Server 2", (), True, False),
+        ("office", (), True, False),
+        ("localhost", (), True, False),
+    ],
+)
+def test_token_is_sent_only_to_the_arbitrator(common_name, hosts, is_own_ca, is_accepted, tmp_path):
+    """The arbitrator's CA also signs the certificates of clusters, which choose their names."""
+    authority = make_authority(tmp_path / "own", "QNet CA")
+    issuer = authority if is_own_ca else make_authority(tmp_path / "other", "QNet CA")
+    certificate = issuer.issue(common_name, hosts=hosts)
+    with FakeHeartbeatServer().with_tls(certificate) as server:
+        server.is_failing = True
+        api = Client(f"https://localhost:{server.port}", "token", str(authority.path))
+        with pytest.raises(UserError, match="503" if is_accepted else "is not trusted"):
+            api.status()
+
+    assert len(server.messages) == is_accepted
 
 
 def test_client_expects_the_names_that_the_ca_issues():
