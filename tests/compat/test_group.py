@@ -23,9 +23,13 @@ pytestmark = [pytest.mark.slow, needs_etcd]
 # No group was recorded for the first release. The oldest one is unsigned.
 OLDEST, *INTERMEDIATE, LATEST = RELEASES[1:]
 
+# This release changed its data directory, but not what a group stores.
+REPEAT_GROUP = "0.10.12-218aced4"
+
 # Each case waits about 40 s for its vote on the real clock.
 CASES = [
-    *release_cases(RELEASES[1:], "same"),
+    *release_cases([release for release in RELEASES[1:] if release != REPEAT_GROUP], "same"),
+    pytest.param(REPEAT_GROUP, "same", marks=pytest.mark.versions),
     (LATEST, "new"),
     *(pytest.param(release, "new", marks=pytest.mark.versions) for release in INTERMEDIATE),
 ]
