@@ -34,5 +34,3 @@ def apply_trust_rules(context: ssl.SSLContext) -> None:
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     # Before Python 3.13, the default rejects a trusted CA that is an intermediate one.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    # Unlike Python, urllib3 2 rejects a host name that is only in the subject.
-    context.hostname_checks_common_name = True

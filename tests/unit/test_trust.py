@@ -4,6 +4,7 @@ import ssl
 from contextlib import suppress
 
 import pytest
+import urllib3
 
 from tests.support.fakes.notification_servers import (
     FakeHeartbeatServer,
@@ -51,6 +52,15 @@ def test_push(trust_case, monkeypatch):
     monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(trust_case.ca_file))
     server = FakeWebhookServer().with_tls(trust_case.certificate)
     assert_notified(server, f"jsons://{HOST}:{server.port}/hook", trust_case.is_accepted)
+
+
+def test_push_keeps_the_stricter_name_check_of_urllib3(tmp_path, monkeypatch):
+    """Its version 2 rejects a host name that is only in the subject, and version 1 accepts it."""
+    authority = make_authority(tmp_path)
+    monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(authority.path))
+    server = FakeWebhookServer().with_tls(authority.issue(HOST))
+    is_old = urllib3.__version__.startswith("1.")
+    assert_notified(server, f"jsons://{HOST}:{server.port}/hook", is_expected=is_old)
 
 
 @pytest.mark.filterwarnings("ignore:Unverified HTTPS request")

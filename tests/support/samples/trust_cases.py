@@ -10,7 +10,7 @@ from tests.support.samples.tls_material import VALID_DAYS, make_authority
 
 HOST = "localhost"
 
-ACCEPTED = ("home-made CA", "intermediate CA alone", "chain to the root", "name only in subject")
+ACCEPTED = ("home-made CA", "intermediate CA alone", "chain to the root")
 REFUSED = ("wrong name", "overridden subject", "expired", "unknown CA", "leaf as CA")
 
 
@@ -39,8 +39,6 @@ def _create_certificates(case, directory):
             return intermediate.issue("server", hosts=[HOST]), intermediate
         case "chain to the root":
             return _issue_chain(root.authority(directory / "between", "between")), root
-        case "name only in subject":
-            return root.issue(HOST), root
         case "wrong name":
             return root.issue("server", hosts=["other.example.org"]), root
         case "overridden subject":
