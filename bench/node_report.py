@@ -32,6 +32,8 @@ TICKS_PER_S = 100
 
 def measure_run(node: ProxmoxNode) -> tuple[float, int]:
     """Return the processor time of an idle run, and the journal lines of all `RUNS`."""
+    # In the lab, systemd logs to the console. It opens a new target only at a reload.
+    node.shell("systemctl log-target journal; systemctl daemon-reload")
     lines_before = len(node.run("journalctl", "--quiet").splitlines())
     first_ticks = int(node.shell(TICKS_SCRIPT))
     started_at = time.monotonic()

@@ -31,7 +31,8 @@ ENVIRONMENT = {
     "LC_ALL": "C.UTF-8",
 }
 
-# Arguments: the root file system, a scratch directory, and any directories to share.
+# Arguments: the root file system, a scratch directory, a terminal for systemd's log or "", and any
+# directories to share.
 BOOT_SCRIPT = """
 set -e
 mount --make-rprivate /
@@ -53,7 +54,9 @@ ln -s pts/ptmx dev/ptmx
 ln -s /proc/self/fd dev/fd
 mount -t tmpfs -o mode=755 tmpfs run
 mount -t tmpfs tmpfs tmp
-shift 2
+log_target=null
+if [ "$3" ]; then touch dev/console; mount --bind "$3" dev/console; log_target=console; fi
+shift 3
 for folder; do mkdir -p ".$folder"; mount --bind "$folder" ".$folder"; done
 ip link set lo up
 mkdir .old
@@ -61,7 +64,7 @@ pivot_root . .old
 umount -l /.old
 rmdir /.old
 exec env -i container=other PATH=/usr/sbin:/usr/bin:/sbin:/bin \
-/sbin/init --log-target=null --show-status=no
+/sbin/init --log-target=$log_target --show-status=no
 """
 
 
@@ -108,15 +111,42 @@ def pivot_root_commands(root, scratch, *shared_dirs):
     ]
 
 
+class Console:
+    """A terminal that is recorded in a file.
+
+    The journal cannot replace it, because systemd plans the boot before it starts the journal.
+    """
+
+    def __init__(self, log_path):
+        self._log_path = log_path
+        # While this process has the terminal open, systemd can close and reopen it.
+        controller, self._terminal = os.openpty()
+        self.path = os.ttyname(self._terminal)
+        with log_path.open("wb") as log:
+            self._recorder = subprocess.Popen(
+                ["cat"], stdin=controller, stdout=log, stderr=subprocess.DEVNULL
+            )
+        os.close(controller)
+
+    def read(self):
+        return self._log_path.read_text(encoding="utf-8", errors="replace")
+
+    def close(self):
+        """Wait until all output is recorded. The host must have ended."""
+        os.close(self._terminal)
+        self._recorder.wait(WAIT_TIMEOUT_S)
+
+
 class DebianHost:
     """A Debian system that boots with systemd in its own namespaces.
 
-    It dies with the test process. The `shared_dirs` are visible under their own paths.
+    It dies with the test process. The `shared_dirs` are visible under their own paths. systemd
+    logs its own messages to `console`, or nowhere.
     """
 
     name = "debian"
 
-    def __init__(self, root, folder, *shared_dirs):
+    def __init__(self, root, folder, *shared_dirs, console=None):
         scratch = folder / "host"
         scratch.mkdir()
         self._cgroup = _find_cgroup_v2_root() / f"thirdvote-test-{os.getpid()}-{folder.name}"
@@ -127,7 +157,8 @@ class DebianHost:
         join_cgroup = ("sh", "-c", f"echo 0 > '{self._cgroup}/cgroup.procs'; exec \"$@\"", "sh")
         namespaces = ("--pid", "--mount", "--uts", "--ipc", "--net", "--cgroup")
         unshare = ("unshare", *namespaces, "--fork", "--kill-child")
-        boot = ("sh", "-c", BOOT_SCRIPT, "sh", str(root), str(scratch), *map(str, shared_dirs))
+        arguments = (root, scratch, console.path if console else "", *shared_dirs)
+        boot = ("sh", "-c", BOOT_SCRIPT, "sh", *map(str, arguments))
         self._unshare = subprocess.Popen(
             [*die_with_parent, *join_cgroup, *unshare, *boot],
             stdin=subprocess.DEVNULL,

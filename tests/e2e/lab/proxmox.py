@@ -11,7 +11,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from tests.e2e.lab.arbitrator import ThirdvoteArbitrator
-from tests.e2e.lab.debian import ROOT, DebianHost, shared_root
+from tests.e2e.lab.debian import ROOT, Console, DebianHost, shared_root
 from tests.e2e.lab.namespaces import LabCommandError, run
 from tests.e2e.lab.network import Switch
 from tests.support.samples.corosync_confs import PROXMOX
@@ -112,7 +112,6 @@ install -m 400 "$1/authkey" /etc/corosync/authkey
 install -m 600 "$1/host" /etc/ssh/ssh_host_ed25519_key
 install -D -m 600 "$1/root" /root/.ssh/id_ed25519
 install -m 600 "$1/root.pub" /root/.ssh/authorized_keys
-systemctl log-target journal
 SYSTEMCTL_SKIP_SYSV=1 systemctl enable --quiet corosync ssh $3
 systemctl start copy-conf ssh
 until cmp -s /etc/pve/corosync.conf /etc/corosync/corosync.conf; do sleep 0.1; done
@@ -173,7 +172,8 @@ class ProxmoxNode(DebianHost):
     def power_on(self):
         """Start the boot, without waiting for it."""
         boot_dir = Path(tempfile.mkdtemp(prefix=f"{self.name}-", dir=self._folder))
-        super().__init__(self._layers, boot_dir, self._shared, ROOT)
+        self._console = Console(boot_dir / "console.log")
+        super().__init__(self._layers, boot_dir, self._shared, ROOT, console=self._console)
         self.is_on = True
         self._switch.connect(self.name, self, self.address, f"02:00:00:00:00:{self.number:02x}")
 
@@ -196,6 +196,19 @@ class ProxmoxNode(DebianHost):
         if self.is_on:
             self.is_on = False
             super().end()
+            self._console.close()
+
+    def find_ordering_cycles(self):
+        """Return systemd's messages about ordering cycles in the last boot, and its shutdown."""
+        log = self._console.read()
+        assert "running in system mode" in log, "systemd has not logged its start"
+        return [line for line in log.splitlines() if "ordering cycle" in line]
+
+    def write_unit_file(self, path, text):
+        """Write a file below /etc/systemd/system, and let systemd read it."""
+        target = f"/etc/systemd/system/{path}"
+        self.run("install", "-D", "-m", "644", "/dev/stdin", target, text=text)
+        self.run("systemctl", "daemon-reload")
 
     def set_up(self):
         """Install the keys and the stand-in units, and start them along with Corosync."""
