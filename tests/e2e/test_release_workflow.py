@@ -40,7 +40,6 @@ RELEASE_FILES = {
     f"thirdvote_{VERSION}_all.deb",
     "compose.yaml",
     "keep-vpn-for-vote.conf",
-    "keep-vpn-group-for-vote.conf",
     "list-vpn-drop-ins",
     "start-after-upgrade.conf",
     "stop-after-guests.conf",
@@ -49,6 +48,7 @@ RELEASE_FILES = {
     "thirdvote-report.timer",
     "thirdvote-start-after-upgrade",
     "thirdvote-take-over",
+    "thirdvote-vpn@.service",
     "wait-for-sync.conf",
     "SHA256SUMS",
 }

@@ -110,6 +110,16 @@ case $* in *QNet*) grep -v taken $base ;; *) grep -q taken $base && cat $base ;;
     "ss": "exit 0",
     "openssl": "cat; case $* in pkcs12*) echo key ;; esac",
     "systemctl": """
+case "$*" in *thirdvote-vpn@*)
+    for unit; do :; done
+    mkdir -p "$ROOT/vpn-units"
+    case $1 in
+        start) touch "$ROOT/vpn-units/$unit" ;;
+        stop) rm -f "$ROOT/vpn-units/$unit" "$ROOT/vpn-units/"$unit ;;
+        is-active) [ -e "$ROOT/vpn-units/$unit" ] ;;
+    esac
+    exit ;;
+esac
 case "$*" in *thirdvote-report*)
     echo "$*" >> "$ROOT/report-calls"
     case $1 in

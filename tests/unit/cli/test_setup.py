@@ -283,7 +283,7 @@ def test_tune_by_hand_prints_commands(capsys):
     assert "ms=2000;" in out
     assert node_files.shutdown_order_command() in out
     assert "install -D -m 755 ./thirdvote-take-over /usr/local/sbin/thirdvote-take-over" in out
-    assert node_files.vpn_install_command(".") in out
+    assert " && ".join(node_files.vpn_install_commands(".")) in out
     assert f"are also in {NODE_FILES}." in out
     assert "reports the cluster's token timeout to the arbitrator" in out
     assert "thirdvote tune --by-hand --timeout 5000" in out

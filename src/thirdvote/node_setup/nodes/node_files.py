@@ -1,7 +1,7 @@
 """Install, check and delete the helper files that nodes with systemd get.
 
 Their contents are in the directory `proxmox_files`. Installing a file restarts nothing: systemd
-only reloads its unit files, and starts the report's timer.
+only reloads its unit files, and starts the report's timer and the units that wait for the guests.
 """
 
 from __future__ import annotations
@@ -122,22 +122,46 @@ _STOP_TIMER_COMMAND = (
     f"{format_command('rm', '-rf', _REPORT_DIRECTORY)}; }} 2> /dev/null"
 )
 
-# `SHUTDOWN_ORDER` is useless if systemd stops the VPN to the arbitrator. The units that need a
-# drop-in differ between nodes. A script finds them, so that it also works on nodes without SSH.
+# `SHUTDOWN_ORDER` is useless if systemd stops the VPN to the arbitrator first. The services that
+# need a drop-in differ between nodes. A script finds them, so that it also works without SSH.
 VPN_SCRIPT_NAME = "list-vpn-drop-ins"
-_VPN_DROP_IN_NAMES = ("keep-vpn-for-vote.conf", "keep-vpn-group-for-vote.conf")
-VPN_SOURCE_NAMES = (VPN_SCRIPT_NAME, *_VPN_DROP_IN_NAMES)
-# The start of a shell loop over these drop-ins, whichever units have them.
-_FOR_VPN_FILES_SCRIPT = (
-    f"cd {UNIT_DIRECTORY} || exit 0; "
-    f"for file in *.d/{' *.d/'.join(_VPN_DROP_IN_NAMES)}; "
-    'do [ -e "$file" ] || continue'
+_VPN_DROP_IN_NAME = "keep-vpn-for-vote.conf"
+# Each service with the drop-in has an instance of this template, which is named after it.
+_VPN_UNIT_PREFIX = "thirdvote-vpn@"
+_VPN_TEMPLATE_NAME = f"{_VPN_UNIT_PREFIX}.service"
+VPN_SOURCE_NAMES = (VPN_SCRIPT_NAME, _VPN_DROP_IN_NAME, _VPN_TEMPLATE_NAME)
+_VPN_PURPOSE_TEXT = "at shutdown, stops the VPN to the arbitrator after the guests"
+# A VPN starts its instance only when it starts itself. A VPN that hangs must not block the setup.
+_START_VPN_UNIT_COMMAND = "systemctl start --no-block"
+_STOP_VPN_UNITS_COMMAND = format_command("systemctl", "stop", f"{_VPN_UNIT_PREFIX}*")
+
+# These are shell patterns below `UNIT_DIRECTORY`. Only version 0.11.0 installed the obsolete files.
+_VPN_DROP_INS_GLOB = f"*.service.d/{_VPN_DROP_IN_NAME}"
+_OBSOLETE_FILES_GLOB = "*.d/keep-vpn-group-for-vote.conf"
+_ALL_VPN_FILES_GLOB = f"{_OBSOLETE_FILES_GLOB} {_VPN_DROP_INS_GLOB} {_VPN_TEMPLATE_NAME}"
+_OBSOLETE_PURPOSE_TEXT = "is no longer needed, and will be deleted"
+
+
+@dataclass(frozen=True, slots=True)
+class UnitCommands:
+    """The shell commands for a unit that must run while a certain file is installed."""
+
+    start: str
+    stop: str
+    is_running: str
+
+
+_TIMER_COMMANDS = UnitCommands(
+    start=_START_TIMER_COMMAND,
+    stop=_STOP_TIMER_COMMAND,
+    is_running=f"systemctl is-enabled --quiet {REPORT_TIMER.name} && "
+    f"systemctl is-active --quiet {REPORT_TIMER.name}",
 )
 
 
 @dataclass(frozen=True, slots=True)
 class FileState:
-    """The content and the permissions of a file, and whether it is a timer that is running."""
+    """The content and the permissions of a file, and whether it has a unit that is running."""
 
     content: bytes
     mode: int
@@ -161,8 +185,9 @@ class FileChange:
             script = f"{_delete_command(self.file)} && {reload}"
             run_script(self.host, script, action=f"deleting {self.file.path}")
             return
-        if self.file == REPORT_TIMER:
-            reload += f" && {_START_TIMER_COMMAND if state.is_running else _STOP_TIMER_COMMAND}"
+        unit = _find_unit_commands(self.file)
+        if unit is not None:
+            reload += f" && {unit.start if state.is_running else unit.stop}"
         write_file(self.host, self.file.path, state.content, state.mode, then=reload)
 
 
@@ -184,16 +209,19 @@ def select_files(host: Host, *, is_proxmox: bool) -> tuple[NodeFile, ...]:
 
 
 def plan_installation(cluster: RunningCluster, arbitrator: str = "") -> list[FileChange]:
-    """Return a change for each file that is missing or outdated on a node that SSH reaches.
+    """Return a change for each file that is missing, outdated or obsolete where SSH reaches.
 
     `arbitrator` is a name or an address. The default is the one that Corosync uses now.
     """
 
     def plan(host: Host) -> list[FileChange]:
         files = select_files(host, is_proxmox=cluster.is_proxmox)
-        if SHUTDOWN_ORDER in files:
-            files += _list_vpn_files(host, _read_source(VPN_SCRIPT_NAME).decode(), arbitrator)
-        return _find_changes(host, files)
+        if SHUTDOWN_ORDER not in files:
+            return _find_changes(host, files)
+        script = _read_source(VPN_SCRIPT_NAME).decode()
+        files += _list_vpn_files(host, _VPN_PURPOSE_TEXT, script, arbitrator)
+        obsolete = _list_vpn_files(host, _OBSOLETE_PURPOSE_TEXT, _list_script(_OBSOLETE_FILES_GLOB))
+        return _find_changes(host, files) + _find_deletions(host, obsolete)
 
     return [change for changes in map_hosts(cluster.hosts, plan) for change in changes]
 
@@ -203,11 +231,14 @@ def plan_removal(hosts: Sequence[Host]) -> list[FileChange]:
 
     def plan(host: Host) -> list[FileChange]:
         # The route may have changed, or the VPN may be down, so search by name.
-        script = _FOR_VPN_FILES_SCRIPT + r'; printf "%s\n" "$file"; done'
-        files = ALL_FILES[::-1] + _list_vpn_files(host, script)
-        return [FileChange(host, file, _read_state(host, file), None) for file in files]
+        vpn_files = _list_vpn_files(host, _VPN_PURPOSE_TEXT, _list_script(_ALL_VPN_FILES_GLOB))
+        return _find_deletions(host, ALL_FILES[::-1] + vpn_files)
 
-    changes = [change for changes in map_hosts(hosts, plan) for change in changes]
+    return [change for changes in map_hosts(hosts, plan) for change in changes]
+
+
+def _find_deletions(host: Host, files: Sequence[NodeFile]) -> list[FileChange]:
+    changes = [FileChange(host, file, _read_state(host, file), None) for file in files]
     return [change for change in changes if change.before is not None]
 
 
@@ -222,11 +253,12 @@ def find_outdated(host: Host, files: Sequence[NodeFile] = ALL_FILES) -> list[Fil
 
 
 def _find_changes(host: Host, files: Sequence[NodeFile]) -> list[FileChange]:
-    """Like `find_outdated`, but also return a change for a timer that is stopped or disabled."""
+    """Like `find_outdated`, but also return a change for a unit that is stopped or disabled."""
     changes = []
     for file in files:
         installed = _read_state(host, file)
-        current = FileState(file.content, file.mode, is_running=file == REPORT_TIMER)
+        has_unit = _find_unit_commands(file) is not None
+        current = FileState(file.content, file.mode, is_running=has_unit)
         if installed != current:
             changes.append(FileChange(host, file, installed, current))
     return changes
@@ -234,7 +266,8 @@ def _find_changes(host: Host, files: Sequence[NodeFile]) -> list[FileChange]:
 
 def has_timer(cluster: RunningCluster) -> bool:
     """Return whether the report's timer is known to run on every node."""
-    return not cluster.manual_nodes and all(map_hosts(cluster.hosts, _is_timer_running))
+    is_running = partial(_is_unit_running, file=REPORT_TIMER)
+    return not cluster.manual_nodes and all(map_hosts(cluster.hosts, is_running))
 
 
 def trigger_reports(hosts: Sequence[Host]) -> None:
@@ -284,7 +317,7 @@ def describe_changes(changes: Sequence[FileChange], *, in_detail: bool) -> list[
     """Return one sentence about the changes. `in_detail` adds each file's nodes and purpose."""
     if not changes:
         return []
-    if changes[0].after is None:
+    if all(change.after is None for change in changes):
         verb = "deleted"
     elif any(change.before for change in changes):
         verb = "updated (any changes of yours in them are lost)"
@@ -313,18 +346,27 @@ def install_commands(
         # Unlike cp, install creates a new file, so a script that is running is not disturbed.
         commands.append(format_command("install", "-D", "-m", f"{file.mode:o}", source, file.path))
     if SHUTDOWN_ORDER in files:
-        commands.append(vpn_install_command(source_directory, arbitrator))
-    start = [_START_TIMER_COMMAND] if REPORT_TIMER in files else []
-    return [*commands, DAEMON_RELOAD, *start] if files else []
+        commands += vpn_install_commands(source_directory, arbitrator)
+    elif files:
+        commands.append(DAEMON_RELOAD)
+    if REPORT_TIMER in files:
+        commands.append(_START_TIMER_COMMAND)
+    return commands
 
 
-def vpn_install_command(source_directory: str, arbitrator: str = "") -> str:
-    """Return a shell command that installs the drop-ins for the node's VPN, if it needs any."""
+def vpn_install_commands(source_directory: str, arbitrator: str = "") -> list[str]:
+    """Return shell commands that install the files for the node's VPN, and reload systemd."""
     script = posixpath.join(source_directory, VPN_SCRIPT_NAME)
     list_paths = format_command("sh", script, *filter(None, [arbitrator]))
     install = format_command("install", "-D", "-m", "644", source_directory)
     install += f'/"${{file##*/}}" {UNIT_DIRECTORY}/"$file"'
-    return f"{list_paths} | while read -r file; do {install}; done"
+    start = f'{_START_VPN_UNIT_COMMAND} "{_VPN_UNIT_PREFIX}${{file%.d/*}}"'
+    return [
+        f"{list_paths} | while read -r file; do {install}; done",
+        _delete_matches_command(_OBSOLETE_FILES_GLOB),
+        DAEMON_RELOAD,
+        format_command("sh", "-c", _loop_script(_VPN_DROP_INS_GLOB, start)),
+    ]
 
 
 def shutdown_order_command() -> str:
@@ -338,21 +380,55 @@ def delete_commands(files: Sequence[NodeFile]) -> list[str]:
     """Return shell commands that delete `files`."""
     commands = [_delete_command(file) for file in reversed(files)]
     if SHUTDOWN_ORDER in files:
-        # The directory stays if it contains somebody else's drop-ins.
-        delete = 'rm -f "$file"; rmdir "${file%/*}" 2> /dev/null || true'
-        commands.append(format_command("sh", "-c", f"{_FOR_VPN_FILES_SCRIPT}; {delete}; done"))
+        commands += [_STOP_VPN_UNITS_COMMAND, _delete_matches_command(_ALL_VPN_FILES_GLOB)]
     return [*commands, DAEMON_RELOAD] if files else []
 
 
 def _delete_command(file: NodeFile) -> str:
     delete = format_command("rm", "-f", file.path)
-    if file == REPORT_TIMER:
-        return f"{_STOP_TIMER_COMMAND} && {delete}"
+    if file.name == _VPN_TEMPLATE_NAME:
+        # An instance still runs if the owner has deleted its drop-in.
+        return f"{_STOP_VPN_UNITS_COMMAND} && {delete}"
+    unit = _find_unit_commands(file)
+    if unit is not None:
+        delete = f"{unit.stop} && {delete}"
     if not file.is_drop_in:
         return delete
     # rmdir fails if the directory is missing, or contains somebody else's drop-ins.
     rmdir = format_command("rmdir", file.directory)
     return f"{delete} && {{ {rmdir} 2> /dev/null || true; }}"
+
+
+def _delete_matches_command(glob: str) -> str:
+    # The directory stays if it contains somebody else's drop-ins.
+    delete = 'rm -f "$file"; rmdir "${file%/*}" 2> /dev/null || true'
+    return format_command("sh", "-c", _loop_script(glob, delete))
+
+
+def _list_script(glob: str) -> str:
+    return _loop_script(glob, r'printf "%s\n" "$file"')
+
+
+def _loop_script(glob: str, command: str) -> str:
+    """Return a script that runs `command` for each `$file` that matches in `UNIT_DIRECTORY`."""
+    loop = f'for file in {glob}; do [ -e "$file" ] || continue; {command}; done'
+    return f"cd {UNIT_DIRECTORY} || exit 0; {loop}"
+
+
+def _find_unit_commands(file: NodeFile) -> UnitCommands | None:
+    """Return the commands for the unit that must run with `file`, if there is one."""
+    if file == REPORT_TIMER:
+        return _TIMER_COMMANDS
+    if file.name != _VPN_DROP_IN_NAME:
+        return None
+    service, _ = posixpath.splitext(posixpath.basename(file.directory))
+    unit = format_command(_VPN_UNIT_PREFIX + service)
+    return UnitCommands(
+        start=f"{_START_VPN_UNIT_COMMAND} {unit}",
+        # systemctl fails if the template is not installed.
+        stop=f"{{ systemctl stop {unit} 2> /dev/null || true; }}",
+        is_running=f"systemctl is-active --quiet {unit}",
+    )
 
 
 def _read_source(name: str) -> bytes:
@@ -362,10 +438,9 @@ def _read_source(name: str) -> bytes:
     return content
 
 
-def _list_vpn_files(host: Host, script: str, *arguments: str) -> tuple[NodeFile, ...]:
-    """Run a script that prints paths in `UNIT_DIRECTORY`, and return them as a VPN's drop-ins."""
+def _list_vpn_files(host: Host, purpose: str, script: str, *arguments: str) -> tuple[NodeFile, ...]:
+    """Run a script that prints paths in `UNIT_DIRECTORY`, and return these files."""
     lines = run_script(host, script, *arguments, action="looking for a VPN").text.splitlines()
-    purpose = "keeps the VPN to the arbitrator up during a shutdown"
     return tuple(NodeFile(f"{UNIT_DIRECTORY}/{line}", 0o644, purpose) for line in lines)
 
 
@@ -374,9 +449,9 @@ def _read_state(host: Host, file: NodeFile) -> FileState | None:
     if content is None:
         return None
     mode = run_script(host, 'stat -L -c %a "$1"', file.path, action=f"reading {file.path}").text
-    return FileState(content, int(mode, 8), file == REPORT_TIMER and _is_timer_running(host))
+    return FileState(content, int(mode, 8), _is_unit_running(host, file))
 
 
-def _is_timer_running(host: Host) -> bool:
-    script = 'systemctl is-enabled --quiet "$1" && systemctl is-active --quiet "$1"'
-    return try_script(host, script, REPORT_TIMER.name).status == 0
+def _is_unit_running(host: Host, file: NodeFile) -> bool:
+    unit = _find_unit_commands(file)
+    return unit is not None and try_script(host, unit.is_running).status == 0
