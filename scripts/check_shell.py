@@ -1,4 +1,4 @@
-"""Run ShellCheck on the repository's shell scripts, and on the shell code in the boot guard."""
+"""Run ShellCheck on the repository's shell scripts, and on the shell code in the nodes' units."""
 
 from __future__ import annotations
 
@@ -11,8 +11,15 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
 NODE_FILES = ROOT / "src/thirdvote/node_setup/proxmox_files"
-BOOT_GUARD = NODE_FILES / "wait-for-sync.conf"
 SCRIPT_DIRECTORIES = (ROOT / ".ci", ROOT / "packaging", ROOT / "scripts", NODE_FILES)
+
+# The unit files with shell code, and ShellCheck's options for each. A comment in a unit file does
+# not reach ShellCheck, so the exceptions are made here.
+OPTIONS_BY_UNIT = {
+    # SC2010 warns of `ls | grep` on unusual file names, but the guard reads a fixed link's mode.
+    "wait-for-sync.conf": ("--shell=sh", "--exclude=SC2010"),
+    "thirdvote-vpn@.service": ("--shell=bash",),
+}
 
 
 def find_scripts() -> list[Path]:
@@ -40,17 +47,15 @@ def main() -> None:
     shellcheck = shutil.which("shellcheck", path=search_path)
     if shellcheck is None:
         sys.exit("error: shellcheck is not installed\nhint: apt-get install shellcheck")
-    code = extract_shell_code(BOOT_GUARD.read_text(encoding="utf-8"))
-    if not code:
-        sys.exit(f"error: {BOOT_GUARD.name} has no command of the form sh -c '...'")
 
     scripts = subprocess.run([shellcheck, *find_scripts()], check=False)
-    # A comment in a unit file does not reach ShellCheck, so the exception is made here:
-    # SC2010 warns of `ls | grep` on unusual file names, but the guard reads a fixed link's mode.
-    command = [shellcheck, "--shell=sh", "--exclude=SC2010", "-"]
-    guard = subprocess.run(command, input=code, text=True, check=False)
-    if guard.returncode:
-        sys.exit(f"error: ShellCheck rejects the shell code in {BOOT_GUARD.name}: see above")
+    for name, options in OPTIONS_BY_UNIT.items():
+        code = extract_shell_code((NODE_FILES / name).read_text(encoding="utf-8"))
+        if not code:
+            sys.exit(f"error: {name} has no command of the form sh -c '...'")
+        unit = subprocess.run([shellcheck, *options, "-"], input=code, text=True, check=False)
+        if unit.returncode:
+            sys.exit(f"error: ShellCheck rejects the shell code in {name}: see above")
     sys.exit(scripts.returncode)
 
 
