@@ -12,6 +12,7 @@ from tests.e2e.lab.proxmox_boot import (
     has_file,
     is_guard_waiting,
     is_running_guest,
+    is_waiting_for_quorum,
     read_file,
     wait_for_guests,
     wait_until,
@@ -140,7 +141,7 @@ def test_guard_waits_after_the_boot_and_without_etc_pve(lab):
 @on_one_system
 def test_guard_distrusts_a_writable_etc_pve_without_quorum(lab):
     """The kernel caches the link's mode for a second. Here, the link stays for good."""
-    lab.boot_alone(has_ha=False)
+    lab.boot_alone(has_ha=False, has_sdn_commit=False)
     node = lab.pve1
     node.run("systemctl", "kill", "--signal=STOP", "pve-cluster")
     try:
@@ -190,6 +191,6 @@ def test_guard_does_not_block_a_login_or_a_shutdown(lab, has_ha):
     # Console logins wait for systemd-user-sessions, and the web interface is pveproxy.
     node.run("systemctl", "start", "ssh", "systemd-user-sessions", "pveproxy")
     node.run("ssh", "-o", "BatchMode=yes", "-o", "StrictHostKeyChecking=no", "127.0.0.1", "true")
-    assert is_guard_waiting(node)
+    assert is_waiting_for_quorum(node)
 
     lab.power_off(node, shut_down=True)

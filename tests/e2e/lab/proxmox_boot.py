@@ -55,6 +55,20 @@ ExecStopPost=mv -T /run/pve /run/pve-unmounted
 ExecStopPost=rm -f {exchange}/%H
 """
 
+# From Proxmox VE 9.3, guests start after this unit. It waits for quorum, even without /etc/pve.
+SDN_COMMIT_UNIT = """\
+[Unit]
+DefaultDependencies=no
+After={after}
+Wants=pve-cluster.service
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStart=sh -c 'until [ -L /etc/pve/local ]; do sleep 0.2; done'
+[Install]
+WantedBy=multi-user.target
+"""
+
 START_GUEST_SCRIPT = """\
 #!/bin/sh
 until [ -L /etc/pve/local ]; do sleep 0.2; done
@@ -155,6 +169,16 @@ def is_guard_waiting(node):
     return "start-pre" in get_state(node, *HA_UNITS, "pve-guests").split()
 
 
+def is_waiting_for_quorum(node):
+    """Return whether the guard, the task "startall" or pve-sdn-commit holds up the boot."""
+    if is_guard_waiting(node) or get_state(node, "pve-guests") == "start":
+        return True
+    # pve-sdn-commit starts early, so it counts only once the other services have started.
+    jobs = node.run_unchecked("systemctl", "list-jobs").stdout.split()
+    pending = {name for name in PVE_UNITS if f"{name}.service" in jobs}
+    return pending == {"pve-sdn-commit", "pve-guests"}
+
+
 def wait_for_guests(node):
     """Wait until the boot has started the node's guests, if it has any."""
     wait_until(lambda: get_state(node, "pve-guests") == "exited", f"{node.name} has started guests")
@@ -201,7 +225,7 @@ class BootLab:
             3,
             2,
         ):
-            self._switch_off_pve1(has_guard=True, has_ha=True)
+            self._switch_off_pve1(has_guard=True, has_ha=True, has_sdn_commit=True)
         for node in (self.pve1, self.pve2):
             if not node.is_on:
                 node.power_on()
@@ -216,26 +240,26 @@ class BootLab:
         )
         wait_until(lambda: self.owners == ["pve1", "pve1"], "both nodes name pve1 as the owner")
 
-    def boot_stale(self, *, has_guard=True, has_ha=True):
+    def boot_stale(self, *, has_guard=True, has_ha=True, has_sdn_commit=True):
         """Boot pve1 after pve2 has taken the guest and then failed. pve1 gets no vote."""
         self.boot_together()
-        self._switch_off_pve1(has_guard=has_guard, has_ha=has_ha)
+        self._switch_off_pve1(has_guard=has_guard, has_ha=has_ha, has_sdn_commit=has_sdn_commit)
         wait_until_quorate_alone(self.pve2)
         self.move_guest(self.pve2)
         self.power_off(self.pve2)
-        self._boot_until_waiting(has_guard=has_guard)
+        self._boot_until_waiting()
         wait_until(self._is_pve2_awaited, "the arbitrator waits for pve2")
         time.sleep(TAKEOVER_START_ROUNDING_S)
 
-    def boot_alone(self, *, has_guard=True, has_ha=True, delayed_service=None):
+    def boot_alone(self, *, has_guard=True, has_ha=True, has_sdn_commit=True, delayed_service=None):
         """Boot pve1 while pve2 and the arbitrator are off."""
         self.end_delays()
         self.arbitrator.stop_server()
         self.power_off(self.pve2)
-        self._switch_off_pve1(has_guard=has_guard, has_ha=has_ha)
+        self._switch_off_pve1(has_guard=has_guard, has_ha=has_ha, has_sdn_commit=has_sdn_commit)
         if delayed_service:
             self.delay(delayed_service)
-        self._boot_until_waiting(has_guard=has_guard)
+        self._boot_until_waiting()
         # `thirdvote node` first waits for pve2, about as long as pve2 takes to boot. If pve2 joins
         # just as the device is registered, its Corosync fails an assertion.
         wait_until(lambda: self.pve1.quorum.device_votes is not None, "the device is registered")
@@ -264,8 +288,8 @@ class BootLab:
         holders = [(holder["node"], holder["why"]) for holder in cluster.get("holders", ())]
         return connected == [1] and (2, "knows-guests") in holders
 
-    def _switch_off_pve1(self, *, has_guard, has_ha):
-        """Switch pve1 off, and decide whether its next boot has the guard and HA."""
+    def _switch_off_pve1(self, *, has_guard, has_ha, has_sdn_commit):
+        """Switch pve1 off, and decide what its next boot runs before the guests."""
         if not self.pve1.is_on:
             self.pve1.power_on()
             wait_until(lambda: get_state(self.pve1, "pve-cluster") == "running", "pve1 is on")
@@ -274,16 +298,14 @@ class BootLab:
         else:
             self.pve1.run("rm", "-f", *(guard.path for guard in BOOT_GUARDS))
         self.pve1.run("systemctl", "enable" if has_ha else "disable", "--quiet", *HA_UNITS)
+        self.pve1.run("systemctl", "enable" if has_sdn_commit else "disable", "pve-sdn-commit")
         # If Corosync leaves in order, pve2 need not wait for the token timeout.
         self.pve1.run("systemctl", "stop", "corosync")
         self.power_off(self.pve1)
 
-    def _boot_until_waiting(self, *, has_guard):
+    def _boot_until_waiting(self):
         self.pve1.power_on()
-        if has_guard:
-            wait_until(lambda: is_guard_waiting(self.pve1), "the guard waits")
-        else:
-            wait_until(lambda: get_state(self.pve1, "pve-guests") == "start", "the guests wait")
+        wait_until(lambda: is_waiting_for_quorum(self.pve1), "the boot waits for quorum")
 
 
 @contextmanager
@@ -334,6 +356,8 @@ def _write_stand_ins(directory, exchange):
     for name, after in PVE_UNITS.items():
         if name == "pve-cluster":
             text = PVE_CLUSTER_UNIT.format(root=ROOT, exchange=exchange)
+        elif name == "pve-sdn-commit":
+            text = SDN_COMMIT_UNIT.format(after=after)
         else:
             wants = "pve-ha-crm.service" if name == "pve-ha-lrm" else ""
             more = start_commands.get(name, "")
