@@ -12,7 +12,9 @@ person started the command. The steps are:
     confirm    confirm that the awaited nodes are off, as `thirdvote release` does
     done       report that the node's copy of /etc/pve is marked as the newest
 
-With `done`, the optional `"has_replication": BOOL` says whether the cluster has replication jobs.
+The optional `"has_replication": BOOL` says whether the cluster has replication jobs. The command
+sends null until it has finished. A node that was *forced* with `--without-arbitrator` finishes
+before it can confirm, so a `confirm` with that field also reports the mark.
 
 Status 200 agrees and 409 refuses, both with plain text that the command shows. The command treats
 any other status as no answer, and can then still mark the copy of a node that has quorum. So 409
@@ -25,6 +27,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from http import HTTPStatus
@@ -153,16 +156,21 @@ class _Takeover:
 
     def run_step(self) -> list[str]:
         """Return the lines for the node's terminal, or raise `_RefusalError`."""
+        stale = find_stale_nodes(self._cluster)
         if self._request.step == "done":
-            mark = {"command": "marked", "node": self._node.node}
-            self._send(mark | {"has_replication": self._request.has_replication})
+            # A forced node that was up to date has no mark to record, and would retry if refused.
+            is_mark_needless = self._node.has_vote and not stale and not self._cluster.may_run_twice
+            if not is_mark_needless:
+                self._report_mark(is_early=False)
             return []
 
-        stale = find_stale_nodes(self._cluster)
         if self._node.has_vote and stale and self._node.node not in stale:
             # The vote has moved already, by `thirdvote release`, by an earlier run, or because
             # `ha-guests` is off. There is nothing left to confirm.
-            return self._describe_marking(stale) if self._request.step == "check" else []
+            if self._request.step == "check":
+                return self._describe_marking(stale)
+            self._report_mark_if_finished()
+            return []
 
         awaited = self._find_awaited_holders()
         self._check_can_confirm(awaited)
@@ -234,12 +242,24 @@ class _Takeover:
 
     def _confirm(self, awaited: list[Holder]) -> list[str]:
         waiting_s = self._send(self._build_release(awaited)).get("waiting_s")
+        # A refused release reports no mark: the other node has run since, and may have a newer one.
+        self._report_mark_if_finished()
         if not waiting_s:
             return []
         return [
             f"The vote moves in {format_duration(waiting_s)}. Until then, the web interface of "
             "this node does not work."
         ]
+
+    def _report_mark_if_finished(self) -> None:
+        if self._request.has_replication is not None:
+            # The confirmation stands even if the cluster has just changed, and `done` follows it.
+            with suppress(_RefusalError):
+                self._report_mark(is_early=True)
+
+    def _report_mark(self, *, is_early: bool) -> None:
+        mark = {"command": "marked", "node": self._node.node, "early": is_early}
+        self._send(mark | {"has_replication": self._request.has_replication})
 
     def _build_release(self, awaited: list[Holder]) -> dict[str, Any]:
         """Build a release that fails if any of the nodes was seen after the command started."""

@@ -15,6 +15,7 @@ from thirdvote.explain.pmxcfs_divergence import (
     is_proxmox,
     remind_of_replication,
 )
+from thirdvote.explain.readiness import has_quorum
 from thirdvote.explain.situation import describe_situation, is_probably_down, is_taking_over
 
 
@@ -53,7 +54,8 @@ def headline(view: ClusterView) -> str:
 def second_line(view: ClusterView) -> str:
     """Return what the headline leaves out, or "" if all is well or as planned."""
     condition = view.condition
-    awaited = _describe_awaited_nodes(view)
+    # A forced node has quorum without the vote, and starts its guests.
+    awaited = "" if has_quorum(view) else _describe_awaited_nodes(view)
     if condition.warning and awaited:
         return f"{describe_situation(view)}. No guest can start without {awaited}"
     if condition.warning or is_probably_down(view):

@@ -19,10 +19,13 @@ the `holders` that the vote waits for, with the reason KNOWS_GUESTS and then HA_
 third on, they are in `released`. The fourth sets `marked`, and the last sets `may_run_twice`. For
 ten minutes after they return, the nodes stay in `released`, and are also in `rejoined`.
 
+A node that was *forced* with `--without-arbitrator` marks its copy before the first stage. Its
+confirmation then sets `marked_early`, and the second stage leads straight to the fourth.
+
 An `Absent` is a cluster with no connected node. Its `last` nodes are those that had the vote last.
 
 `cluster_advice.py` puts this advice before any other. It is derived from the arbitrator's current
-state, so it survives a restart. Only the confirmation of the second stage is not in the ledger.
+state, so it survives a restart. Only the second stage is not in the ledger.
 """
 
 from __future__ import annotations
@@ -143,8 +146,11 @@ def describe_warnings(cluster: Cluster | Absent) -> str:
 
 def find_nodes_to_keep_away(cluster: Cluster | Absent) -> list[int]:
     """Return the nodes that must not return before the current copy is marked."""
-    confirmed = _find_confirmed_nodes(cluster) if isinstance(cluster, Cluster) else []
-    return confirmed or find_unmarked_stale_nodes(cluster)
+    if isinstance(cluster, Absent):
+        return find_unmarked_stale_nodes(cluster)
+    if _is_forced_takeover_complete(cluster):
+        return []
+    return _find_confirmed_nodes(cluster) or find_unmarked_stale_nodes(cluster)
 
 
 def _warn_about_starting(cluster: Cluster | Absent) -> str:
@@ -178,17 +184,27 @@ def advise_next_step(cluster: Cluster, *, is_split: bool) -> Steps:
         *first_steps, start = _advise_starting(cluster, lost)
         return *first_steps, with_return_rule(start, cluster), *_advise_taking_over(cluster, lost)
     if confirmed := _find_confirmed_nodes(cluster):
-        leave_off = Step(
-            title=f"leave {format_nodes_of(cluster, confirmed)} off",
-            text="the cluster recovers by itself",
-        )
-        caution = f"skip this step if `{TAKE_OVER_COMMAND}` is already running"
-        return leave_off, replace(_mark_step(cluster, confirmed), caution=caution)
+        return _advise_after_confirmation(cluster, confirmed)
     if find_awaited_holders(cluster):
         return _advise_choosing(cluster)
     if steps := advise_on_unfinished_takeover(cluster):
         return steps
     return () if is_split else _advise_after_takeover(cluster)
+
+
+def _advise_after_confirmation(cluster: Cluster, confirmed: Collection[int]) -> Steps:
+    """Return the steps while the vote waits for the watchdogs of the nodes that are off."""
+    if _is_forced_takeover_complete(cluster):
+        leave_running, start = _advise_on_forced_node(cluster, confirmed)
+        return leave_running, with_return_rule(start, cluster)
+    leave_off = Step(
+        title=f"leave {format_nodes_of(cluster, confirmed)} off",
+        text="the cluster recovers by itself",
+    )
+    if cluster.marked_early:
+        return (leave_off,)
+    caution = f"skip this step if `{TAKE_OVER_COMMAND}` is already running"
+    return leave_off, replace(_mark_step(cluster, confirmed), caution=caution)
 
 
 def _advise_choosing(cluster: Cluster) -> Steps:
@@ -344,7 +360,7 @@ def recommend_take_over(cluster: Cluster) -> str:
     lost = [holder.node for holder in holders if not holder.connected]
     waiting = [node.node for node in cluster.nodes if node.node not in lost]
     # The command refuses if an awaited node is connected, or if several nodes are waiting.
-    if not lost or len(waiting) != 1:
+    if not lost or len(waiting) != 1 or cluster.marked_early:
         return ""
     download = ""
     if not has_take_over_command(cluster):
@@ -366,7 +382,7 @@ def advise_after_release(cluster: Cluster, released: Collection[int]) -> str:
         for holder in cluster.holders
         if holder.why in HA_GUEST_REASONS and holder.node in released
     ]
-    if not stale:
+    if not stale or cluster.marked_early:
         return ""
     return _warn_after_release(
         format_nodes_of(cluster, stale), format_surviving_node(cluster, stale)
@@ -382,23 +398,13 @@ def _warn_after_release(released: str, survivor: str) -> str:
 
 def _advise_starting(cluster: Cluster, lost: Collection[int]) -> Steps:
     """Return how to bring back the awaited nodes."""
+    if _is_waiting_node_forced(cluster):
+        return _advise_on_forced_node(cluster, lost)
+
     newest = format_nodes_of(cluster, lost)
     waiting_nodes = _find_waiting_nodes(cluster)
     waiting = format_nodes_of(cluster, waiting_nodes)
-    were_stopped = set(lost) <= find_shut_down_nodes(cluster)
-    start = f"start {newest}" if were_stopped else f"start {newest}, or repair {_its(lost)} network"
-
-    if _is_waiting_node_forced(cluster):
-        leave_running = Step(
-            title=f"leave {waiting} running",
-            caution=f"it has quorum without the vote. If it stops now, {newest} can get the vote",
-            text="after `--without-arbitrator`, the vote follows within two minutes if the node "
-            "reaches port 5443",
-            manual=manual.ONE_NODE_ALONE,
-        )
-        caution = "first protect any replicated disks there"
-        return leave_running, Step(title=start, caution=caution, manual=manual.BEFORE_REJOIN)
-
+    start = _describe_start(cluster, lost)
     if _needs_safe_order(cluster):
         # A restarting node returns by itself, so waiting for it is not safe here.
         shut_down = Step(
@@ -426,7 +432,7 @@ def _advise_starting(cluster: Cluster, lost: Collection[int]) -> Steps:
             Step(title=f"otherwise, {start}", text=wait),
         )
 
-    if were_stopped and not is_newest_copy_unknown(cluster):
+    if _were_shut_down(cluster, lost) and not is_newest_copy_unknown(cluster):
         start += f", which {'was' if len(lost) == 1 else 'were'} shut down last"
     # The HA service becomes active when it passes the boot guard, which cannot hold it back again.
     check_guard = Step(
@@ -438,6 +444,33 @@ def _advise_starting(cluster: Cluster, lost: Collection[int]) -> Steps:
         manual=manual.WAITING_NODE,
     )
     return check_guard, Step(title=start, text=f"{wait}. The cluster then recovers automatically")
+
+
+def _advise_on_forced_node(cluster: Cluster, lost: Collection[int]) -> tuple[Step, Step]:
+    """Return the steps while a node has quorum without the vote: keep it, and start the others."""
+    leave_running = Step(
+        title=f"leave {format_surviving_node(cluster, lost)} running",
+        caution="it has quorum without the vote. If it stops now, "
+        f"{format_nodes_of(cluster, lost)} can get the vote",
+        text="after `--without-arbitrator`, the vote follows within two minutes if the node "
+        "reaches port 5443",
+        manual=manual.ONE_NODE_ALONE,
+    )
+    start = Step(
+        title=_describe_start(cluster, lost),
+        caution="first protect any replicated disks there",
+        manual=manual.BEFORE_REJOIN,
+    )
+    return leave_running, start
+
+
+def _describe_start(cluster: Cluster, lost: Collection[int]) -> str:
+    start = f"start {format_nodes_of(cluster, lost)}"
+    return start if _were_shut_down(cluster, lost) else f"{start}, or repair {_its(lost)} network"
+
+
+def _were_shut_down(cluster: Cluster, lost: Collection[int]) -> bool:
+    return set(lost) <= find_shut_down_nodes(cluster)
 
 
 def _advise_on_waiting_nodes(cluster: Cluster, lost: Collection[int]) -> str:
@@ -542,6 +575,14 @@ def _is_waiting_node_forced(cluster: Cluster) -> bool:
     return [(node.quorate, node.last_ack_or_nack) for node in waiting] == [(True, "nack")]
 
 
+def _is_forced_takeover_complete(cluster: Cluster) -> bool:
+    """Return whether a forced node has marked its copy, and has quorum while it awaits the vote.
+
+    Without that quorum, a node that starts would get the vote, and could start guests again.
+    """
+    return cluster.marked_early and any(node.quorate for node in cluster.nodes)
+
+
 def is_newest_copy_unknown(cluster: Cluster) -> bool:
     """Return whether the ledger was lost or stale. The waiting node is then awaited, too."""
     return any(holder.connected for holder in find_awaited_holders(cluster))
@@ -587,7 +628,7 @@ def find_unmarked_stale_nodes(cluster: Cluster | Absent) -> list[int]:
     if isinstance(cluster, Absent):
         return list(cluster.released)
     stale = find_stale_nodes(cluster)
-    return [] if _have_met(cluster, stale) else stale
+    return [] if cluster.marked_early or _have_met(cluster, stale) else stale
 
 
 def _find_confirmed_nodes(cluster: Cluster) -> list[int]:

@@ -18,6 +18,8 @@ from tests.support.samples.clusters import (
     build_stale_waiting_cluster,
 )
 from thirdvote.api.shapes import Absent, Hazard, Health
+from thirdvote.core.model.reasons import ReasonCode
+from thirdvote.explain.banner import second_line
 from thirdvote.explain.cluster_health import (
     assess_cluster,
     assess_offline_cluster,
@@ -74,6 +76,43 @@ def test_forced_node_is_never_told_to_stop(times):
         "unplug the power cable of node 1",
         "release node 1",
     ]
+
+
+def test_forced_node_is_not_said_to_start_no_guest():
+    forced = replace(WAITING.nodes[0], quorate=True, last_ack_or_nack="nack")
+
+    assert "guest can start" in second_line(build_view(WAITING))
+    assert "guest can start" not in second_line(build_view(replace(WAITING, nodes=(forced,))))
+
+
+def build_marked_early_cluster(*, quorate):
+    return replace(
+        WAITING,
+        nodes=(replace(WAITING.nodes[0], quorate=quorate),),
+        holders=(replace(LAST_QUORATE_HOLDER, why=ReasonCode.HA_GUESTS),),
+        marked_early=True,
+    )
+
+
+def test_finished_forced_takeover_lets_the_other_node_start():
+    cluster = build_marked_early_cluster(quorate=True)
+
+    condition = assess_cluster(cluster)
+
+    assert (condition.hazard, condition.warning, condition.stale_nodes) == (None, "", ())
+    leave_running, start = condition.steps
+    assert leave_running.title == "leave node 2 running"
+    assert start.title == "start node 1, or repair its network"
+    assert "migrate no VM" in start.text
+    assert recommend_take_over(cluster) == advise_after_release(cluster, [1]) == ""
+
+
+def test_forced_node_that_lost_quorum_keeps_the_other_off():
+    """Nothing would keep the vote from the other node."""
+    condition = assess_cluster(build_marked_early_cluster(quorate=False))
+
+    assert condition.hazard is Hazard.STALE_NODE
+    assert [step.title for step in condition.steps] == ["leave node 1 off"]
 
 
 def test_takeover_command_is_shown_before_quorum():
