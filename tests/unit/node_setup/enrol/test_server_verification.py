@@ -299,7 +299,6 @@ def test_cluster_cannot_pose_as_the_arbitrator(post, serve, senders, data, name)
     assert senders == []
 
 
-@pytest.mark.parametrize("post", REPORT_CLIENTS)
 def test_case_of_the_arbitrators_name_is_ignored(post, serve, senders, data):
     port = serve(data)
     replace_server_certificate(data, "qnetd server", datetime.now(UTC))
@@ -309,7 +308,7 @@ def test_case_of_the_arbitrators_name_is_ignored(post, serve, senders, data):
     assert senders == ["office"]
 
 
-@pytest.mark.parametrize("post", REPORT_CLIENTS)
+@pytest.mark.parametrize("post", SHELL_CLIENTS)
 def test_dns_name_overrides_the_common_name(post, serve, senders, data):
     """The arbitrator would take this certificate for that of the cluster "branch"."""
     port = serve(data)
@@ -354,7 +353,6 @@ def build_quoting_certificate(pem):
     return x509_utils.certificate_pem(certificate)
 
 
-@pytest.mark.parametrize("post", REPORT_CLIENTS)
 def test_certificate_inside_a_name_is_ignored(post, serve, senders, data, monkeypatch):
     """A server can add any certificate to its chain, and s_client prints its name."""
     quoted = paths.pki_layout(data).server_certificate.read_text()
