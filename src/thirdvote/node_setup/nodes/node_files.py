@@ -99,7 +99,7 @@ UPGRADE_HOOK = (
 REPORT_SCRIPT = NodeFile(
     "/usr/local/sbin/thirdvote-report",
     0o755,
-    "reports changes of Corosync's settings and links to the arbitrator",
+    "reports Corosync's settings and links, and mails root after a day without the arbitrator",
 )
 REPORT_SERVICE = NodeFile(f"{UNIT_DIRECTORY}/thirdvote-report.service", 0o644, "runs the report")
 REPORT_TIMER = NodeFile(
