@@ -218,12 +218,17 @@ def plan_installation(cluster: RunningCluster, arbitrator: str = "") -> list[Fil
         files = select_files(host, is_proxmox=cluster.is_proxmox)
         if SHUTDOWN_ORDER not in files:
             return _find_changes(host, files)
-        script = _read_source(VPN_SCRIPT_NAME).decode()
-        files += _list_vpn_files(host, _VPN_PURPOSE_TEXT, script, arbitrator)
+        files += _select_vpn_files(host, arbitrator)
         obsolete = _list_vpn_files(host, _OBSOLETE_PURPOSE_TEXT, _list_script(_OBSOLETE_FILES_GLOB))
         return _find_changes(host, files) + _find_deletions(host, obsolete)
 
     return [change for changes in map_hosts(cluster.hosts, plan) for change in changes]
+
+
+def list_vpn_services(host: Host, arbitrator: str) -> list[str]:
+    """Return the services that have the VPN's drop-in, or are to get it."""
+    files = _select_vpn_files(host, arbitrator)
+    return [_get_service(file) for file in files if file.is_drop_in]
 
 
 def plan_removal(hosts: Sequence[Host]) -> list[FileChange]:
@@ -421,8 +426,7 @@ def _find_unit_commands(file: NodeFile) -> UnitCommands | None:
         return _TIMER_COMMANDS
     if file.name != _VPN_DROP_IN_NAME:
         return None
-    service, _ = posixpath.splitext(posixpath.basename(file.directory))
-    unit = format_command(_VPN_UNIT_PREFIX + service)
+    unit = format_command(_VPN_UNIT_PREFIX + _get_service(file))
     return UnitCommands(
         start=f"{_START_VPN_UNIT_COMMAND} {unit}",
         # systemctl fails if the template is not installed.
@@ -431,11 +435,21 @@ def _find_unit_commands(file: NodeFile) -> UnitCommands | None:
     )
 
 
+def _get_service(drop_in: NodeFile) -> str:
+    service, _ = posixpath.splitext(posixpath.basename(drop_in.directory))
+    return service
+
+
 def _read_source(name: str) -> bytes:
     # Unlike open(), this also works in the program that `bundler.py` assembles.
     content = pkgutil.get_data("thirdvote.node_setup", f"{SOURCE_DIRECTORY}/{name}")
     assert content is not None
     return content
+
+
+def _select_vpn_files(host: Host, arbitrator: str) -> tuple[NodeFile, ...]:
+    script = _read_source(VPN_SCRIPT_NAME).decode()
+    return _list_vpn_files(host, _VPN_PURPOSE_TEXT, script, arbitrator)
 
 
 def _list_vpn_files(host: Host, purpose: str, script: str, *arguments: str) -> tuple[NodeFile, ...]:

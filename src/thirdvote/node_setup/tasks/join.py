@@ -25,7 +25,7 @@ from thirdvote.node_setup.conf.corosync_conf import ConfError
 from thirdvote.node_setup.execution.host import filter_hosts, path_exists
 from thirdvote.node_setup.execution.steps import summarize
 from thirdvote.node_setup.failover import dependencies
-from thirdvote.node_setup.nodes import certificates, journal, node_files
+from thirdvote.node_setup.nodes import certificates, journal, node_files, vpn_order
 from thirdvote.node_setup.nodes.packages import PackageInstaller
 from thirdvote.node_setup.nodes.running_cluster import RunningCluster, check_ready, read_cmap_value
 from thirdvote.node_setup.tasks.context import ChangePlan, SetupContext
@@ -101,6 +101,8 @@ def plan(context: SetupContext, enrolment: CertificateSource, options: JoinOptio
     dns_advice = dependencies.get_dns_advice(cluster.hosts, options.host)
     if dns_advice:
         context.print_line(f"note: {dns_advice}")
+    for warning in vpn_order.find_warnings(cluster, options.host):
+        context.print_line(warning)
     reminder = warn_about_failover(context, outlook)
 
     vote = "its third vote" if config.node_votes == 2 else "the arbitrator's vote"

@@ -42,7 +42,7 @@ from thirdvote.node_setup.execution.host import NODE_DAEMON_UNIT, QDEVICE_UNIT, 
 from thirdvote.node_setup.execution.steps import InterruptFlag, SetupStep
 from thirdvote.node_setup.failover import dependencies, timeout_report
 from thirdvote.node_setup.failover.timeouts import choose_timeouts
-from thirdvote.node_setup.nodes import node_files, sbd
+from thirdvote.node_setup.nodes import node_files, sbd, vpn_order
 from thirdvote.node_setup.nodes.device_status import (
     VOTE_TIMEOUT_S,
     describe_vote_wait,
@@ -124,6 +124,8 @@ def plan(
     changes_timeouts = needs_restart or records_choice or timeouts.sync_ms is not None
 
     file_changes = node_files.plan_installation(cluster)
+    for warning in vpn_order.find_warnings(cluster):
+        context.print_line(warning)
     steps = node_files.build_steps(file_changes)
     diff: list[str] = []
     if changes_timeouts:

@@ -14,7 +14,7 @@ from tests.support.setup_jobs import ARBITRATOR_HOST
 from thirdvote.errors import UserError
 from thirdvote.node_setup.enrol import authenticated_requests
 from thirdvote.node_setup.execution.host import try_script
-from thirdvote.node_setup.nodes import certificates, node_files
+from thirdvote.node_setup.nodes import certificates, node_files, vpn_order
 from thirdvote.node_setup.nodes.node_files import UNIT_DIRECTORY, FileState
 from thirdvote.node_setup.tasks import join, manual_steps, remove, tune
 from thirdvote.node_setup.tasks.join_common import JoinOptions
@@ -130,15 +130,15 @@ def list_planned(cluster, arbitrator=ARBITRATOR_HOST):
     return {path.removeprefix(f"{UNIT_DIRECTORY}/") for path in paths}
 
 
-def run_task(cluster, task, *arguments):
-    job = SetupJob(task, cluster.running_cluster, lambda line: None, *arguments)
+def run_task(cluster, task, *arguments, print_line=lambda line: None):
+    job = SetupJob(task, cluster.running_cluster, print_line, *arguments)
     job.prepare()
     job.run()
     return job.plan
 
 
-def run_join(cluster):
-    return run_task(cluster, join.plan, FakeEnrolment(), JoinOptions(ARBITRATOR_HOST))
+def run_join(cluster, **options):
+    return run_task(cluster, join.plan, FakeEnrolment(), JoinOptions(ARBITRATOR_HOST), **options)
 
 
 @pytest.mark.parametrize(
@@ -191,6 +191,7 @@ def test_services_needed_without_an_order_get_a_drop_in(cluster):
         "wg-quick@wg0.service",
         Requires=r'sysinit.target "my\\x2dproxy.service" ordered.service',
         Wants="stopped.service carrier.service thirdvote-vpn@wg-quick@wg0.service",
+        BindsTo="corosync-qdevice.service",
         After="basic.target ordered.service",
     )
     needed = [r"my\x2dproxy.service", "carrier.service"]
@@ -198,12 +199,45 @@ def test_services_needed_without_an_order_get_a_drop_in(cluster):
         *needed,
         "sysinit.target",
         "ordered.service",
+        "corosync-qdevice.service",
         "thirdvote-vpn@wg-quick@wg0.service",
     ):
         add_unit(host, unit)
     add_unit(host, "stopped.service", ActiveState="inactive")
 
     assert list_planned(cluster) == files_for("wg-quick@wg0.service", *needed)
+
+
+@pytest.mark.parametrize(
+    ("properties", "expected"),
+    [
+        ({"After": "basic.target network-online.target"}, []),
+        ({"After": "basic.target multi-user.target"}, ["remove multi-user.target from After="]),
+        ({"After": "pve-guests.service"}, ["remove pve-guests.service from After="]),
+        ({"LoadState": "not-found"}, ["no such service"]),
+    ],
+)
+def test_vpn_that_would_stop_early_causes_a_warning(cluster, properties, expected):
+    host = cluster.hosts[1]
+    add_unit(host, STOPPED_UNIT, **properties)
+    add_old_files(host)
+
+    warnings = vpn_order.find_warnings(cluster.running_cluster, ARBITRATOR_HOST)
+
+    for warning, remedy in zip(warnings, expected, strict=True):
+        assert all(text in warning for text in (host.name, STOPPED_UNIT, remedy))
+
+
+@pytest.mark.slow
+def test_join_and_tune_print_the_warning(cluster):
+    add_route(cluster.hosts[0], "wg0")
+    add_unit(cluster.hosts[0], "wg-quick@wg0.service", After="multi-user.target")
+    lines = []
+
+    run_join(cluster, print_line=lines.append)
+    run_task(cluster, tune.plan, None, print_line=lines.append)
+
+    assert sum("before its guests" in line for line in lines) == 2
 
 
 @pytest.mark.slow
