@@ -148,7 +148,7 @@ def find_nodes_to_keep_away(cluster: Cluster | Absent) -> list[int]:
     """Return the nodes that must not return before the current copy is marked."""
     if isinstance(cluster, Absent):
         return find_unmarked_stale_nodes(cluster)
-    if _is_forced_takeover_complete(cluster):
+    if _can_rejoin_before_vote(cluster):
         return []
     return _find_confirmed_nodes(cluster) or find_unmarked_stale_nodes(cluster)
 
@@ -194,13 +194,15 @@ def advise_next_step(cluster: Cluster, *, is_split: bool) -> Steps:
 
 def _advise_after_confirmation(cluster: Cluster, confirmed: Collection[int]) -> Steps:
     """Return the steps while the vote waits for the watchdogs of the nodes that are off."""
-    if _is_forced_takeover_complete(cluster):
-        leave_running, start = _advise_on_forced_node(cluster, confirmed)
-        return leave_running, with_return_rule(start, cluster)
     leave_off = Step(
         title=f"leave {format_nodes_of(cluster, confirmed)} off",
         text="the cluster recovers by itself",
     )
+    if _is_forced_takeover_complete(cluster):
+        leave_running, start = _advise_on_forced_node(cluster, confirmed)
+        if _can_rejoin_before_vote(cluster):
+            return leave_running, with_return_rule(start, cluster)
+        return leave_off, leave_running
     if cluster.marked_early:
         return (leave_off,)
     caution = f"skip this step if `{TAKE_OVER_COMMAND}` is already running"
@@ -581,6 +583,16 @@ def _is_forced_takeover_complete(cluster: Cluster) -> bool:
     Without that quorum, a node that starts would get the vote, and could start guests again.
     """
     return cluster.marked_early and any(node.quorate for node in cluster.nodes)
+
+
+def _can_rejoin_before_vote(cluster: Cluster) -> bool:
+    """Return whether the other nodes may return to a forced node that still awaits the vote.
+
+    If an earlier release was left unmarked, the arbitrator would take that reunion for the return
+    of a stale node, and warn of guests that run twice. The vote settles which copy is current.
+    """
+    has_unmarked_release = bool(find_stale_nodes(cluster)) and not cluster.marked
+    return _is_forced_takeover_complete(cluster) and not has_unmarked_release
 
 
 def is_newest_copy_unknown(cluster: Cluster) -> bool:
