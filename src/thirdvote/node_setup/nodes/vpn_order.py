@@ -27,7 +27,8 @@ def find_warnings(cluster: RunningCluster, arbitrator: str = "") -> list[str]:
 
     def check(host: Host) -> list[str]:
         services = node_files.list_vpn_services(host, arbitrator)
-        return [warning for service in services if (warning := _check_service(host, service))]
+        warnings = [_check_service(host, service) for service in services]
+        return list(filter(None, warnings))
 
     return [warning for warnings in map_hosts(cluster.hosts, check) for warning in warnings]
 
