@@ -259,32 +259,16 @@ class _Takeover:
 
     def _report_mark(self, *, is_early: bool) -> None:
         mark = {"command": "marked", "node": self._node.node, "early": is_early}
-        if self._may_be_forced and self._node.has_vote and not self._cluster.marked:
-            # A forced node reports its mark up to days later. If a stale node has run since, it
-            # may have been forced too, and then has the higher version.
-            mark["seen_at"] = self._format_start()
         self._send(mark | {"has_replication": self._request.has_replication})
-
-    @property
-    def _may_be_forced(self) -> bool:
-        """Whether the node has connected since the command started, as every forced node has.
-
-        Any other node reports its mark within seconds. Its stale peer may well have been running
-        at the start, because only then does the command ask the person to unplug it.
-        """
-        return self._node.connected_for_s < self._request.began_s + 1
-
-    def _format_start(self) -> str:
-        """Return the earliest time at which the command can have started."""
-        # The node counts whole seconds, so the command may have begun a second earlier.
-        return format_iso(time.time() - self._request.began_s - 1)
 
     def _build_release(self, awaited: list[Holder]) -> dict[str, Any]:
         """Build a release that fails if any of the nodes was seen after the command started."""
+        # The node counts whole seconds, so the command may have begun a second earlier.
+        began_at = time.time() - self._request.began_s - 1
         return {
             "command": "release",
             "node": [holder.node for holder in awaited],
-            "seen_at": self._format_start(),
+            "seen_at": format_iso(began_at),
             "by": f"somebody on {format_node(self._node.node, self._names)} ({self._address})",
         }
 
