@@ -84,10 +84,15 @@ PRIMARY KEY (cluster, node)
 ) WITHOUT ROWID;
 """
 
-# Selects the events of a node that was lost without a clean stop, or was refused the vote.
+# Selects the events that the arbitrator logs as mere information, but that an owner expects among
+# the warnings: a node was lost without a clean stop, has no quorum, or was refused the vote, or the
+# vote is withheld because of HA guests. Other waits are routine, even after a clean shutdown.
 _IS_FAILURE_SQL = """
-  event IN ('left', 'vote-sent') AND CASE
+  event IN ('left', 'quorum', 'vote-sent', 'held-back') AND CASE
     WHEN json_valid(fact) IS NOT 1 THEN event = 'left'
+    WHEN event = 'held-back'
+      THEN json_extract(fact, '$.why.parts[0].parts[0].why') IN ('knows-guests', 'ha-guests')
+    WHEN event = 'quorum' THEN NOT json_extract(fact, '$.quorate')
     WHEN event = 'vote-sent' THEN json_extract(fact, '$.why.why') = 'no-vote'
     ELSE json_extract(fact, '$.ending') != 'stopped'
       AND json_extract(fact, '$.probably_stopped') IS NULL
@@ -198,6 +203,7 @@ class EventQuery:
     node: int | None = None
     since: str | None = None
     until: str | None = None
+    # The lowest level. `WARNING` also selects the events of `_IS_FAILURE_SQL`.
     level: Level = Level.INFO
     # Event names. An empty set selects all.
     kinds: frozenset[str] = field(default_factory=frozenset)
@@ -206,8 +212,6 @@ class EventQuery:
     # Selects events with a lower ID, for paging.
     before: int | None = None
     limit: int = DEFAULT_PAGE_SIZE
-    # Also selects failures of nodes below `level`. The arbitrator logs them as mere information.
-    with_failures: bool = False
     # Whether `cluster` was typed, and may differ in case from the name that it means.
     is_cluster_typed: bool = False
 
@@ -480,7 +484,7 @@ class StoreFile(HistoryFile):
         values = {
             "before": query.before or excerpt.ABOVE_ALL_EVENT_IDS,
             "level": LogLevel[query.level.name],
-            "with_failures": query.with_failures,
+            "with_failures": query.level is Level.WARNING,
             "since": since,
             "until": until,
             "cluster": self._match_cluster(query),

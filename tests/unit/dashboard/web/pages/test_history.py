@@ -24,7 +24,7 @@ from thirdvote.common.history.history_file import HistoryFile, HistoryQuery, rea
 from thirdvote.common.history.legacy_details import recover_details
 from thirdvote.common.system.formatting import format_iso
 from thirdvote.core.model.event_details import OperatorAction, deserialize
-from thirdvote.core.model.reasons import Reason, ReasonCode
+from thirdvote.core.model.reasons import Reason, ReasonCode, make_reason
 from thirdvote.core.settings import Limits
 from thirdvote.dashboard.notify import recap
 from thirdvote.dashboard.state.store import Store, parse_events
@@ -741,6 +741,23 @@ async def test_warning_filter_shows_failures_not_shutdowns(tmp_path, store):
 
     assert [(event["event"], event["node"]) for event in events] == [("vote-sent", 1), ("left", 2)]
     assert browser.get("/events.json?level=error").json() == []
+
+
+@pytest.mark.parametrize("path", ["/events.json", "/api/v1/events"])
+async def test_warnings_have_lost_quorum_and_withheld_vote(tmp_path, store, path):
+    script = EventScript(ago(9)).split(ago(2), 60)
+    for cause in (ReasonCode.STOPPED, ReasonCode.KNOWS_GUESTS, ReasonCode.WINNER_PROBED):
+        wait = make_reason(ReasonCode.WAITS_FOR, Reason(cause, since=NOW), nodes=[2])
+        script.add(NOW, "held-back", reason=make_reason(ReasonCode.HELD_BACK, wait))
+    await store_events(store, script.events)
+
+    answer = make_browser(tmp_path, store).get(f"{path}?level=warning").json()
+
+    events = answer if isinstance(answer, list) else answer["events"]
+    assert [(event["event"], event["node"]) for event in events] == [
+        ("held-back", None),
+        ("quorum", 2),
+    ]
 
 
 @pytest.mark.parametrize(
