@@ -10,6 +10,7 @@ import logging
 import pytest
 
 from tests.support.fakes.child_call import fake_call_in_subprocess
+from tests.support.fakes.internet import FakeInternet
 from thirdvote.common.children import child_process
 
 
@@ -20,6 +21,14 @@ def apprise_log(monkeypatch):
     monkeypatch.setattr(logger, "handlers", [])
     monkeypatch.setattr(logger, "propagate", True)
     monkeypatch.setattr(logger, "level", logger.level)
+
+
+@pytest.fixture
+def internet(apprise_log, monkeypatch):
+    """Answer apprise's HTTP requests without a network."""
+    fake = FakeInternet()
+    monkeypatch.setattr("thirdvote.dashboard.notify.responses._original_send", fake.send)
+    return fake
 
 
 @pytest.fixture

@@ -1,7 +1,6 @@
 """Tests of what real apprise sends to each service, and of which responses count as a success."""
 
 import ast
-import io
 import json
 import socket
 import ssl
@@ -14,7 +13,6 @@ from urllib.parse import parse_qsl, urlsplit
 import apprise
 import pytest
 import requests
-from requests import Response
 
 from tests.style.tree import PACKAGE
 from tests.support.admin_browser import AdminBrowser
@@ -26,6 +24,8 @@ from thirdvote.dashboard.notify.apprise_urls import WEBHOOK_OPTIONS_RE
 from thirdvote.dashboard.notify.error_details import redact
 from thirdvote.dashboard.notify.failures import Cause, Retry
 from thirdvote.dashboard.notify.messages import MessageItem, render
+
+pytestmark = pytest.mark.usefixtures("internet")
 
 DASHBOARD_URL = "https://nas.example.org:5480"
 LINK = f"{DASHBOARD_URL}/clusters/office"
@@ -91,34 +91,10 @@ FORMS = {
 }
 
 
-class FakeInternet:
-    """Takes the place of the network. `respond` returns a request's status, headers and body."""
-
-    def __init__(self):
-        self.requests = []
-        self.respond = lambda request: (200, {}, "{}")
-
-    def send(self, adapter, request, **options):
-        self.requests.append(request)
-        response = Response()
-        response.status_code, headers, body = self.respond(request)
-        response.headers.update(headers)
-        response.raw = io.BytesIO(body.encode())
-        response.url = request.url
-        response.request = request
-        return response
-
-    def receive(self, url, *items):
-        """Send a message with these items, and return its request."""
-        assert send(url, render(items, DASHBOARD_URL)) is None
-        return self.requests.pop()
-
-
-@pytest.fixture(autouse=True)
-def internet(apprise_log, monkeypatch):
-    fake = FakeInternet()
-    monkeypatch.setattr(responses, "_original_send", fake.send)
-    return fake
+def receive(internet, url, *items):
+    """Send a message with these items, and return its request."""
+    assert send(url, render(items, DASHBOARD_URL)) is None
+    return internet.requests.pop()
 
 
 @pytest.mark.parametrize("service", CONFIRMATIONS)
@@ -152,7 +128,7 @@ def paste(internet, in_process_sender, tmp_path):
         response = admin.submit(form, url=address)
         assert response.status_code == 200, "\n".join(extract_text_lines(response.text))
         (url,) = admin.target_urls()
-        return internet.receive(url, URGENT)
+        return receive(internet, url, URGENT)
 
     return paste
 
@@ -218,7 +194,7 @@ def test_gotify_keeps_its_directory_and_priority(paste):
     [("token=abc", "POST", "?token=abc"), ("-a=b&c=d&Method=PUT&+X-Key=e", "PUT", "?a=b&c=d")],
 )
 def test_json_url_keeps_its_parameters(internet, query, method, sent):
-    request = internet.receive(f"{WEBHOOK}?{query}", URGENT)
+    request = receive(internet, f"{WEBHOOK}?{query}", URGENT)
     assert (request.method, request.url) == (method, f"https://hooks.example.org/path{sent}")
 
 
@@ -325,19 +301,21 @@ def test_compared_service_names_exist_in_apprise():
 )
 def test_priority_follows_the_news(internet, item, ntfy, gotify, pushover):
     for url in (NTFY, "https://ntfy.sh/topic"):
-        headers = internet.receive(url, item).headers
+        headers = receive(internet, url, item).headers
         assert (headers.get("X-Priority"), headers["X-Click"]) == (ntfy, LINK)
-    assert json.loads(internet.receive(GOTIFY, item).body)["priority"] == gotify
-    fields = dict(parse_qsl(internet.receive(PUSHOVER, item).body))
+    assert json.loads(receive(internet, GOTIFY, item).body)["priority"] == gotify
+    fields = dict(parse_qsl(receive(internet, PUSHOVER, item).body))
     assert (fields["priority"], fields["url"]) == (pushover, LINK)
 
 
 def test_recovery_does_not_make_routine_news_loud(internet):
-    assert "X-Priority" not in internet.receive(NTFY, RECOVERY, ROUTINE).headers
+    assert "X-Priority" not in receive(internet, NTFY, RECOVERY, ROUTINE).headers
 
 
 def test_options_in_the_url_win(internet):
-    headers = internet.receive(f"{NTFY}?Priority=low&tags=bell&click=https://x.org", URGENT).headers
+    headers = receive(
+        internet, f"{NTFY}?Priority=low&tags=bell&click=https://x.org", URGENT
+    ).headers
     assert [headers[name] for name in ("X-Priority", "X-Tags", "X-Click")] == [
         "low",
         "bell",
@@ -346,7 +324,7 @@ def test_options_in_the_url_win(internet):
 
 
 def test_link_that_needs_encoding_leads_to_overview(internet):
-    request = internet.receive(NTFY, replace(URGENT, cluster="büro"))
+    request = receive(internet, NTFY, replace(URGENT, cluster="büro"))
     assert request.headers["X-Click"] == DASHBOARD_URL
 
 
