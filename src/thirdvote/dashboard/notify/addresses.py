@@ -17,6 +17,7 @@ from thirdvote.dashboard.notify.apprise_urls import (
     add_options,
     make_explicit,
 )
+from thirdvote.dashboard.notify.foreign_addresses import find_remedy
 from thirdvote.dashboard.notify.target_labels import WEB_SCHEMES, find_service
 from thirdvote.errors import UsageError
 
@@ -37,11 +38,14 @@ def build_url(service: str, text: str) -> str:
     """Return the URL for a `service` in `EXAMPLES`. For any other, `text` is an Apprise URL.
 
     Raises:
-        UsageError: If the text is neither an address of this service nor an Apprise URL.
+        UsageError: If the text is neither an address of this service nor an Apprise URL, or
+            is an address at which no alert can arrive.
     """
     if not re.search(r"^[^/]*://", text):
         # Apps often omit the scheme.
         text = f"https://{text}"
+    if remedy := find_remedy(text):
+        raise UsageError("no alert would arrive at this address", remedy)
     is_web_address = text.partition("://")[0].lower() in WEB_SCHEMES
     is_chat = service == "webhook" and find_service(text) in _CHAT_SERVICES
     if service not in EXAMPLES or not is_web_address or is_chat:
