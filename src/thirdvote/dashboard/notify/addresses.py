@@ -7,7 +7,7 @@ the address itself does not tell. Errors never quote it, because they are logged
 from __future__ import annotations
 
 import re
-from base64 import urlsafe_b64decode
+from base64 import b64decode
 from urllib.parse import SplitResult, parse_qsl, quote, unquote, urlencode, urlsplit
 
 from thirdvote.dashboard.notify.apprise_urls import (
@@ -77,7 +77,7 @@ def _convert_ntfy(address: SplitResult) -> str:
         login = _decode_base64(credentials) if method.lower() == "basic" else credentials
     # ntfy takes a password without a user name for a token.
     server = _format_server("ntfy", address, options.pop("token", login).removeprefix(":"))
-    return add_options(f"{server}/{topic[1]}", options | {"mode": "private"})
+    return make_explicit(add_options(f"{server}/{topic[1]}", options | {"mode": "private"}))
 
 
 def _convert_gotify(address: SplitResult) -> str:
@@ -120,4 +120,5 @@ def _format_server(scheme: str, address: SplitResult, login: str) -> str:
 
 
 def _decode_base64(text: str) -> str:
-    return urlsafe_b64decode(f"{text}==").decode()
+    """Decode the standard or the URL-safe alphabet, with or without padding."""
+    return b64decode(text.replace("-", "+").replace("_", "/") + "==").decode()

@@ -13,6 +13,8 @@ from thirdvote.dashboard.notify.apprise_urls import (
     make_explicit,
 )
 
+_BASIC_AUTH_SERVICES = ("JSON", "XML", "Form", "Apprise API", "HomeAssistant")
+
 _MAIL_LOGIN_RE = re.compile(r"mailtos?://([^:/?@]+%40[^:/?@]+)[:@]", re.IGNORECASE)
 _MAIL_SENDER_RE = re.compile(r"[?&]from=([^&]*)", re.IGNORECASE)
 
@@ -33,6 +35,9 @@ def correct_url(url: str) -> str:
 def correct_service(service: Any, url: str) -> None:
     """Give apprise's plugin the parts of `url` that it has changed or would not use."""
     options = get_options(url)
+    if service.service_name in _BASIC_AUTH_SERVICES and service.user:
+        # Up to version 2.0.1, apprise sends a missing password as the word "None".
+        service.password = service.password or ""
     if service.service_name == "E-Mail":
         service.targets = [(name, _restore(address)) for name, address in service.targets]
         service.from_addr = [service.from_addr[0], _restore(service.from_addr[1])]
@@ -42,6 +47,10 @@ def correct_service(service: Any, url: str) -> None:
         path = "/" + options.get(EXACT_PATH, "").removeprefix("/")
         service.fullpath = f"{path}?{options.get(EXACT_QUERY, '')}"
         service.params = {}
+    elif service.service_name == "Discord" and service.thread_id:
+        # Debian 12's version puts the thread into the body, where Discord ignores it.
+        service.webhook_token += f"?thread_id={quote(service.thread_id, safe='')}"
+        service.thread_id = None
     elif service.service_name == "Gotify" and service.password:
         _move_login_to_host(service, service.user, service.password)
     elif service.service_name == "ntfy" and not hasattr(service, "token"):

@@ -24,6 +24,19 @@ _NTFY_RE = re.compile(
     r"(?:ntfys?://|https?://(?=ntfy\.sh/))(?:([^/?]*)@)?([^/?]*)([^?]*).*", re.IGNORECASE
 )
 
+# ntfy has several names for each of these options, and Apprise knows only one.
+_NTFY_OPTION_NAMES = {
+    "priority": r"(x-)?priority|prio|p",
+    "tags": r"(x-)?tags|tag|ta",
+    "click": r"x-click",
+    "email": r"(x-)?e-?mail|mail|e",
+}
+
+# Apprise knows neither the hosts of Discord's preview apps, nor a version in the path.
+_DISCORD_RE = re.compile(
+    r"https?://(?:(?:canary|ptb)\.)?discord(?:app)?\.com/api(?:/v\d+)?(?=/webhooks/)", re.IGNORECASE
+)
+
 
 def get_options(url: str) -> dict[str, str]:
     """Return a URL's options. Like Apprise, split at ";" too, and keep each "+"."""
@@ -44,15 +57,32 @@ def make_explicit(url: str) -> str:
     if re.match(r"(json|xml|form)s?://", url, re.IGNORECASE):
         # Apprise silently drops a webhook's parameters that lack the minus sign.
         return address + separator + re.sub(r"(?<![^&;])[^=&;]+", _mark_parameter, query)
-    if (ntfy := _NTFY_RE.fullmatch(url)) and "mode" not in get_options(url):
+    if _DISCORD_RE.match(url):
+        # Discord's `wait=true` only changes its response, whereas Apprise expects a duration.
+        options = (part for part in query.split("&") if not re.fullmatch("wait=(true|false)", part))
+        query = re.sub(r"(?<![^&])thread_id=", "thread=", "&".join(options))
+        return f"{_DISCORD_RE.sub('https://discord.com/api', address)}?{query}".removesuffix("?")
+    if ntfy := _NTFY_RE.fullmatch(url):
+        url = address + separator + re.sub(r"([^=&;]+)=([^&;]*)", _translate_ntfy_option, query)
         login, host, path = ntfy.groups()
         # Only in ntfy://TOPIC is the first word a topic. If Apprise finds a server's name invalid,
         # or sees no topic in the path, it would send to the public server instead.
         has_topic = path.strip("/") or "to" in get_options(url)
         is_server = login or has_topic or re.search(r"[.:]", host)
-        if is_server and host.lower() not in ("", PUBLIC_NTFY_HOST):
+        is_own_server = is_server and host.lower() not in ("", PUBLIC_NTFY_HOST)
+        if is_own_server and "mode" not in get_options(url):
             return f"{url}{'&' if separator else '?'}mode=private"
     return url
+
+
+def _translate_ntfy_option(option: re.Match[str]) -> str:
+    name, value = option.groups()
+    for apprise_name, pattern in _NTFY_OPTION_NAMES.items():
+        if re.fullmatch(pattern, name, re.IGNORECASE):
+            name = apprise_name
+    if name == "priority" and value.lower() == "urgent":
+        value = "max"
+    return f"{name}={value}"
 
 
 def _mark_parameter(name: re.Match[str]) -> str:

@@ -18,7 +18,7 @@ _SERVICES = {
     r"gotifys?": "Gotify",
     r"pover": "Pushover",
     r"tgram": "Telegram",
-    r"discord|discord(app)?\.com/.*": "Discord",
+    r"discord|((canary|ptb)\.)?discord(app)?\.com/.*": "Discord",
     r"slack|hooks\.slack\.com/.*": "Slack",
     r"gchat|chat\.googleapis\.com/.*": "Google Chat",
     r"msteams|workflows?|[^/]+\.(office|logic\.azure|powerplatform)\.com[:/].*": "Microsoft Teams",

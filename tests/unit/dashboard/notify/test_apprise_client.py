@@ -4,7 +4,7 @@ import ast
 import json
 import socket
 import ssl
-from base64 import b64encode
+from base64 import b64encode, urlsafe_b64encode
 from dataclasses import replace
 from importlib import import_module
 from types import SimpleNamespace
@@ -180,6 +180,46 @@ def test_ntfy_gets_its_token(paste, address):
 
     assert request.headers["Authorization"] in ("Bearer tk_abc", basic(":tk_abc"))
     assert (urlsplit(request.url).hostname, json.loads(request.body)["topic"]) == ("nas", "topic")
+
+
+@pytest.mark.filterwarnings("error::FutureWarning")
+@pytest.mark.parametrize("encode", [b64encode, urlsafe_b64encode])
+def test_ntfy_login_may_use_either_base64_alphabet(paste, encode):
+    auth = encode(b"Bearer tk>_a~bc?").decode()
+    request = paste("ntfy", f"https://nas/topic?auth={auth}")
+    assert request.headers["Authorization"] in ("Bearer tk>_a~bc?", basic(":tk>_a~bc?"))
+
+
+@pytest.mark.parametrize(
+    ("query", "header", "value"),
+    [
+        ("priority=urgent", "X-Priority", "max"),
+        ("Prio=URGENT", "X-Priority", "max"),
+        ("p=2", "X-Priority", "low"),
+        ("x-priority=high", "X-Priority", "high"),
+        ("tag=bell", "X-Tags", "bell"),
+        ("e=me@example.org", "X-Email", "me@example.org"),
+    ],
+)
+def test_ntfys_own_option_words_apply(paste, internet, query, header, value):
+    assert paste("ntfy", f"https://nas/topic?{query}").headers[header] == value
+    assert receive(internet, f"{NTFY}?{query}&mode=private", RECOVERY).headers[header] == value
+
+
+@pytest.mark.parametrize(
+    "start", ["discord.com/api", "canary.discord.com/api", "ptb.discordapp.com/api/v10"]
+)
+def test_discord_address_keeps_its_thread(paste, start):
+    path = f"/webhooks/{'1' * 19}/{'t' * 68}"
+    request = paste("webhook", f"https://{start}{path}?wait=true&thread_id=42")
+
+    assert request.url == f"https://discord.com/api{path}?thread_id=42"
+
+
+@pytest.mark.parametrize("scheme", ["json", "xml", "form", "apprise"])
+def test_user_without_a_password_gets_an_empty_one(internet, scheme):
+    request = receive(internet, f"{scheme}://token@nas/hook", URGENT)
+    assert request.headers["Authorization"] == basic("token:")
 
 
 def test_gotify_keeps_its_directory_and_priority(paste):
