@@ -65,6 +65,12 @@ def build_url(service: str, text: str) -> str:
 
 def _convert_ntfy(address: SplitResult) -> str:
     topic = _NTFY_PATH_RE.fullmatch(address.path)
+    if topic is None and "/" in address.path.strip("/"):
+        raise UsageError(
+            "this address has more than a topic in its path",
+            f"ntfy does not support a sub-path, so enter {EXAMPLES['ntfy']} with ntfy's own host "
+            "and port",
+        )
     if topic is None:
         raise ValueError("no topic")
     if address.hostname == PUBLIC_NTFY_HOST:

@@ -36,7 +36,12 @@ class Cause(Enum):
         self.form_hint = form_hint or hint
 
     UNKNOWN = Retry.REPEAT
-    NO_RESPONSE = Retry.HUNG
+    NO_RESPONSE = (
+        Retry.HUNG,
+        "Check that the service is not frozen or overloaded. A webhook must respond at once, "
+        "before it does any slow work",
+        "Check that the mail server is not frozen or overloaded",
+    )
     TEXT_REFUSED = Retry.SHORTEN
     UNAVAILABLE = (Retry.WAIT, "The service accepts no messages at the moment")
     MAY_HAVE_ARRIVED = Retry.NEVER
@@ -65,7 +70,8 @@ class Cause(Enum):
     WEB_PAGE = (Retry.REPEAT, "")
     NO_TLS = (
         Retry.WAIT,
-        "If the server has no TLS on this port, remove the s before ://, as in ntfy://",
+        "If the server has no TLS on this port, write http:// before its host. In an Apprise URL, "
+        "use the scheme without s, such as ntfy://",
     )
     TOKEN_REFUSED = (Retry.REPEAT, "Check the token or the password in the URL")
     # This can also be a filter that rejects the text.

@@ -3,6 +3,7 @@
 import socketserver
 
 import pytest
+import requests
 
 from tests.support.fakes.notification_servers import FakeSmtpServer, FakeWebhookServer
 from tests.support.ports import free_port
@@ -122,3 +123,20 @@ def test_https_to_a_plain_port_gets_a_hint():
     with FakeSmtpServer() as plain_server:
         error = send_test(f"jsons://127.0.0.1:{plain_server.port}")
     assert Cause.NO_TLS.hint in error
+    assert "write http://" in error
+
+
+def test_hanging_webhook_gets_a_hint(internet):
+    def respond(request):
+        try:
+            raise TimeoutError
+        except OSError as error:
+            raise requests.ReadTimeout from error
+
+    internet.respond = respond
+    assert "webhook must respond" in send_test("json://nas/hook")
+
+
+def test_error_at_quit_is_no_failure():
+    with FakeSmtpServer(QUIT="x" * 9_000) as smtp:
+        assert send(smtp.url(), build_test_message("")) is None

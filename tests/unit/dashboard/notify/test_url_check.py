@@ -57,6 +57,19 @@ def test_apprise_accepts_every_hinted_format(form):
             assert apprise.Apprise().add(url), url
 
 
+@pytest.mark.parametrize(
+    "url",
+    [
+        "https://prod-1.westeurope.logic.azure.com:443/workflows/1/triggers/manual/paths/invoke",
+        "https://a.environment.api.powerplatform.com/powerautomate/automations/direct/workflows/1",
+        "workflows://host/1/secret",
+        "synologys://nas:5001/secret",
+    ],
+)
+def test_hint_says_that_apprise_may_be_too_old(url):
+    assert "too old" in suggest_url_format(url)
+
+
 def check_url(url):
     return check_urls(Settings(), [Target("Email", url)])
 
