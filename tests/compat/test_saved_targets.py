@@ -38,7 +38,7 @@ def test_last_release_delivers_to_saved_targets(tmp_path):
     paths = ["/hook/?token=a%2Fb&format=json", "/hook?token=abc", "/other?token=abc"]
     with FakeWebhookServer() as webhook, FakeSmtpServer() as smtp:
         admin.submit("webhook", url=f"http://127.0.0.1:{webhook.port}{paths[0]}", name="First")
-        admin.submit("webhook", url=f"http://127.0.0.1:{webhook.port}{paths[1]}", name="Second")
+        admin.submit("webhook", url=f"http://127.0.0.1:{webhook.port}{paths[1]}", name="A & B (2)")
         admin.submit("service", url=f"json://127.0.0.1:{webhook.port}{paths[2]}")
         admin.add_email(smtp, user="", password="", recipients="o'brien@example.org")
 
@@ -48,4 +48,4 @@ def test_last_release_delivers_to_saved_targets(tmp_path):
     assert [request["path"] for request in webhook.messages] == paths * 2
     assert [mail["to"] for mail in smtp.messages] == ["o'brien@example.org"] * 2
     names = [target.name for target in load_targets(admin.dashboard.context.settings)]
-    assert names == ["Second", "Webhook", "Email"]
+    assert names == ["A & B (2)", "Webhook", "Email"]

@@ -26,7 +26,8 @@ from thirdvote.errors import UsageError
 MAX_URL_LENGTH = 4_000
 
 # Read-only visitors see a name, so it has no room for an address that was pasted by mistake.
-_NAME_RE = re.compile(r"\w[\w '’.-]{0,39}")
+# Backticks and angle brackets would be markup in the messages that name a target.
+_NAME_RE = re.compile(r"[\w '’.,&+#!()-]{1,40}")
 
 
 def check_new_target(settings: Settings, url: str, name: str) -> None:
@@ -79,7 +80,8 @@ def _build_text_with(settings: Settings, url: str, name: str) -> str:
             "add one service at a time, for example ntfys://ntfy.sh/my-topic. Write a space as %20",
         )
     if name and not _NAME_RE.fullmatch(name):
-        raise UsageError("this name cannot be used", "enter up to 40 letters, digits and spaces")
+        hint = "enter up to 40 letters, digits, spaces, parentheses and signs such as & or +"
+        raise UsageError("this name cannot be used", hint)
     lines, targets = _read(settings)
     if name.casefold() in (target.name.casefold() for target in targets):
         raise UsageError("another target has this name", "choose a different one")

@@ -570,7 +570,25 @@ def test_names_last_when_a_target_is_removed(admin, tmp_path):
     assert list_names(admin) == ["Webhook 3", "Jo's phone"]
 
 
-@pytest.mark.parametrize("name", ["webhook", "nas/secret-token", "a" * 41])
+@pytest.mark.usefixtures("accept_all")
+@pytest.mark.parametrize("name", ["Me & Anna (work)", "#ops, day + night!", "&lt"])
+def test_name_may_have_punctuation(admin, name):
+    page = admin.submit("webhook", url="http://nas/a", name=name).text
+
+    assert list_names(admin) == [name]
+    assert f"{name} nas" in extract_text_lines(page)
+
+
+def test_ntfy_below_a_sub_path_gets_the_remedy(admin):
+    error = form_error(admin.submit("ntfy", url="http://127.0.0.1:1/ntfy/secret-token"))
+
+    assert "own host and port" in error
+    assert_no_secrets(error)
+
+
+@pytest.mark.parametrize(
+    "name", ["webhook", "nas/secret-token", "me:secret-token", "me@nas", "`ls`", "<b>", "a" * 41]
+)
 def test_name_must_be_new_and_no_address(admin, name):
     add_target(admin.dashboard.context.settings, "json://127.0.0.1:1/a")
     error = form_error(admin.submit("webhook", url="http://127.0.0.1:1/b", name=name))
