@@ -33,6 +33,14 @@ _CHAT_SERVICES = ("Discord", "Slack", "Google Chat", "Microsoft Teams", "Webex",
 # ntfy's documentation also shows a topic with the endpoints for publishing and subscribing.
 _NTFY_PATH_RE = re.compile(r"/([\w-]{1,64})(/(publish|send|trigger|json|sse|raw|ws))?/?", re.ASCII)
 
+# Apprise's names for ntfy's options. Unlike the priority, these are translated only in a new
+# address: a server that cannot send email would start to refuse the alerts of a saved target.
+_NTFY_OPTION_NAMES = {
+    **dict.fromkeys(("x-tags", "tag", "ta"), "tags"),
+    **dict.fromkeys(("x-email", "x-e-mail", "e-mail", "mail", "e"), "email"),
+    "x-click": "click",
+}
+
 
 def build_url(service: str, text: str) -> str:
     """Return the URL for a `service` in `EXAMPLES`. For any other, `text` is an Apprise URL.
@@ -75,7 +83,10 @@ def _convert_ntfy(address: SplitResult) -> str:
         raise ValueError("no topic")
     if address.hostname == PUBLIC_NTFY_HOST:
         address = address._replace(scheme="https")
-    options = dict(parse_qsl(address.query))
+    options = {
+        _NTFY_OPTION_NAMES.get(name.lower(), name): value
+        for name, value in parse_qsl(address.query)
+    }
     login = _get_login(address)
     if encoded := options.pop("auth", ""):
         # This is an Authorization header in base64. `parse_qsl` has turned each + into a space.

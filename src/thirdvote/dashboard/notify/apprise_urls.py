@@ -24,13 +24,8 @@ _NTFY_RE = re.compile(
     r"(?:ntfys?://|https?://(?=ntfy\.sh/))(?:([^/?]*)@)?([^/?]*)([^?]*).*", re.IGNORECASE
 )
 
-# ntfy has several names for each of these options, and Apprise knows only one.
-_NTFY_OPTION_NAMES = {
-    "priority": r"(x-)?priority|prio|p",
-    "tags": r"(x-)?tags|tag|ta",
-    "click": r"x-click",
-    "email": r"(x-)?e-?mail|mail|e",
-}
+# ntfy has more names for this option than Apprise, and calls its highest value "urgent" too.
+_NTFY_PRIORITY_RE = re.compile(r"(?<![^&;])(?:x-priority|priority|prio|p)=([^&;]*)", re.IGNORECASE)
 
 # Apprise knows neither the hosts of Discord's preview apps, nor a version in the path.
 _DISCORD_RE = re.compile(
@@ -63,7 +58,7 @@ def make_explicit(url: str) -> str:
         query = re.sub(r"(?<![^&])thread_id=", "thread=", "&".join(options))
         return f"{_DISCORD_RE.sub('https://discord.com/api', address)}?{query}".removesuffix("?")
     if ntfy := _NTFY_RE.fullmatch(url):
-        url = address + separator + re.sub(r"([^=&;]+)=([^&;]*)", _translate_ntfy_option, query)
+        url = address + separator + _NTFY_PRIORITY_RE.sub(_translate_priority, query)
         login, host, path = ntfy.groups()
         # Only in ntfy://TOPIC is the first word a topic. If Apprise finds a server's name invalid,
         # or sees no topic in the path, it would send to the public server instead.
@@ -75,14 +70,8 @@ def make_explicit(url: str) -> str:
     return url
 
 
-def _translate_ntfy_option(option: re.Match[str]) -> str:
-    name, value = option.groups()
-    for apprise_name, pattern in _NTFY_OPTION_NAMES.items():
-        if re.fullmatch(pattern, name, re.IGNORECASE):
-            name = apprise_name
-    if name == "priority" and value.lower() == "urgent":
-        value = "max"
-    return f"{name}={value}"
+def _translate_priority(option: re.Match[str]) -> str:
+    return f"priority={'max' if option[1].lower() == 'urgent' else option[1]}"
 
 
 def _mark_parameter(name: re.Match[str]) -> str:

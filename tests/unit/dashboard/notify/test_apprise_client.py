@@ -185,9 +185,9 @@ def test_ntfy_gets_its_token(paste, address):
 @pytest.mark.filterwarnings("error::FutureWarning")
 @pytest.mark.parametrize("encode", [b64encode, urlsafe_b64encode])
 def test_ntfy_login_may_use_either_base64_alphabet(paste, encode):
-    auth = encode(b"Bearer tk>_a~bc?").decode()
+    auth = encode(b"Bearer tk_~~~???").decode()
     request = paste("ntfy", f"https://nas/topic?auth={auth}")
-    assert request.headers["Authorization"] in ("Bearer tk>_a~bc?", basic(":tk>_a~bc?"))
+    assert request.headers["Authorization"] in ("Bearer tk_~~~???", basic(":tk_~~~???"))
 
 
 @pytest.mark.parametrize(
@@ -201,9 +201,13 @@ def test_ntfy_login_may_use_either_base64_alphabet(paste, encode):
         ("e=me@example.org", "X-Email", "me@example.org"),
     ],
 )
-def test_ntfys_own_option_words_apply(paste, internet, query, header, value):
+def test_ntfys_own_option_words_apply(paste, query, header, value):
     assert paste("ntfy", f"https://nas/topic?{query}").headers[header] == value
-    assert receive(internet, f"{NTFY}?{query}&mode=private", RECOVERY).headers[header] == value
+
+
+def test_saved_ntfy_target_gains_only_its_priority(internet):
+    headers = receive(internet, f"{NTFY}?p=urgent&e=me@example.org&mode=private", ROUTINE).headers
+    assert (headers["X-Priority"], headers.get("X-Email")) == ("max", None)
 
 
 @pytest.mark.parametrize(
