@@ -1,6 +1,7 @@
 """Tests that the webhook form refuses other services' addresses, and accepts similar ones."""
 
 import json
+import re
 
 import pytest
 
@@ -69,6 +70,23 @@ def test_response_identifies_a_similar_address(admin, internet, path, status, bo
 
     internet.respond = lambda request: (200, {}, "thanks")
     assert admin.submit("webhook", url=f"https://nas{path}").status_code == 200
+
+
+def test_failed_own_webhook_keeps_its_reason(admin, internet):
+    internet.respond = lambda request: (500, {}, "the disk is full")
+    assert "the disk is full" in refuse(admin, f"https://nas{MATTERMOST}")
+
+
+@pytest.mark.parametrize("path", [ROCKET_CHAT, MATTERMOST])
+def test_advised_url_reaches_the_pasted_address(admin, internet, path):
+    address = f"http://nas:3000{path}"
+    internet.respond = lambda request: (200 if '"text"' in str(request.body) else 400, {}, "ok")
+    form = re.search(r"\w+://\S+", refuse(admin, address))[0]
+    secret = path.removeprefix("/hooks/")
+    url = re.sub("(WEBHOOK-ID/)?TOKEN", secret, form).replace("HOST:PORT", "nas:3000")
+
+    assert admin.submit("service", url=url).status_code == 200
+    assert internet.requests[-1].url == address
 
 
 @pytest.mark.parametrize(
