@@ -8,7 +8,6 @@ from math import inf
 from thirdvote.api.shapes import ClusterView, Health
 from thirdvote.explain import migration_rule
 from thirdvote.explain.failover_estimates import describe_next_failure
-from thirdvote.explain.offline_texts import OUTAGE_PREFIX, REVOKED_TEXT
 from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.pmxcfs_divergence import (
     find_awaited_holders,
@@ -46,9 +45,10 @@ def rate_cluster(view: ClusterView) -> State:
 
 def headline(view: ClusterView) -> str:
     """Return the worst news as a clause. A danger to guests is worse than a loss of quorum."""
+    condition = view.condition
     if is_probably_down(view):
-        return view.condition.sentence.removeprefix(OUTAGE_PREFIX)
-    return view.condition.warning or describe_situation(view)
+        return condition.sentence if condition.warning else condition.headline
+    return condition.warning or describe_situation(view)
 
 
 def second_line(view: ClusterView) -> str:
@@ -61,7 +61,7 @@ def second_line(view: ClusterView) -> str:
     if condition.warning or is_probably_down(view):
         return describe_situation(view)
     if view.cluster is None:
-        return condition.sentence.removeprefix(f"{REVOKED_TEXT}. ")
+        return condition.explanation if view.revoked else condition.sentence
     if condition.health is Health.GOOD:
         return ""
     has_failure = bool(condition.lost) or len(condition.partitions) > 1

@@ -12,9 +12,10 @@ good although a node is missing.
 `assess_cluster` works in four steps:
 
 1. `model_cluster` turns the nodes' reports into partitions and votes, as the planner uses them.
-2. `_summarize` rates the health and writes the sentence. Lesser warnings are appended to it.
+2. `_summarize` rates the health and writes the headline and any further sentences. Lesser warnings
+   are appended to them.
 3. `_find_problems` lists what is wrong, the worst first, and `cluster_advice` picks what to do.
-4. `_complete` puts any danger to Proxmox VE guests at the start of the sentence.
+4. `_complete` joins the sentences, and puts any danger to Proxmox VE guests at their start.
 
 `Cluster.nodes` has only the connected nodes. The IDs of the others are in `missing`, and the
 evidence about them is in `unconnected`. Of the missing nodes, the `stopped` ones were stopped
@@ -60,7 +61,7 @@ from thirdvote.explain.cluster_state import (
 )
 from thirdvote.explain.links import summarize_dead_links
 from thirdvote.explain.may_be_off import describe_overdue_nodes
-from thirdvote.explain.offline_texts import describe_offline_cluster, was_or_were
+from thirdvote.explain.offline_texts import OUTAGE_PREFIX, describe_offline_cluster, was_or_were
 from thirdvote.explain.plan.failures import (
     count_tolerated_failures,
     find_indispensable_nodes,
@@ -90,9 +91,7 @@ MAX_NODES_FOR_TOLERANCE = 8
 OTHER_ARBITRATOR_SUSPICION_S = 180.0
 
 TEST_ALGORITHM = "test"
-TEST_ALGORITHM_TEXT = (
-    "the algorithm test gives the vote to every partition. Do not use it in production"
-)
+TEST_ALGORITHM_TEXT = "the algorithm test gives the vote to every partition"
 
 UNTRUSTED_LEDGER_TEXT = (
     "The arbitrator's ledger was lost or is outdated, so it cannot tell which node had quorum last"
@@ -101,7 +100,7 @@ UNTRUSTED_LEDGER_TEXT = (
 DECIDING_TEXT = "the arbitrator is choosing a side"
 
 SPLIT_BRAIN_RISK_TEXT = (
-    ". If another arbitrator answers at the same address, both sides can get quorum after a split"
+    "If another arbitrator answers at the same address, both sides can get quorum after a split"
 )
 
 
@@ -110,15 +109,16 @@ def assess_cluster(cluster: Cluster) -> Condition:
     return _complete(_assess_quorum(cluster), cluster)
 
 
-def _complete(base: Condition, cluster: Cluster | Absent) -> Condition:
-    """Lead with the danger to the cluster's guests, if there is one, and derive `to_do`."""
+def _complete(base: Condition, cluster: Cluster | Absent, prefix: str = "") -> Condition:
+    """Derive `to_do` and `sentence`, which leads with any danger to the cluster's guests."""
+    sentence = ". ".join(filter(None, [prefix + base.headline, base.explanation]))
     hazard = pmxcfs_divergence.find_hazard(cluster)
     warning = pmxcfs_divergence.describe_warnings(cluster)
     health = Health.ODD if warning and base.health is Health.GOOD else base.health
     return replace(
         base,
         health=Health.BAD if hazard is Hazard.GUEST_RUNS_TWICE else health,
-        sentence=f"{warning}: {base.sentence}" if warning else base.sentence,
+        sentence=f"{warning}: {sentence}" if warning else sentence,
         to_do=format_paragraph(base.steps),
         hazard=hazard,
         warning=warning,
@@ -128,7 +128,7 @@ def _complete(base: Condition, cluster: Cluster | Absent) -> Condition:
 
 def _assess_quorum(cluster: Cluster) -> Condition:
     if cluster.algorithm == TEST_ALGORITHM:
-        return _unknown_condition(TEST_ALGORITHM_TEXT)
+        return _unknown_condition(TEST_ALGORITHM_TEXT, "Do not use it in production")
     try:
         setup, state = model_cluster(cluster)
     except UserError as error:
@@ -151,7 +151,7 @@ def _assess_quorum(cluster: Cluster) -> Condition:
     if is_handing_over:
         quorate = partitions
     has_quorum = bool(quorate)
-    health, sentence = _summarize(cluster, setup, partitions, lost, has_quorum=has_quorum)
+    health, sentences = _summarize(cluster, setup, partitions, lost, has_quorum=has_quorum)
 
     is_predictable = _is_predictable(cluster, setup, state, quorate)
     depends_on_arbitrator = (
@@ -159,9 +159,9 @@ def _assess_quorum(cluster: Cluster) -> Condition:
     )
     if depends_on_arbitrator:
         health = Health.ODD
-        sentence += ", but the cluster loses quorum if the arbitrator fails"
+        sentences[-1] += ", but the cluster loses quorum if the arbitrator fails"
         if setup.vote_count.expects_too_many and setup.outlook.obstacle:
-            sentence += f". {setup.outlook.obstacle.sentence}"
+            sentences.append(setup.outlook.obstacle.sentence)
 
     # The sort is stable, so the worst problem stays first, and planned ones come last.
     found = _find_problems(cluster, partitions, lost, has_quorum=has_quorum)
@@ -172,7 +172,7 @@ def _assess_quorum(cluster: Cluster) -> Condition:
     is_as_planned = _is_as_planned(cluster, partitions, problems, needs_vote=not is_handing_over)
     if is_as_planned and not depends_on_arbitrator:
         health = Health.GOOD
-    health, sentence = _append_warnings(cluster, health, sentence)
+    health, (headline, *explanations) = _append_warnings(cluster, health, sentences)
 
     advice = cluster_advice.advise(
         cluster,
@@ -188,7 +188,9 @@ def _assess_quorum(cluster: Cluster) -> Condition:
         may_fail = None
     return Condition(
         health=health,
-        sentence=sentence,
+        sentence="",
+        headline=headline,
+        explanation=". ".join(explanations),
         partitions=to_public_partitions(setup, partitions, quorate),
         lost=lost,
         expected_votes=setup.expected_votes,
@@ -254,29 +256,40 @@ def _is_as_planned(
     return all(node.node in partitions[0].nodes for node in others)
 
 
-def _append_warnings(cluster: Cluster, health: Health, sentence: str) -> tuple[Health, str]:
+def _append_warnings(
+    cluster: Cluster, health: Health, summary: Sequence[str]
+) -> tuple[Health, list[str]]:
     """Add dead links and rejected nodes to a summary, and a dependency if all else is well."""
+    sentences = list(summary)
     if health is Health.GOOD and cluster.dependencies:
         dependency = cluster.dependencies[0]
         node_name = format_node(dependency.node or 0, names_by_id(cluster.names))
         health = Health.ODD
-        sentence += f", but {dependency.sentence(node_name)}"
+        sentences[-1] += f", but {dependency.sentence(node_name)}"
     if dead_links := summarize_dead_links(cluster):
-        sentence += (
-            f", but {dead_links}" if health is Health.GOOD else f". {capitalize(dead_links)}"
-        )
-        health = Health.ODD if health is Health.GOOD else health
+        if health is Health.GOOD:
+            health = Health.ODD
+            sentences[-1] += f", but {dead_links}"
+        else:
+            sentences.append(capitalize(dead_links))
     if cluster.refused:
         if health is Health.GOOD:
             health = Health.ODD
-        sentence += f". {summarize_rejected_nodes(cluster.refused, names_by_id(cluster.names))}"
-    return health, sentence
+        sentences.append(summarize_rejected_nodes(cluster.refused, names_by_id(cluster.names)))
+    return health, sentences
 
 
-def _unknown_condition(sentence: str) -> Condition:
+def _unknown_condition(headline: str, explanation: str = "") -> Condition:
     """Return the condition of a cluster whose quorum cannot be computed."""
     return Condition(
-        health=Health.ODD, sentence=sentence, partitions=(), lost=(), expected_votes=0, quorum=0
+        health=Health.ODD,
+        sentence="",
+        headline=headline,
+        explanation=explanation,
+        partitions=(),
+        lost=(),
+        expected_votes=0,
+        quorum=0,
     )
 
 
@@ -321,26 +334,26 @@ def _summarize(
     lost: Sequence[NodeId],
     *,
     has_quorum: bool,
-) -> tuple[Health, str]:
-    """Rate the cluster's health, and describe its state.
+) -> tuple[Health, list[str]]:
+    """Rate the cluster's health, and describe its state in a headline and any further sentences.
 
     For example: "pve2 is offline; pve1 keeps running", or "pve2 is offline, and the cluster has no
     quorum until pve2 is back". `partitions` has the quorate ones first.
     """
     if not partitions:
-        return Health.ODD, "the nodes have connected, but have not reported their membership yet"
+        return Health.ODD, ["the nodes have connected, but have not reported their membership yet"]
     if len(partitions) == 1 and not lost:
         return _summarize_all_online(cluster, setup, has_quorum=has_quorum)
 
     failures = describe_failures(cluster, partitions, lost)
     if has_quorum:
-        return Health.ODD, describe_survivors(cluster, failures, partitions[0].nodes)
+        return Health.ODD, [describe_survivors(cluster, failures, partitions[0].nodes)]
 
     if is_failing_over(cluster, partitions, lost):
         target = format_nodes_of(cluster, partitions[0].nodes)
-        return Health.ODD, f"{', and '.join(failures)}; failing over to {target}"
+        return Health.ODD, [f"{', and '.join(failures)}; failing over to {target}"]
     if is_deciding_split(cluster, partitions):
-        return Health.ODD, f"{', and '.join(failures)}; {DECIDING_TEXT}"
+        return Health.ODD, [f"{', and '.join(failures)}; {DECIDING_TEXT}"]
 
     sentence = f"{', '.join(failures)}, and the cluster has no quorum"
     holders = pmxcfs_divergence.find_awaited_holders(cluster)
@@ -353,10 +366,10 @@ def _summarize(
     elif awaited:
         sentence += f" until {format_nodes_of(cluster, awaited)} {is_or_are(awaited)} back"
         if pmxcfs_divergence.is_newest_copy_unknown(cluster):
-            sentence += f" or you take over. {UNTRUSTED_LEDGER_TEXT}"
+            return Health.BAD, [f"{sentence} or you take over", UNTRUSTED_LEDGER_TEXT]
     elif _needs_wait_reason(cluster):
-        sentence += f". The vote waits {cluster.waiting}"
-    return Health.BAD, sentence
+        return Health.BAD, [sentence, f"The vote waits {cluster.waiting}"]
+    return Health.BAD, [sentence]
 
 
 def describe_survivors(cluster: Cluster, failures: Iterable[str], nodes: Collection[int]) -> str:
@@ -435,22 +448,22 @@ def describe_online_nodes(node_count: int) -> str:
 
 def _summarize_all_online(
     cluster: Cluster, setup: QuorumSetup, *, has_quorum: bool
-) -> tuple[Health, str]:
+) -> tuple[Health, list[str]]:
     """Summarize a cluster with one partition and no lost node."""
     online = describe_online_nodes(len(setup.votes))
     if not has_quorum:
-        return Health.BAD, f"{online}, but {has_or_have(setup.votes)} no quorum"
+        return Health.BAD, [f"{online}, but {has_or_have(setup.votes)} no quorum"]
 
     if cluster.missing:
         missing = cluster.missing
         nodes_are = f"{format_nodes_of(cluster, missing)} {is_or_are(missing)}"
         if find_stopping_nodes(cluster).issuperset(missing):
             daemons = "its daemon was" if len(missing) == 1 else "their daemons were"
-            return Health.ODD, f"{nodes_are} shutting down, or {daemons} stopped"
+            return Health.ODD, [f"{nodes_are} shutting down, or {daemons} stopped"]
         sentence = f"{online}, but {nodes_are} not connected to the arbitrator"
         if any(node.reached_s >= OTHER_ARBITRATOR_SUSPICION_S for node in cluster.unconnected):
-            sentence += SPLIT_BRAIN_RISK_TEXT
-        return Health.ODD, sentence
+            return Health.ODD, [sentence, SPLIT_BRAIN_RISK_TEXT]
+        return Health.ODD, [sentence]
 
     if denied := [node for node in cluster.nodes if not node.has_vote]:
         node_ids = [node.node for node in denied]
@@ -459,8 +472,8 @@ def _summarize_all_online(
         # A failing ledger is reported once, as a problem of the arbitrator.
         if denied[0].why != ReasonCode.LEDGER_FAILS:
             sentence += f": {denied[0].because}"
-        return Health.ODD, sentence
-    return Health.GOOD, f"{online} and {has_or_have(setup.votes)} the arbitrator's vote"
+        return Health.ODD, [sentence]
+    return Health.GOOD, [f"{online} and {has_or_have(setup.votes)} the arbitrator's vote"]
 
 
 def _find_problems(
@@ -513,7 +526,9 @@ def assess_offline_cluster(cluster: Absent) -> Condition:
 
     base = Condition(
         health=health,
-        sentence=description.sentence,
+        sentence="",
+        headline=description.headline,
+        explanation=description.explanation,
         partitions=partitions,
         lost=tuple(sorted(lost)),
         expected_votes=cluster.expected_votes,
@@ -521,7 +536,7 @@ def assess_offline_cluster(cluster: Absent) -> Condition:
         problems=(ClusterProblem(kind=kind, planned=health is Health.GOOD),) if kind else (),
         steps=description.steps,
     )
-    return _complete(base, cluster)
+    return _complete(base, cluster, OUTAGE_PREFIX if state is OfflineState.NO_QUORUM else "")
 
 
 def _rate_offline_cluster(

@@ -28,7 +28,7 @@ from thirdvote.explain.may_be_off import describe_overdue_nodes
 from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.steps import StepAction, Steps
 
-NO_NODES_TEXT = "no node is connected. The nodes may be down, or it may be only the network"
+NO_NODES_TEXT = "no node is connected"
 STOPPED_TEXT = "no node is connected, because the last one was shut down, or its daemon was stopped"
 RECONNECTING_TEXT = "no node has connected again yet, because the arbitrator has just started"
 REVOKED_TEXT = "the cluster is revoked, and has no third vote"
@@ -51,32 +51,34 @@ RECONNECT_STEP = Step(
 
 
 class Description(NamedTuple):
-    """The sentence about an offline cluster, and the advice."""
+    """The parts of the sentence about an offline cluster, and the advice."""
 
-    sentence: str
+    headline: str
     steps: Steps = ()
+    explanation: str = ""
 
 
 def describe_offline_cluster(cluster: Absent, state: OfflineState) -> Description:
-    """Return the sentence and the advice for an offline cluster.
+    """Return the sentence and the advice for an offline cluster."""
+    description = _describe_state(cluster, state)
+    return description._replace(steps=_protect_guests(cluster, state, description.steps))
 
-    A danger to the guests of a Proxmox VE cluster takes precedence over the usual advice.
-    """
-    sentence, steps = _describe_state(cluster, state)
+
+def _protect_guests(cluster: Absent, state: OfflineState, steps: Steps) -> Steps:
+    """Let a danger to the guests of a Proxmox VE cluster take precedence over the usual steps."""
     takeover_steps = pmxcfs_divergence.advise_on_unfinished_takeover(cluster)
     if cluster.may_run_twice:
-        return Description(sentence, (*takeover_steps, pmxcfs_divergence.GUEST_RUNS_TWICE_STEP))
+        return *takeover_steps, pmxcfs_divergence.GUEST_RUNS_TWICE_STEP
 
     if start_order := pmxcfs_divergence.advise_start_order(cluster):
         if state is OfflineState.NO_QUORUM:
-            return Description(sentence, _advise_on_node_check(cluster) + start_order)
+            return _advise_on_node_check(cluster) + start_order
         if state is OfflineState.OFF:
             first, *others = start_order
             if not find_overdue_nodes(cluster):
                 first = replace(first, title=f"when you need the cluster, {first.title}")
-            steps = (first, *others, RESTART_DAEMONS_STEP)
-            return Description(sentence, steps)
-    return Description(sentence, takeover_steps + steps)
+            return first, *others, RESTART_DAEMONS_STEP
+    return takeover_steps + steps
 
 
 def _describe_state(cluster: Absent, state: OfflineState) -> Description:
@@ -99,7 +101,11 @@ def _describe_state(cluster: Absent, state: OfflineState) -> Description:
             start = Step(title="if the nodes are down, start them", manual=manual.NOT_CONNECTED)
             if cluster.ha_guests != "none":
                 start = node_advice.with_return_rule(start, cluster)
-            return Description(NO_NODES_TEXT, (start, *_advise_on_connection(cluster)))
+            return Description(
+                NO_NODES_TEXT,
+                (start, *_advise_on_connection(cluster)),
+                "The nodes may be down, or it may be only the network",
+            )
 
 
 def _describe_revoked_cluster(cluster: Absent) -> Description:
@@ -120,7 +126,7 @@ def _describe_revoked_cluster(cluster: Absent) -> Description:
         effect = f"Without it, {format_nodes_of(cluster, cluster.last)} cannot have quorum"
     else:
         effect = "It keeps its quorum while enough of its nodes are up"
-    return Description(f"{REVOKED_TEXT}. {effect}", (reconnect, remove))
+    return Description(REVOKED_TEXT, (reconnect, remove), effect)
 
 
 def _describe_rejection(cluster: Absent) -> Description:
@@ -128,8 +134,9 @@ def _describe_rejection(cluster: Absent) -> Description:
     assert rejection is not None
     check_node = Step(title=f"check the machine at {rejection.address}", manual=manual.MISSING_VOTE)
     return Description(
-        f"no node has the arbitrator's vote. {rejection.address} is refused: {rejection.text}",
+        "no node has the arbitrator's vote",
         node_advice.advise_on_rejection(rejection) or (check_node,),
+        f"{rejection.address} is refused: {rejection.text}",
     )
 
 
@@ -156,9 +163,9 @@ def _describe_lost_address(cluster: Absent) -> Description:
         )
         steps = (check_link,)
     return Description(
-        f"the nodes were connected to {cluster.lost_address}, which this host no longer has. "
-        f"{current_address}",
+        f"the nodes were connected to {cluster.lost_address}, which this host no longer has",
         steps,
+        current_address,
     )
 
 
@@ -166,9 +173,9 @@ def _describe_running_cluster(cluster: Absent) -> Description:
     running = [node.node for node in cluster.unconnected if was_running(node)]
     return Description(
         f"no node is connected, but {format_nodes_of(cluster, running)} {was_or_were(running)} "
-        "running when the last connection ended. So the cluster may be running without the "
-        "arbitrator's vote",
+        "running when the last connection ended",
         _advise_on_connection(cluster),
+        "So the cluster may be running without the arbitrator's vote",
     )
 
 
@@ -199,7 +206,7 @@ def _describe_inquorate_cluster(cluster: Absent) -> Description:
     endings = {node.ending for node in cluster.unconnected if node.node in cluster.last}
     has_failed = bool(endings) and endings.isdisjoint({None, DisconnectKind.STOPPED})
     # This names no cause, because an alert's body gives the one from the history.
-    sentence = f"{OUTAGE_PREFIX}{last} {'became unreachable' if has_failed else 'disconnected'}"
+    sentence = f"{last} {'became unreachable' if has_failed else 'disconnected'}"
     if other_nodes:
         known = (node for node in cluster.unconnected if not node.unwitnessed)
         are_off = other_nodes <= {node.node for node in known if node.stopped_cleanly}

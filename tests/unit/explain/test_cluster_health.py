@@ -254,7 +254,7 @@ def test_three_way_split_is_critical():
 
 
 def test_algorithm_test_is_a_warning():
-    assert assess_cluster(build_cluster(algorithm="test")).sentence == TEST_ALGORITHM_TEXT
+    assert assess_cluster(build_cluster(algorithm="test")).headline == TEST_ALGORITHM_TEXT
 
 
 LOST_HOLDER = Holder(node=1, connected=False, because="", until=None, until_s=None)
