@@ -16,7 +16,7 @@ from thirdvote.core.portable.bootstrap_command import TUNE_HINT
 from thirdvote.core.portable.fault_tolerance import recommend_device
 from thirdvote.core.portable.outlook import CANCEL_WAIT_FOR_ALL_COMMAND
 from thirdvote.core.portable.quoting import format_command
-from thirdvote.explain import links, node_advice, pmxcfs_divergence
+from thirdvote.explain import links, manual, node_advice, pmxcfs_divergence
 from thirdvote.explain.cluster_state import (
     JOIN_GRACE_S,
     OutageCause,
@@ -30,7 +30,7 @@ from thirdvote.explain.may_be_off import describe_switch
 from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.plan.quorum import QuorumSetup
 from thirdvote.explain.risks import find_blocked_nodes, is_waiting_for_all
-from thirdvote.explain.steps import StepAction, Steps
+from thirdvote.explain.steps import StepAction, Steps, with_manual
 from thirdvote.types import Algorithm, NodeId
 
 # For a cluster that has grown. The new node has no certificate, and does not need one.
@@ -101,7 +101,7 @@ def advise(
     if worst is ProblemKind.DEVICE and is_device_unneeded:
         return (REMOVE_DEVICE_STEP,)
     if worst is ProblemKind.QUORUM and not has_releasable_holder(cluster):
-        return _advise_without_quorum(cluster, setup, problems)
+        return with_manual(_advise_without_quorum(cluster, setup, problems), manual.NO_QUORUM)
     if worst is ProblemKind.LOST and (steps := _advise_on_proxmox_failover(cluster, problems)):
         return steps
 
@@ -278,7 +278,8 @@ def _advise_on_proxmox_failover(cluster: Cluster, problems: Sequence[ClusterProb
 def _advise_on_problem(problem: ClusterProblem, cluster: Cluster) -> Steps:
     if problem.kind is ProblemKind.QUORUM:
         lost = _format_lost_holders(cluster)
-        return _start_step(lost), *_advise_release(cluster, f"only if {lost} cannot start")
+        steps = (_start_step(lost), *_advise_release(cluster, f"only if {lost} cannot start"))
+        return with_manual(steps, manual.NO_QUORUM)
     if problem.kind is ProblemKind.SPLIT:
         caution = "do not restart the nodes that have quorum"
         return (replace(node_advice.REPAIR_NETWORK_STEP, caution=caution),)
@@ -293,7 +294,7 @@ def _advise_on_problem(problem: ClusterProblem, cluster: Cluster) -> Steps:
     cause = find_cause_in_cluster(cluster, node_id, is_reachable=False)
     if cause is OutageCause.SHUT_DOWN:
         return _advise_on_stopped_node(cluster, node_id, node_name)
-    return node_advice.advise_on_unreachable_node(cause, node_name)
+    return with_manual(node_advice.advise_on_unreachable_node(cause, node_name), manual.FAILED_NODE)
 
 
 def _advise_on_stopped_node(cluster: Cluster, node_id: int, node_name: str) -> Steps:
@@ -307,7 +308,7 @@ def _advise_on_stopped_node(cluster: Cluster, node_id: int, node_name: str) -> S
         start = replace(start, title=title)
     elif node_id not in _find_voluntary_absences(cluster):
         start = replace(start, title=f"start {node_name}")
-    return start, *checks
+    return with_manual((start, *checks), manual.BRING_BACK)
 
 
 def _advise_on_unconnected_node(cluster: Cluster, node_id: int, node_name: str) -> Steps:
@@ -323,12 +324,14 @@ def _advise_on_unconnected_node(cluster: Cluster, node_id: int, node_name: str) 
             title=f"unless {node_name} is shutting down, start its daemon",
             host=node_name,
             command="systemctl start corosync-qdevice",
+            manual=manual.MISSING_VOTE,
         )
-        steps: Steps = (start_daemon,)
-    else:
-        cause = find_cause_in_cluster(cluster, node_id, is_reachable=True)
-        steps = node_advice.advise_on_running_node(cause, node_name)
-    # A daemon's exit does not rule out a dead LAN, because the node may have rebooted unseen.
+        # A daemon's exit does not rule out a dead LAN, because the node may have rebooted unseen.
+        caution = "" if cluster.ha_guests == "none" else node_advice.DEAD_LAN_TEXT
+        return (replace(start_daemon, caution=caution),)
+
+    cause = find_cause_in_cluster(cluster, node_id, is_reachable=True)
+    steps = node_advice.advise_on_running_node(cause, node_name)
     return steps if cluster.ha_guests == "none" else node_advice.with_dead_lan_caution(steps)
 
 

@@ -9,6 +9,8 @@ def _section(page: str, heading: str) -> ManualSection:
 
 
 FAILED_NODE = _section("outages", "A node has died")
+NO_QUORUM = _section("outages", "No quorum")
+BRING_BACK = _section("outages", "Bring a node back")
 DEAD_LAN = _section("outages", "A node has no LAN")
 DEAD_LINK = _section("troubleshooting", "A link is down")
 SECOND_LINK = _section("high-availability", "Add a second link")

@@ -12,9 +12,12 @@ from thirdvote.api.shapes import Absent, Cluster, Refused, Step
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.explain import manual, migration_rule
 from thirdvote.explain.cluster_state import OutageCause
-from thirdvote.explain.steps import StepAction, Steps, capitalize
+from thirdvote.explain.steps import StepAction, Steps, capitalize, with_manual
 
 RESTART_DAEMON_COMMAND = "systemctl restart corosync-qdevice"
+
+# In a notification, a longer text would displace the warning about a second arbitrator.
+DEAD_LAN_TEXT = "a dead LAN leaves a node's guests unreachable"
 
 CHECK_NETWORK_STEP = Step(title="check the network between the nodes", manual=manual.SPLIT)
 REPAIR_NETWORK_STEP = Step(title="repair the network between the nodes", manual=manual.SPLIT)
@@ -24,7 +27,8 @@ def advise_on_missing_vote(cluster: str) -> Steps:
     """Return the advice for nodes that get no vote, if there is none that is more specific."""
     command = format_command("thirdvote", "clusters", cluster)
     title = "find out why the vote is missing"
-    return (Step(title=title, command=command, action=StepAction.SHOW_VOTES),)
+    step = Step(title=title, command=command, action=StepAction.SHOW_VOTES)
+    return with_manual((step,), manual.MISSING_VOTE)
 
 
 def fallback_step(last: str, others: str) -> Step:
@@ -167,13 +171,9 @@ def advise_on_running_node(cause: OutageCause, node: str) -> Steps:
 
 def with_dead_lan_caution(steps: Steps) -> Steps:
     """Adapt the steps for a running node, which only a second link may keep in the cluster."""
-    first, *others = steps
-    # In a notification, a longer text would displace the warning about a second arbitrator.
-    caution = "a dead LAN leaves a node's guests unreachable"
-    first = replace(first, caution=caution, manual=manual.DEAD_LAN)
-    if others:
-        others[0] = replace(others[0], manual=manual.MISSING_VOTE)
-    return first, *others
+    first, second, *others = steps
+    first = replace(first, caution=DEAD_LAN_TEXT, manual=manual.DEAD_LAN)
+    return first, replace(second, manual=manual.MISSING_VOTE), *others
 
 
 def network_step(nodes: str) -> Step:

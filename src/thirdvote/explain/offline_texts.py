@@ -26,7 +26,7 @@ from thirdvote.explain.cluster_state import (
 )
 from thirdvote.explain.may_be_off import describe_overdue_nodes
 from thirdvote.explain.plan.plans import format_nodes_of
-from thirdvote.explain.steps import StepAction, Steps
+from thirdvote.explain.steps import StepAction, Steps, with_manual
 
 NO_NODES_TEXT = "no node is connected"
 STOPPED_TEXT = "no node is connected, because the last one was shut down, or its daemon was stopped"
@@ -61,7 +61,11 @@ class Description(NamedTuple):
 def describe_offline_cluster(cluster: Absent, state: OfflineState) -> Description:
     """Return the sentence and the advice for an offline cluster."""
     description = _describe_state(cluster, state)
-    return description._replace(steps=_protect_guests(cluster, state, description.steps))
+    steps = _protect_guests(cluster, state, description.steps)
+    if state is not OfflineState.REVOKED:
+        section = manual.MISSING_VOTE if state is OfflineState.REFUSED else manual.NOT_CONNECTED
+        steps = with_manual(steps, section)
+    return description._replace(steps=steps)
 
 
 def _protect_guests(cluster: Absent, state: OfflineState, steps: Steps) -> Steps:

@@ -13,9 +13,10 @@ Code that acts on advice reads the fields of a `Step`, never its wording. When y
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 from enum import StrEnum
 
-from thirdvote.api.shapes import Step
+from thirdvote.api.shapes import ManualSection, Step
 from thirdvote.core.model.node_names import NodeNames, join_words
 
 Steps = tuple[Step, ...]
@@ -36,6 +37,13 @@ class StepAction(StrEnum):
     OPEN_ENROLMENT = "open-enrolment"
     SHOW_PROBLEMS = "show-problems"
     SHOW_VOTES = "show-votes"
+
+
+def with_manual(steps: Steps, section: ManualSection) -> Steps:
+    """Link the first step to a section of the manual, unless a step has a link already."""
+    if not steps or any(step.manual for step in steps):
+        return steps
+    return replace(steps[0], manual=section), *steps[1:]
 
 
 def format_paragraph(steps: Steps) -> str:
