@@ -59,6 +59,9 @@ REPAIR_LEDGER_STEP = Step(
     action=StepAction.SHOW_PROBLEMS,
 )
 
+REPAIR_SPLIT_STEP = replace(
+    node_advice.REPAIR_NETWORK_STEP, caution="do not restart the nodes that have quorum"
+)
 
 SELF_RECOVERY_STEP = Step(title="wait until the cluster recovers by itself")
 
@@ -248,9 +251,12 @@ def advise_on_device_votes(setup: QuorumSetup) -> Steps:
 def _advise_on_proxmox_split(cluster: Cluster, problems: Sequence[ClusterProblem]) -> Steps:
     voting = [node.node for node in cluster.nodes if node.has_vote]
     others = {node.node for node in cluster.nodes if not node.has_vote}
-    if not voting or not others or cluster.ha_guests == "none":
+    if not voting or not others or not pmxcfs_divergence.is_proxmox(cluster):
         return ()
     cut_off = others.union(_find_lost_nodes(problems))
+    if cluster.ha_guests == "none":
+        nodes = format_nodes_of(cluster, cut_off)
+        return (node_advice.with_data_warning(REPAIR_SPLIT_STEP, cluster, nodes),)
     return node_advice.advise_on_proxmox_split(
         cluster,
         quorate=format_nodes_of(cluster, voting),
@@ -265,7 +271,7 @@ def _advise_on_proxmox_failover(cluster: Cluster, problems: Sequence[ClusterProb
     lost = _find_lost_nodes(problems)
     causes = {node: find_cause_in_cluster(cluster, node, is_reachable=False) for node in lost}
     failed = [node for node in lost if causes[node] is not OutageCause.SHUT_DOWN]
-    if not failed or cluster.ha_guests == "none":
+    if not failed or not pmxcfs_divergence.is_proxmox(cluster):
         return ()
     return node_advice.advise_on_failover(
         cluster,
@@ -281,8 +287,7 @@ def _advise_on_problem(problem: ClusterProblem, cluster: Cluster) -> Steps:
         steps = (_start_step(lost), *_advise_release(cluster, f"only if {lost} cannot start"))
         return with_manual(steps, manual.NO_QUORUM)
     if problem.kind is ProblemKind.SPLIT:
-        caution = "do not restart the nodes that have quorum"
-        return (replace(node_advice.REPAIR_NETWORK_STEP, caution=caution),)
+        return (REPAIR_SPLIT_STEP,)
     node_id = problem.node
     if node_id is None:
         return node_advice.advise_on_missing_vote(cluster.name)
@@ -298,7 +303,7 @@ def _advise_on_problem(problem: ClusterProblem, cluster: Cluster) -> Steps:
 
 
 def _advise_on_stopped_node(cluster: Cluster, node_id: int, node_name: str) -> Steps:
-    if cluster.ha_guests == "none":
+    if not pmxcfs_divergence.is_proxmox(cluster):
         start, *checks = node_advice.advise_on_unreachable_node(OutageCause.SHUT_DOWN, node_name)
     else:
         survivor = pmxcfs_divergence.format_surviving_node(cluster, [node_id])

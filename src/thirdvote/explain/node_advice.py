@@ -16,6 +16,8 @@ from thirdvote.explain.steps import StepAction, Steps, capitalize, with_manual
 
 RESTART_DAEMON_COMMAND = "systemctl restart corosync-qdevice"
 
+HA_RESTART_TEXT = "HA tries to restart the affected guests within three minutes"
+
 # In a notification, a longer text would displace the warning about a second arbitrator.
 DEAD_LAN_TEXT = "a dead LAN leaves a node's guests unreachable"
 
@@ -60,7 +62,8 @@ def advise_on_stopped_proxmox_node(cluster: Cluster, node: str, survivor: str) -
     title = "after a fault or reboot, check the guests"
     check_guests = Step(title=title, host=survivor, command="ha-manager status")
     start, check_corosync = advise_on_unreachable_node(OutageCause.SHUT_DOWN, node)
-    return _with_rejoin_warnings(start, cluster, node), check_guests, check_corosync
+    start = with_data_warning(_as_return_step(start, cluster), cluster, node)
+    return start, check_guests, check_corosync
 
 
 def advise_on_failover(cluster: Cluster, cause: OutageCause, failed: str, survivor: str) -> Steps:
@@ -68,10 +71,11 @@ def advise_on_failover(cluster: Cluster, cause: OutageCause, failed: str, surviv
     start = Step(title=f"start {failed}, or repair the network")
     if cause is OutageCause.NO_COROSYNC:
         start = _corosync_step(cause, failed)
+    check_node = replace(_first_check_step(cause, failed), manual=manual.FAILED_NODE)
     return (
-        replace(_first_check_step(cause, failed), manual=manual.FAILED_NODE),
-        _check_guests_step(failed, survivor),
-        _with_rejoin_warnings(start, cluster, failed),
+        with_data_warning(check_node, cluster, failed),
+        _check_guests_step(cluster, failed, survivor),
+        _as_return_step(start, cluster),
     )
 
 
@@ -90,31 +94,47 @@ def advise_on_proxmox_split(
         host=survivor,
         command="corosync-cfgtool -s",
     )
-    repair = _with_rejoin_warnings(REPAIR_NETWORK_STEP, cluster, cut_off)
-    return check_network, _check_guests_step(cut_off, survivor), repair
+    return (
+        with_data_warning(check_network, cluster, cut_off),
+        _check_guests_step(cluster, cut_off, survivor),
+        _as_return_step(REPAIR_NETWORK_STEP, cluster),
+    )
 
 
-def _check_guests_step(absent: str, survivor: str) -> Step:
+def _check_guests_step(cluster: Cluster, absent: str, survivor: str) -> Step:
+    case = f"{HA_RESTART_TEXT}. Before you move another guest"
+    if not may_have_ha(cluster):
+        case = "before you move a guest"
     return Step(
         title="check the guests",
-        text="HA tries to restart the affected guests within three minutes. Before you move "
-        f"another guest, disconnect {absent} from power, or the guest could run twice",
+        text=f"{case}, disconnect {absent} from power, or the guest could run twice",
         host=survivor,
         command="ha-manager status",
         manual=manual.NON_HA_GUESTS,
     )
 
 
-def _with_rejoin_warnings(step: Step, cluster: Cluster, absent: str) -> Step:
-    """Add the warnings for a step that brings back a node whose guests may have failed over.
+def may_have_ha(cluster: Cluster) -> bool:
+    """Return whether the cluster is treated as one whose guests fail over by themselves."""
+    return cluster.ha_guests != "none" and not cluster.is_without_ha
 
-    Usually only minutes of data are at stake, so the step does not say to disable replication.
+
+def with_data_warning(step: Step, cluster: Cluster, absent: str) -> Step:
+    """Warn that the return of Proxmox VE nodes erases data, on the first step that can cause it.
+
+    That includes a mere check: someone who finds a loose cable plugs it in. Usually only minutes of
+    data are at stake, so the step does not say to disable replication.
     """
-    caution = (
-        f"if guests failed over, this erases their last unreplicated changes on {absent}. "
-        "To keep those, read the manual first"
+    case = "guests failed over" if may_have_ha(cluster) else "you moved guests"
+    warning = (
+        f"if {case}, {absent}'s return erases their unreplicated changes. Read the manual first"
     )
-    return replace(with_return_rule(step, cluster), caution=caution, manual=manual.BEFORE_REJOIN)
+    caution = f"{step.caution}. {capitalize(warning)}" if step.caution else warning
+    return replace(step, caution=caution, manual=step.manual or manual.BEFORE_REJOIN)
+
+
+def _as_return_step(step: Step, cluster: Cluster) -> Step:
+    return replace(with_return_rule(step, cluster), manual=manual.BEFORE_REJOIN)
 
 
 def with_return_rule(step: Step, cluster: Cluster | Absent) -> Step:

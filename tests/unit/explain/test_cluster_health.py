@@ -9,6 +9,7 @@ from dataclasses import replace
 import pytest
 
 from tests.support.samples.clusters import (
+    BOOT_GUARD_TIMEOUTS,
     DENY_REASON,
     REJECTED_NODE,
     UNAUTHENTICATED_PEERS,
@@ -303,7 +304,7 @@ def test_release_is_suggested_only_for_blocking_node(votes, holders, hint):
     if holders:
         assert result.to_do.startswith(hint)
     else:
-        assert result.to_do == hint
+        assert result.to_do == f"{hint}. In the manual, see 'No quorum'"
 
 
 def test_disconnected_cluster_is_critical():
@@ -498,7 +499,7 @@ def test_node_shutting_down_is_recognized():
     assert result.sentence == "node 2 is shutting down, or its daemon was stopped"
     assert result.to_do == (
         "unless node 2 is shutting down, start its daemon. Run `systemctl start "
-        "corosync-qdevice` on node 2"
+        "corosync-qdevice` on node 2. In the manual, see 'The vote is missing'"
     )
 
     overdue = assess_without_node_2(replace(disconnected, reached_s=MAX_SHUTDOWN_S))
@@ -588,15 +589,26 @@ def test_hint_for_unexplained_loss_starts_with_power():
 
 
 @pytest.mark.parametrize(
-    ("ha_guests", "stopped", "is_warned"),
-    [("possible", (), True), ("possible", (2,), True), ("none", (), False)],
-    ids=["failed", "shut down", "no HA guests"],
+    "setup",
+    [
+        {"ha_guests": "possible"},
+        {"ha_guests": "possible", "is_without_ha": True},
+        {"ha_guests": "none", "times": BOOT_GUARD_TIMEOUTS},
+    ],
+    ids=["HA", "no HA", "ha-guests off"],
 )
-def test_replication_warning_for_failed_proxmox_node(ha_guests, stopped, is_warned):
-    result = assess_cluster(build_degraded_cluster(ha_guests=ha_guests, stopped=stopped))
+@pytest.mark.parametrize(
+    "cluster",
+    [build_degraded_cluster(), build_degraded_cluster(stopped=(2,)), build_split_cluster()],
+    ids=["failed", "shut down", "split"],
+)
+def test_first_step_on_the_node_warns_of_erased_data(cluster, setup):
+    result = assess_cluster(replace(cluster, **setup))
 
-    warned = [step.title for step in result.steps if "unreplicated" in step.caution]
-    assert [title.startswith("start node 2") for title in warned] == ([True] if is_warned else [])
+    first, *later = (step for step in result.steps if step.action != "may-be-off")
+    assert "node 2's return erases their unreplicated changes" in first.caution
+    assert first.manual
+    assert not any("unreplicated" in step.caution for step in later)
     assert "disable" not in result.to_do
 
 

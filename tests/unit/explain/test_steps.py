@@ -99,9 +99,20 @@ def test_pacemaker_advice_has_nothing_of_proxmox(name):
 
 def test_replication_warning_names_every_failed_node():
     nodes = [build_node(node, [4, 5, 6], configured=range(1, 7)) for node in (4, 5, 6)]
-    *_, start = assess(build_cluster(*nodes, stopped=(1,), ha_guests="possible")).steps
-    assert start.title.startswith("start node 2 and node 3")
-    assert "unreplicated changes" in start.caution
+    first, *_ = assess(build_cluster(*nodes, stopped=(1,), ha_guests="possible")).steps
+    assert "node 2 and node 3's return erases their unreplicated changes" in first.caution
+
+
+@pytest.mark.parametrize("name", PACEMAKER_CLUSTERS)
+def test_pacemaker_advice_links_to_the_manual(name):
+    assert any(step.manual for step in assess(PACEMAKER_CLUSTERS[name]).steps)
+
+
+@pytest.mark.parametrize("ha_guests", ["none", "possible"])
+def test_stopped_daemon_links_to_the_missing_vote(ha_guests):
+    stopped = KnownNode(node=2, ending="stopped", reached=True, reached_s=40.0)
+    cluster = build_cluster(build_node(1), unconnected=(stopped,), ha_guests=ha_guests)
+    assert [step.manual.heading for step in assess(cluster).steps] == ["The vote is missing"]
 
 
 def test_only_the_first_step_may_begin_with_first(steps):
