@@ -12,6 +12,7 @@ from thirdvote.api.shapes import Event, Level
 from thirdvote.core.portable.json_encoding import encode_model
 from thirdvote.dashboard.state.store_file import DEFAULT_PAGE_SIZE, EventQuery
 from thirdvote.dashboard.web.pages.lists import MAX_QUERY_LENGTH, build_url, parse_int
+from thirdvote.dashboard.web.pages.window import parse_until
 
 LEVELS = (Level.INFO, Level.WARNING, Level.ERROR)
 
@@ -22,9 +23,11 @@ CSV_FORMULA_PREFIXES = ("=", "+", "-", "@", "\t", "\r")
 def parse_event_query(query: Mapping[str, str], limit: int = DEFAULT_PAGE_SIZE) -> EventQuery:
     """Parse the event filter, ignoring invalid values: the URL may have been typed by hand."""
     level = query.get("level", "")
+    until = parse_until(query)
     return EventQuery(
         cluster=query.get("cluster") or None,
         node=parse_int(query.get("node", "")),
+        until=None if until is None else until.isoformat(),
         level=Level(level) if level in LEVELS else Level.INFO,
         text=query.get("q", "").strip()[:MAX_QUERY_LENGTH],
         before=parse_int(query.get("before", "")),
@@ -37,7 +40,13 @@ def events_url(path: str, query: EventQuery, before: int | None = None) -> str:
     """Return the URL that lists the same events, starting below the event ID `before`."""
     level = None if query.level is Level.INFO else query.level
     return build_url(
-        path, q=query.text, cluster=query.cluster, node=query.node, level=level, before=before
+        path,
+        q=query.text,
+        cluster=query.cluster,
+        node=query.node,
+        level=level,
+        until=query.until,
+        before=before,
     )
 
 

@@ -116,6 +116,7 @@ class HistoryPages:
             "page": page,
             "newest_url": event_list.events_url("/events", query),
             "older_url": event_list.events_url("/events", query, page.older if page else None),
+            "all_times_url": event_list.events_url("/events", replace(query, until=None)),
             "csv_url": event_list.events_url("/events.csv", query),
             "json_url": event_list.events_url("/events.json", query),
         }

@@ -71,11 +71,16 @@ def parse_window(query: Mapping[str, str], now: datetime) -> TimeWindow:
     hours = next(
         (length for length in WINDOW_LABELS if str(length) == requested_hours), DEFAULT_WINDOW_H
     )
+    until = parse_until(query)
+    if until is not None and until < now:
+        return TimeWindow(until - timedelta(hours=hours), until, hours, is_now=False)
+    return TimeWindow(now - timedelta(hours=hours), now, hours)
+
+
+def parse_until(query: Mapping[str, str]) -> datetime | None:
+    """Return the end of the chosen period in UTC, or None if it is missing or invalid."""
     try:
         until = datetime.fromisoformat(query.get("until", ""))
-        if until.tzinfo is not None and EPOCH < until < now:
-            until = until.astimezone(UTC)
-            return TimeWindow(until - timedelta(hours=hours), until, hours, is_now=False)
+        return until.astimezone(UTC) if until.tzinfo is not None and until > EPOCH else None
     except (ValueError, OverflowError):
-        pass
-    return TimeWindow(now - timedelta(hours=hours), now, hours)
+        return None

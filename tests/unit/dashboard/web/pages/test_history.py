@@ -22,7 +22,7 @@ from thirdvote.api.shapes import Health, RoundTrip
 from thirdvote.arbitrator.history import History
 from thirdvote.common.history.history_file import HistoryFile, HistoryQuery, read_events
 from thirdvote.common.history.legacy_details import recover_details
-from thirdvote.common.system.formatting import format_iso
+from thirdvote.common.system.formatting import format_iso, format_iso_ms
 from thirdvote.core.model.event_details import OperatorAction, deserialize
 from thirdvote.core.model.reasons import Reason, ReasonCode, make_reason
 from thirdvote.core.settings import Limits
@@ -741,6 +741,26 @@ async def test_warning_filter_shows_failures_not_shutdowns(tmp_path, store):
 
     assert [(event["event"], event["node"]) for event in events] == [("vote-sent", 1), ("left", 2)]
     assert browser.get("/events.json?level=error").json() == []
+
+
+async def test_event_links_and_search_keep_an_earlier_period(tmp_path, store):
+    script = EventScript(ago(9)).cut_power(ago(8), 2).start(ago(7), 2).cut_power(ago(1), 1)
+    await store_events(store, script.events)
+    browser = make_browser(tmp_path, store)
+
+    query = {"cluster": "office", "until": format_iso_ms(ago(5))}
+    page = browser.get("/history", params=query).text
+    form = page[page.index('action="/events"') :].partition("</form>")[0]
+    fields = dict(re.findall(r'type="hidden" name="(\w+)" value="(.*?)"', form))
+    results = browser.get("/events", params={**fields, "level": "warning"}).text
+
+    for html in (page, results):
+        csv_url, json_url = map(unescape, re.findall('href="([^"]+)" download', html))
+        events = browser.get(json_url).json()
+        assert [event["node"] for event in events if event["event"] == "left"] == [2]
+        assert len(browser.get(csv_url).text.splitlines()) == len(events) + 1
+    assert results.count('id="event-') == 1
+    assert "Show later events" in results
 
 
 @pytest.mark.parametrize("path", ["/events.json", "/api/v1/events"])
