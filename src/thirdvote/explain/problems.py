@@ -49,10 +49,12 @@ class ListedProblem(NamedTuple):
 
 def build_view(cluster: Cluster | Absent, seen_at: str = "") -> ClusterView:
     """Assess a cluster. `seen_at` applies unless the arbitrator knows when its last node left."""
+    last_addresses: tuple[str, ...] = ()
     if isinstance(cluster, Cluster):
         condition = assess_cluster(cluster)
     else:
         condition = assess_offline_cluster(cluster)
+        last_addresses = tuple(node.address for node in cluster.unconnected if node.address)
         seen_at = cluster.since or seen_at
     return ClusterView(
         name=cluster.name,
@@ -64,6 +66,7 @@ def build_view(cluster: Cluster | Absent, seen_at: str = "") -> ClusterView:
         off_limits=cluster.off_limits,
         offline_since=None if isinstance(cluster, Cluster) else cluster.since,
         revoked=isinstance(cluster, Absent) and cluster.revoked,
+        last_addresses=last_addresses,
     )
 
 

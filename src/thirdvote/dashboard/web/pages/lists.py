@@ -61,8 +61,9 @@ class Overview:
     """One page of the cluster list."""
 
     filter: ClusterFilter
-    # The numbers of all clusters, regardless of the filter.
+    # The numbers of clusters that match the search text, which the tabs show.
     counts: Mapping[Health, int]
+    # The number of all clusters, regardless of the filter.
     total: int
     rows: tuple[ClusterView, ...]
     pages: int
@@ -144,8 +145,9 @@ def overview(
 ) -> Overview:
     """Return the requested page of matching clusters, the most urgent first."""
     verdicts = {view.name: _rate_for_row(view, status, shared_checks) for view in views}
+    hits = [view for view in views if _matches_text(view, verdicts[view.name], cluster_filter.text)]
     matches = sorted(
-        (view for view in views if _matches_filter(view, verdicts[view.name], cluster_filter)),
+        (view for view in hits if cluster_filter.health in (None, view.condition.health)),
         key=lambda view: _urgency_key(view, verdicts[view.name]),
     )
     page_count = max(1, math.ceil(len(matches) / CLUSTERS_PER_PAGE))
@@ -153,7 +155,7 @@ def overview(
     visible = matches[(page - 1) * CLUSTERS_PER_PAGE : page * CLUSTERS_PER_PAGE]
     return Overview(
         filter=replace(cluster_filter, page=page),
-        counts=Counter(view.condition.health for view in views),
+        counts=Counter(view.condition.health for view in hits),
         total=len(views),
         rows=tuple(visible),
         pages=page_count,
@@ -177,21 +179,19 @@ def _urgency_key(view: ClusterView, verdict: ReadinessRating | None = None) -> t
     )
 
 
-def _matches_filter(
-    view: ClusterView, verdict: ReadinessRating | None, cluster_filter: ClusterFilter
-) -> bool:
-    """Match the health, and search the texts of the cluster's row, its nodes and addresses."""
-    if cluster_filter.health not in (None, view.condition.health):
-        return False
-    if not cluster_filter.text:
+def _matches_text(view: ClusterView, verdict: ReadinessRating | None, search: str) -> bool:
+    """Search the texts of the cluster's row, and the names and addresses of all its nodes."""
+    if not search:
         return True
     names = [view.name, truncate(view.name), *(name.name for name in view.names)]
+    names += view.last_addresses
     if view.cluster is not None:
         names += [node.address for node in view.cluster.nodes]
+        names += [node.address for node in view.cluster.unconnected if node.address]
     texts = [banner.STATE_WORDS[rate_cluster(view)], banner.headline(view)]
     if verdict is not None:
         texts.append(verdict.text)
-    return _matches_search(cluster_filter.text, " ".join(names), " ".join(texts))
+    return _matches_search(search, " ".join(names), " ".join(texts))
 
 
 def _matches_search(search: str, names: str, text: str) -> bool:

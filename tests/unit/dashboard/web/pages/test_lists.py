@@ -16,7 +16,16 @@ from tests.support.samples.clusters import (
     build_view,
 )
 from tests.support.servers.dashboard import STATUS
-from thirdvote.api.shapes import Absent, Certificate, ClusterView, Ending, Event, Health, Level
+from thirdvote.api.shapes import (
+    Absent,
+    Certificate,
+    ClusterView,
+    Ending,
+    Event,
+    Health,
+    KnownNode,
+    Level,
+)
 from thirdvote.dashboard.state.store_file import EventQuery
 from thirdvote.dashboard.web.pages.certificate_list import (
     certificate_rows,
@@ -32,6 +41,7 @@ from thirdvote.dashboard.web.pages.lists import (
     parse_cluster_filter,
     summarize,
 )
+from thirdvote.explain import problems
 from thirdvote.explain.cluster_health import assess_offline_cluster
 
 AT = "2026-01-31T12:00:00+00:00"
@@ -93,6 +103,23 @@ def test_search_matches_node_names():
 
     assert listed_names(overview(views, ClusterFilter("pve2"))) == "office"
     assert listed_names(overview(views, ClusterFilter("pve3"))) == ""
+
+
+def test_search_matches_address_of_offline_node():
+    unconnected = (KnownNode(node=1), KnownNode(node=2, address="198.51.100.7"))
+    views = [
+        build_view(build_degraded_cluster(name="degraded", unconnected=unconnected[1:])),
+        problems.build_view(Absent(name="dark", nodes=(1, 2), unconnected=unconnected)),
+        HEALTHY_VIEW,
+    ]
+    assert listed_names(overview(views, ClusterFilter("198.51.100.7"))) == "dark degraded"
+
+
+@pytest.mark.parametrize("health", [None, Health.GOOD])
+def test_tabs_count_the_matches_of_a_search(health):
+    listing = overview(VIEWS, ClusterFilter("192.0.2.2", health))
+    assert listing.counts == {Health.ODD: 1, Health.GOOD: 1}
+    assert listing.total == 4
 
 
 def test_many_clusters_are_paginated_as_rows():
@@ -161,6 +188,8 @@ def test_invalid_cluster_filter_values_are_ignored():
 def test_invalid_event_query_values_are_ignored():
     parameters = {"cluster": "", "node": "one", "level": "debug", "before": "-1", "q": " "}
     assert parse_event_query(parameters) == EventQuery()
+    for until in ("yesterday", "2026-01-30T12:00:00", "9999-12-31T23:59:59-12:00"):
+        assert parse_event_query({"until": until}) == EventQuery()
 
 
 async def test_csv_contains_no_formulas():
