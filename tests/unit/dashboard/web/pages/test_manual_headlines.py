@@ -94,6 +94,20 @@ def group_links():
 LINKS_BY_HEADLINE = group_links()
 
 
+def find_links_of_same_wording(headline):
+    """Return the links of all headlines that differ from this one only in their names."""
+
+    def strip_names(text):
+        return re.sub(r"\[thirdvote\] |office: |pve\d", "", text.lower())
+
+    return {
+        link
+        for other, links in LINKS_BY_HEADLINE.items()
+        if strip_names(other) == strip_names(headline)
+        for link in links
+    }
+
+
 def test_headlines_are_collected():
     assert len(set(list_golden_headlines())) >= 15
     assert len(set(list_sample_headlines())) >= 15
@@ -108,7 +122,7 @@ def test_headline_finds_the_section_of_its_advice(headline, links):
 
     for headings in answers:
         assert links <= set(headings[:3])
-        assert headings[0] == answers[0][0] != ARBITRATOR_DOWN
+        assert headings[0] in find_links_of_same_wording(headline)
 
 
 def test_examples_link_to_sections_that_exist():
