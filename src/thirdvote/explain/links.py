@@ -1,13 +1,14 @@
 """Assess Corosync's links between the nodes, from the nodes' own reports.
 
 A link is down, up or unknown. Only a link that is down affects the cluster's health.
+`link_state.py` decides which links are down.
 """
 
 from __future__ import annotations
 
-from thirdvote.api.shapes import Cluster, Node, Step
+from thirdvote.api.shapes import Cluster, Step
 from thirdvote.core.model.cluster import REPORT_GRACE_S
-from thirdvote.explain import manual
+from thirdvote.explain import link_state, manual
 from thirdvote.explain.plan.plans import format_nodes_of
 
 REPAIR_LINK_STEP = Step(
@@ -23,19 +24,14 @@ REPAIR_LINK_STEP = Step(
 def find_dead_links(cluster: Cluster) -> dict[int, str]:
     """Return a clause such as "link 1 between pve1 and pve2 is down" for each dead link.
 
-    Both nodes must be connected and in one ring. Otherwise, the cluster has a worse problem.
+    Its nodes must be connected and in one ring. Otherwise, the cluster has a worse problem.
     """
-    nodes = {node.node: node for node in cluster.nodes}
-    down = {(report.node, link, peer) for report in cluster.links for link, peer in report.down}
-    dead: dict[int, set[int]] = {}
-    for node_id, link, peer_id in sorted(down):
-        node = nodes.get(node_id)
-        peer = nodes.get(peer_id)
-        if node is None or peer is None or node.ring_id != peer.ring_id:
-            continue
-        # If the peer's LAN has only just returned, the node has not reported that yet.
-        if (peer_id, link, node_id) in down or _has_had_time_to_report(peer):
-            dead.setdefault(link, set()).update((node_id, peer_id))
+    recorded = {
+        dead.link: set(dead.nodes)
+        for dead in link_state.list_unrepaired(cluster)
+        if link_state.find_shared_ring(cluster, dead.nodes) is not None
+    }
+    dead = recorded | link_state.find_reported_dead(cluster)
     return {
         link: f"link {link} between {format_nodes_of(cluster, ends)} is down"
         for link, ends in sorted(dead.items())
@@ -52,7 +48,8 @@ def is_link_cleared(cluster: Cluster, link: int) -> bool:
 
 def is_link_repaired(cluster: Cluster, link: int) -> bool:
     """Return whether a link is cleared for sure. After a node's return, it seems so for minutes."""
-    return is_link_cleared(cluster, link) and all(map(_has_had_time_to_report, cluster.nodes))
+    have_samples = all(map(link_state.has_had_time_to_report, cluster.nodes))
+    return have_samples and is_link_cleared(cluster, link)
 
 
 def summarize_dead_links(cluster: Cluster) -> str:
@@ -69,5 +66,15 @@ def find_silent_nodes(cluster: Cluster) -> list[int]:
     return [node.node for node in overdue if node.node not in reported]
 
 
-def _has_had_time_to_report(node: Node) -> bool:
-    return (node.membership_for_s or 0.0) >= REPORT_GRACE_S
+def explain_undecided_links(cluster: Cluster) -> str:
+    """Say why the state of some link is not known, or return "" if all of them work."""
+    if silent := find_silent_nodes(cluster):
+        return f"no current report from {format_nodes_of(cluster, silent)}"
+    if unrepaired := link_state.list_unrepaired(cluster):
+        return ", and ".join(f"link {dead.link} was down at the last check" for dead in unrepaired)
+    if cluster.missing or len({node.ring_id for node in cluster.nodes}) > 1:
+        return "they can be checked only while all nodes are online and have contact"
+    is_waiting = len(cluster.links) < len(cluster.nodes)
+    if is_waiting or any(report.down for report in cluster.links):
+        return "waiting for the nodes' next reports, which can take five minutes"
+    return ""

@@ -42,6 +42,7 @@ from thirdvote.arbitrator.ledger_file import LedgerError, LedgerFile
 from thirdvote.arbitrator.ledger_link import ledger_status_event
 from thirdvote.arbitrator.node_names import NodeNameRegistry, to_log_event
 from thirdvote.arbitrator.offline_clusters import OfflineClusters
+from thirdvote.arbitrator.recorded_faults import NO_FAULTS, RecordedFaults, update_overdue_nodes
 from thirdvote.arbitrator.rejected_peers import (
     TRACKED_EVENTS,
     RejectionTracker,
@@ -183,6 +184,7 @@ class IncidentPlayer:
         self._names = NodeNameRegistry(Settings())
         self._may_be_off: dict[str, tuple[int, ...]] = {}
         self._off_limits: dict[str, dict[int, int]] = {}
+        self._faults: dict[str, RecordedFaults] = {}
         self._disk_error: LedgerError | None = None
         self._warnings: list[CertificateWarning] = []
         self._polled_at = 0.0
@@ -258,6 +260,8 @@ class IncidentPlayer:
                 assert site.world.failure is None, site.world.failure
             self._now = now
             is_running = all(site.world.arbitrator.running for site in self._sites)
+            if is_running:
+                self._record_overdue_nodes()
             is_poll_due = (
                 self._unpolled_events
                 or self._notifications is None
@@ -267,6 +271,18 @@ class IncidentPlayer:
             if is_running and is_poll_due:
                 self._polled_at = self._now
                 self._runner.run(self._poll_arbitrator())
+
+    def _record_overdue_nodes(self) -> None:
+        known_clusters = self._rejections.known_clusters
+        for name, limits in self._off_limits.items():
+            self._faults[name], events = update_overdue_nodes(
+                self._faults.get(name, NO_FAULTS),
+                name,
+                known_clusters.check_off_limits(name, limits),
+                known_clusters.get(name),
+            )
+            for event in events:
+                self._log_event(event, self.wall_time_s())
 
     def _on_arbitrator_start(self) -> None:
         """Reset the state of the arbitrator's processes, except what they store on disk."""

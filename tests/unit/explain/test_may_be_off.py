@@ -366,11 +366,14 @@ def test_other_absence_is_an_incident(name):
     assert not incident.is_routine(may_be_off=(2,))
 
 
-@pytest.mark.parametrize(("for_s", "periods"), [(1_000, [(1_010, None)]), (NIGHT_S, [])])
-def test_new_leader_dates_an_overdue_node(for_s, periods):
-    incidents = build_incidents(with_quorum_reports(SHUTDOWN), NIGHT_S)
-    limits = [OffLimit(node=2, for_s=for_s)]
-    assert list(find_alert_periods("office", incidents, (2,), limits).values()) == periods
+OVERRUN = event(1_010, EventKind.OFF_TOO_LONG, 2, limit_s=1_000)
+
+
+@pytest.mark.parametrize(("overruns", "periods"), [([OVERRUN], [(1_010, None)]), ([], [])])
+def test_new_leader_dates_an_overdue_node(overruns, periods):
+    incidents = build_incidents(with_quorum_reports([*SHUTDOWN, *overruns]), NIGHT_S)
+    assert incidents[0].is_routine(may_be_off=(2,)) == (not overruns)
+    assert list(find_alert_periods("office", incidents, (2,)).values()) == periods
 
 
 @pytest.mark.parametrize("is_back", [False, True])

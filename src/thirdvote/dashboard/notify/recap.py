@@ -79,6 +79,8 @@ def _find_absences_of_arbitrator(timeline: Timeline, entry: TimelineEntry) -> li
 def has_reunion(timeline: Timeline, outage_at: float = inf) -> bool:
     """Return whether the nodes were probably apart, and all that left before an outage are back."""
     departures = [entry for entry in timeline if entry.kind in _DEPARTURES]
+    if departures and all(entry.ends_in_removal for entry in departures):
+        return False
     if any(entry.until == inf and entry.at < outage_at for entry in departures):
         return False
     # If all nodes vanish at once, only a loss of quorum shows that they were apart.
@@ -112,6 +114,8 @@ def format_past_title(name: str, view: ClusterView, entry: TimelineEntry) -> str
         verb = "may have had" if entry.kind is IncidentKind.QUORUM_UNKNOWN else "had"
         return f"{name} {verb} no quorum for {format_length(entry)}"
     title = f"{name}: {format_nodes_of(view, entry.nodes)} {was_or_were(entry.nodes)} offline"
+    if entry.ends_in_removal:
+        return f"{title}, and {was_or_were(entry.nodes)} removed from the cluster"
     # A shared entry has the length of its first node, and an unseen failure has no known start.
     if len(entry.nodes) == 1 and entry.kind is not IncidentKind.UNSEEN:
         title += f" for {format_length(entry)}"

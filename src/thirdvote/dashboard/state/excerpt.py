@@ -120,7 +120,7 @@ class ExcerptReader:
             yield from self._find_last(None, kind, None, before_id)
         yield from self._find_last(self._cluster, EventKind.REMOVED, None, before_id)
         for node in nodes:
-            for kind in NODE_EVENTS:
+            for kind in (*NODE_EVENTS, EventKind.OFF_TOO_LONG):
                 yield from self._find_last(self._cluster, kind, node, before_id)
 
     def _find_turning_points(self, node: int, before_id: int) -> Iterator[int]:

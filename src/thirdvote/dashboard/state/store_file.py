@@ -142,7 +142,8 @@ WITH last_rings AS (
 DELETE FROM events WHERE time < :before AND id <= :last_id
 AND id < (SELECT max(id) FROM events) AND id NOT IN (
   SELECT events.id FROM firsts JOIN events USING (cluster)
-  WHERE events.id >= firsts.id AND event IN ('joined', 'left', 'changed', 'quorum', 'removed')
+  WHERE events.id >= firsts.id
+    AND event IN ('joined', 'left', 'changed', 'quorum', 'removed', 'off-too-long')
   UNION ALL SELECT max(events.id) FROM firsts JOIN events USING (cluster)
   WHERE witnesses = 1 AND events.id < firsts.id AND event IN ('joined', 'quorum')
     AND node = (SELECT node FROM events AS ring WHERE ring.id = firsts.id)

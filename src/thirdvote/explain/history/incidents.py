@@ -35,6 +35,9 @@ from thirdvote.explain.history.states import (
     find_runs,
 )
 
+# While corosync.conf changes, the nodes disagree on who is configured for less than this.
+MIN_REMOVAL_S = 2.0
+
 # Nodes that change in the same way within this time share one entry. They are not missed at the
 # same moment, because each has its own heartbeat.
 GROUPING_WINDOW_S = 15.0
@@ -65,6 +68,7 @@ class IncidentKind(Enum):
     OFF = "{nodes} {was} shut down, or {its} {daemon} {was} stopped"
     AWAY = "{nodes} could not reach the arbitrator"
     BACK = "{nodes} {is} back"
+    REMOVED = "{nodes} {was} removed from the cluster"
     RECONNECTED = "{nodes} reached the arbitrator again"
     SPLIT = "{nodes} lost contact with the others"
     REUNITED = "{nodes} can reach the others again"
@@ -82,6 +86,9 @@ class IncidentKind(Enum):
     UNRECORDED = "the record breaks off"
     RELEASED = "an administrator declared {nodes} off"
     TOOK_OVER = "an administrator completed a takeover on {nodes}"
+    LINK_DOWN = "link {link} between {nodes} went down"
+    LINK_BACK = "link {link} is back"
+    LINK_REMOVED = "link {link} was removed"
 
 
 # The ways in which a node can drop out of the ring without a clean shutdown.
@@ -138,6 +145,13 @@ class TimelineEntry(NamedTuple):
     was_found: bool = False
     # Whether a gap begins at `until`, so that the state may have lasted longer.
     is_cut_short: bool = False
+    # Whether the absence ended because the node was removed from the cluster, and did not return.
+    ends_in_removal: bool = False
+    # For a shutdown that took too long: the limit at that time, and how long after `at` that was.
+    exceeded_limit_s: int | None = None
+    overdue_after_s: float = 0.0
+    # For the entries about a link.
+    link: int | None = None
 
     @property
     def is_planned(self) -> bool:
@@ -169,6 +183,8 @@ class Incident:
 
     def is_routine(self, may_be_off: Collection[int]) -> bool:
         """Return whether nothing happened except clean shutdowns of nodes that may be off."""
+        if any(entry.exceeded_limit_s is not None for entry in self.timeline):
+            return False
         nodes = {node for entry in self.timeline if entry.is_planned for node in entry.nodes}
         return self.is_planned and nodes.issubset(may_be_off)
 
@@ -177,7 +193,9 @@ class Incident:
         """How the time from `began` to `ended` relates to the true length."""
         cause = next((entry for entry in self.timeline if entry.at >= self.began), None)
         is_cut_short = any(entry.is_cut_short and entry.is_problem for entry in self.timeline)
-        return Bound.LOWER if is_cut_short or (cause and cause.was_found) else Bound.EXACT
+        # The repair of a link is reported just as late as its failure.
+        began_earlier = cause is not None and cause.was_found and cause.link is None
+        return Bound.LOWER if is_cut_short or began_earlier else Bound.EXACT
 
     @property
     def main_problem(self) -> TimelineEntry:
@@ -280,7 +298,8 @@ def to_clock_times(record: Record, entry: TimelineEntry) -> TimelineEntry:
 
 def _describe_nodes(record: Record, resumptions: Sequence[float]) -> Iterator[TimelineEntry]:
     for node, runs in find_node_runs(record.states).items():
-        for previous, run in zip([None, *runs], runs, strict=False):
+        overruns = [overrun for overrun in record.overruns if overrun.node == node]
+        for previous, run, following in zip([None, *runs], runs, [*runs[1:], None], strict=False):
             if run.value is Presence.CONNECTED and previous and previous.value not in NOT_ABSENT:
                 kind = IncidentKind.BACK if _has_rejoined(run) else IncidentKind.RECONNECTED
                 was_found = kind is IncidentKind.BACK and _may_have_returned_unseen(node, previous)
@@ -294,7 +313,23 @@ def _describe_nodes(record: Record, resumptions: Sequence[float]) -> Iterator[Ti
                 follows_gap = run.before is not None and run.before.is_gap
                 if follows_gap or (was_unknown and _is_first_sight(run.since, resumptions)):
                     entry = entry._replace(was_found=True, bound=Bound.LOWER)
-                yield entry
+                for overrun in overruns:
+                    if entry.is_planned and run.since <= overrun.at < run.until:
+                        entry = entry._replace(
+                            exceeded_limit_s=overrun.limit_s, overdue_after_s=overrun.at - run.since
+                        )
+                if following is not None and _is_removal(node, following):
+                    yield entry._replace(ends_in_removal=True)
+                    yield TimelineEntry(run.until, IncidentKind.REMOVED, (node,))
+                else:
+                    yield entry
+
+
+def _is_removal(node: int, run: Run[NodeState]) -> bool:
+    """Return whether a run begins because a witness no longer has the node in its configuration."""
+    first = run.states[0]
+    is_unlisted = bool(first.reports) and node not in first.nodes
+    return is_unlisted and run.until - run.since >= MIN_REMOVAL_S
 
 
 def _may_have_returned_unseen(node: int, absence: Run[NodeState]) -> bool:
@@ -453,8 +488,7 @@ def _add_entry(timeline: list[TimelineEntry], entry: TimelineEntry) -> None:
     """Append an entry, or merge it with the same change of another node."""
     for index in reversed(range(len(timeline))):
         other = timeline[index]
-        is_alike = other.kind is entry.kind and other.was_found == entry.was_found
-        if is_alike and entry.at < other.at + GROUPING_WINDOW_S:
+        if _get_likeness(other) == _get_likeness(entry) and entry.at < other.at + GROUPING_WINDOW_S:
             if entry.kind is IncidentKind.QUORATE or not set(entry.nodes) - set(other.nodes):
                 break
             timeline[index] = other._replace(nodes=tuple(sorted({*other.nodes, *entry.nodes})))
@@ -463,6 +497,11 @@ def _add_entry(timeline: list[TimelineEntry], entry: TimelineEntry) -> None:
         if (other.kind, entry.kind) != (IncidentKind.QUORATE, IncidentKind.BACK):
             break
     timeline.append(entry)
+
+
+def _get_likeness(entry: TimelineEntry) -> tuple[object, ...]:
+    """Return what the entries of several nodes must have in common to be merged."""
+    return entry.kind, entry.was_found, entry.ends_in_removal, entry.exceeded_limit_s
 
 
 def merge_recurrences(

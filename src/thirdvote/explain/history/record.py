@@ -20,7 +20,7 @@ from math import inf
 from operator import itemgetter
 
 from thirdvote.core.model.event_details import DisconnectKind, OperatorAction
-from thirdvote.core.model.events import EventKind, LogEvent
+from thirdvote.core.model.events import FAULT_EVENTS, EventKind, LogEvent
 from thirdvote.explain.cluster_state import (
     MAX_DETECTION_S,
     LastKnownCluster,
@@ -38,6 +38,7 @@ from thirdvote.explain.history.states import (
     Bound,
     LastSeen,
     NodeState,
+    Overrun,
     Presence,
     Quorum,
     Record,
@@ -53,6 +54,7 @@ _RESTART_EVENTS = frozenset({EventKind.STARTED, EventKind.STOPPED})
 RECORD_EVENTS = (
     NODE_EVENTS
     | _RESTART_EVENTS
+    | FAULT_EVENTS
     | {EventKind.PAUSED, EventKind.REMOVED, EventKind.OPERATOR, EventKind.HISTORY}
 )
 
@@ -102,6 +104,7 @@ def build_record(
     ordered, to_clock_time = undo_clock_steps(_redate_future_events(list(events), now))
     alive_at = list(signs_of_life)
     interventions = []
+    overruns = []
     last_events = {}
     for event in ordered:
         if event.node is None:
@@ -111,6 +114,8 @@ def build_record(
             interventions.append((event.at, event.details.action, event.node))
         elif event.event in NODE_EVENTS:
             last_events[event.node] = event
+        elif event.event == EventKind.OFF_TOO_LONG:
+            overruns.append(Overrun(event.at, event.node, event.details.limit_s))
     alive_at.sort()
 
     gaps = sorted(gaps)
@@ -135,7 +140,7 @@ def build_record(
         if event.event == EventKind.LEFT
     }
     complete_since = next((event.at for event in ordered if event.id == complete_from_id), -inf)
-    return Record(now, states, interventions, last_seen, to_clock_time, complete_since)
+    return Record(now, states, interventions, last_seen, to_clock_time, complete_since, overruns)
 
 
 def undo_clock_steps(events: Sequence[LogEvent]) -> tuple[list[LogEvent], Callable[[float], float]]:

@@ -211,6 +211,14 @@ class LastSeen(NamedTuple):
     address: str
 
 
+class Overrun(NamedTuple):
+    """The moment at which a node had been off for longer than its limit at that time."""
+
+    at: float
+    node: int
+    limit_s: int
+
+
 @dataclass(frozen=True, slots=True)
 class Record:
     """All that is known about a cluster's past, as of the Unix time `now`."""
@@ -225,3 +233,4 @@ class Record:
     to_clock_time: Callable[[float], float]
     # Most events before this time were left out. Earlier states only explain what lasts beyond it.
     complete_since: float
+    overruns: Sequence[Overrun] = ()

@@ -32,7 +32,7 @@ def format_entry(entry: TimelineEntry, names: NodeNames) -> str:
     if len(entry.nodes) > 1:
         template = _PLURAL_TEXTS.get(entry.kind, template)
         words = _PLURAL_WORDS
-    text = template.format(nodes=nodes, length=format_length(entry), **words)
+    text = template.format(nodes=nodes, length=format_length(entry), link=entry.link, **words)
     if entry.kind is IncidentKind.RECURRED:
         return f"{text}, for {entry.bound}the {_format_ordinal(entry.occurrences)} time"
     if entry.was_found:

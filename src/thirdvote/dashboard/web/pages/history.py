@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from math import inf
 from typing import NamedTuple
 
-from thirdvote.api.shapes import ClusterView
+from thirdvote.api.shapes import ClusterView, DeadLink
 from thirdvote.dashboard.context import DashboardContext
 from thirdvote.dashboard.state.store_file import DAY_S, StoredHistory, parse_timestamp
 from thirdvote.dashboard.web.pages.history_view import ClusterHistory, find_connect_times
@@ -32,9 +32,12 @@ UNSETTLED_CACHE_TTL_S = 5.0
 MAX_CACHED_TIMELINES = 100
 
 
+# The revision of the cluster's record, whether it was fully connected, and its dead links.
+_CacheKey = tuple[int, bool, tuple[DeadLink, ...] | None]
+
+
 class _CacheEntry(NamedTuple):
-    # The revision of the cluster's record, and whether the cluster was fully connected.
-    key: tuple[int, bool]
+    key: _CacheKey
     computed_at: float
     ttl_s: float
     timeline: Timeline
@@ -62,9 +65,7 @@ class HistoryLoader:
             if is_left_out and not window.is_now:
                 until = window.until.timestamp()
                 stored = await self._context.history.read_earlier_history(view.name, until)
-                timeline = await asyncio.to_thread(
-                    build_timeline, stored, time.time(), find_connect_times(view)
-                )
+                timeline = await _build_timeline(view, stored, time.time())
         except UserError:
             timeline = build_timeline(StoredHistory(()), time.time())
             return replace(self._select(view, timeline, query or {}), is_readable=False)
@@ -81,8 +82,9 @@ class HistoryLoader:
         known_until = inf if state.fresh_status else parse_timestamp(state.answered_at, now)
         return ClusterHistory(view, timeline, window, now, known_until=known_until)
 
-    def _get_key(self, view: ClusterView) -> tuple[int, bool]:
-        return self._context.history.get_revision(view.name), _is_fully_connected(view)
+    def _get_key(self, view: ClusterView) -> _CacheKey:
+        revision = self._context.history.get_revision(view.name)
+        return revision, _is_fully_connected(view), _get_dead_links(view)
 
     def _get_cached(self, view: ClusterView) -> Timeline | None:
         entry = self._cache.get(view.name)
@@ -98,7 +100,7 @@ class HistoryLoader:
         stored = await self._context.history.read_history(view.name)
         now = time.time()
         is_fully_connected = _is_fully_connected(view)
-        timeline = await asyncio.to_thread(build_timeline, stored, now, find_connect_times(view))
+        timeline = await _build_timeline(view, stored, now)
         if timeline.known_since == inf and is_fully_connected:
             # A healthy cluster has no new events, and earlier releases deleted all its old ones.
             expired_at = now - self._context.settings.history_days * DAY_S
@@ -112,6 +114,15 @@ class HistoryLoader:
         if len(self._cache) > MAX_CACHED_TIMELINES:
             del self._cache[next(iter(self._cache))]
         return timeline
+
+
+async def _build_timeline(view: ClusterView, stored: StoredHistory, now: float) -> Timeline:
+    connected = find_connect_times(view)
+    return await asyncio.to_thread(build_timeline, stored, now, connected, _get_dead_links(view))
+
+
+def _get_dead_links(view: ClusterView) -> tuple[DeadLink, ...] | None:
+    return None if view.cluster is None else view.cluster.dead_links
 
 
 def _is_fully_connected(view: ClusterView) -> bool:

@@ -39,6 +39,7 @@ from thirdvote.explain.history.texts import (
     format_seconds,
     format_title,
 )
+from thirdvote.explain.may_be_off import format_limit
 from thirdvote.explain.steps import capitalize
 
 # The number of bars in the cluster list. Each covers 24 hours, and the last one ends now.
@@ -98,10 +99,9 @@ class ClusterHistory:
     @property
     def last_incident_at(self) -> float | None:
         """When the latest incident ended, or began if it is ongoing. It may precede the window."""
-        if not self.timeline.incidents:
-            return None
-        last = self.timeline.incidents[-1]
-        return last.ended or last.began
+        # The outage of a link can outlast later incidents.
+        times = (incident.ended or incident.began for incident in self.timeline.incidents)
+        return max(times, default=None)
 
     @property
     def last_failover(self) -> TimelineEntry | None:
@@ -260,6 +260,8 @@ class ClusterHistory:
                 if entry.kind in ARBITRATOR_ABSENCES and entry.at == longest.at and entry != cause:
                     return f"{outcome} after {format_title(entry, self.names)}"
             return outcome
+        if removal := by_kind.get(IncidentKind.REMOVED):
+            return format_entry(removal, self.names)
         failover = incident.failover
         if failover is not None and failover.seconds >= IMMEDIATE_THRESHOLD_S:
             return f"failover in {format_length(failover)}"
@@ -269,26 +271,25 @@ class ClusterHistory:
     @property
     def shutdowns_title(self) -> str:
         nodes = sorted({node for shutdown in self.shutdowns for node in shutdown.nodes})
-        overdue_count = sum(map(self._is_overdue, self.shutdowns))
-        count = format_count(len(self.shutdowns), "planned shutdown")
+        overdue_count = sum(entry.exceeded_limit_s is not None for entry in self.shutdowns)
+        count = format_count(len(self.shutdowns), "clean shutdown")
         if any(entry.kind is not IncidentKind.SHUT_DOWN for entry in self.shutdowns):
             stops = "daemon stop" if len(self.shutdowns) == 1 else "daemon stops"
             count = f"{format_count(len(self.shutdowns), 'shutdown')} or {stops}"
-        elif overdue_count:
-            count = format_count(len(self.shutdowns), "shutdown")
         remark = f", {overdue_count} longer than the limit" if overdue_count else ""
         return f"{count} of {self.format_nodes(nodes)}{remark}"
-
-    def _is_overdue(self, shutdown: TimelineEntry) -> bool:
-        """Return whether a node stayed off for longer than its present limit allows."""
-        off_s = self.now - shutdown.at if shutdown.until == inf else shutdown.seconds
-        limits = (limit for limit in self.view.off_limits if limit.node in shutdown.nodes)
-        return any(off_s > limit.for_s for limit in limits)
 
     def describe_shutdown(self, shutdown: TimelineEntry) -> str:
         # How long it was off is unknown, because it may have started without a network.
         has_returned = shutdown.until != inf and not shutdown.is_cut_short
-        ending = f" It was back after {format_length(shutdown)}." if has_returned else ""
+        ending = ""
+        if shutdown.exceeded_limit_s is not None:
+            limit = format_limit(shutdown.exceeded_limit_s)
+            ending = f" It stayed off for longer than its limit of {limit}."
+        if shutdown.ends_in_removal:
+            ending += f" It was removed from the cluster after {format_length(shutdown)}."
+        elif has_returned:
+            ending += f" It was back after {format_length(shutdown)}."
         for wait in self.timeline.waits:
             if shutdown.nodes[0] in wait.nodes and abs(wait.at - (shutdown.until or inf)) < 1:
                 ending += f" Then {format_entry(wait, self.names)}."

@@ -11,14 +11,18 @@ This module does no I/O.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
+from heapq import merge
 from math import inf
+from operator import attrgetter
 from typing import NamedTuple
 
+from thirdvote.api.shapes import DeadLink
 from thirdvote.dashboard.state.store_file import DAY_S, HistoryGap, StoredHistory
 from thirdvote.explain.cluster_state import OutageCause
+from thirdvote.explain.history.dead_links import list_link_outages
 from thirdvote.explain.history.incidents import (
     MAX_FAILOVER_S,
     Incident,
@@ -140,7 +144,10 @@ class Timeline:
 
 
 def build_timeline(
-    stored: StoredHistory, now: float, connected_now: Iterable[int] = ()
+    stored: StoredHistory,
+    now: float,
+    connected_now: Iterable[int] = (),
+    dead_now: Collection[DeadLink] | None = None,
 ) -> Timeline:
     record = stored.build_record(now, connected_now)
     entries = list_entries(record)
@@ -155,10 +162,12 @@ def build_timeline(
         if run.value in (Arbitrator.CRASHED, Arbitrator.LEADERLESS)
     ]
     complete_since = record.to_clock_time(record.complete_since)
+    link_outages = list_link_outages(stored.events, now, dead_now, stored.complete_from_id)
+    incidents = merge(list_incidents(record, entries), link_outages, key=attrgetter("began"))
     return Timeline(
         known_since=max(known_since, complete_since),
         is_cut=known_since < complete_since,
-        incidents=list_incidents(record, entries),
+        incidents=list(incidents),
         shutdowns=[to_clock_times(record, entry) for entry in entries if entry.is_shutdown],
         waits=[
             to_clock_times(record, item) for item in entries if item.kind is IncidentKind.WAITED

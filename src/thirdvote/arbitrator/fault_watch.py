@@ -1,0 +1,90 @@
+"""Check for dead links and overdue nodes, after each report and as time passes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from dataclasses import replace
+
+from thirdvote.arbitrator.offline_clusters import OfflineClusters
+from thirdvote.arbitrator.recorded_faults import (
+    NO_FAULTS,
+    RecordedFaults,
+    update_links,
+    update_overdue_nodes,
+)
+from thirdvote.arbitrator.server import Server
+from thirdvote.common.system.rate_limit import RateLimiter
+from thirdvote.common.system.tracebacks import report_exception
+from thirdvote.core.model.events import LogEvent
+from thirdvote.types import ClusterName, format_cluster_name
+
+# Limits are on the wall clock, which a timer cannot follow, so they are polled.
+CHECK_INTERVAL_S = 2.0
+
+# A node reports a link's change at most every three minutes. If a cluster's links change much
+# faster, only their latest state is recorded, so that they cannot flood the log or the history.
+LINK_CHANGE_BURST = 10
+LINK_CHANGE_INTERVAL_S = 20.0
+
+
+class FaultWatcher:
+    """Keeps `MetadataUpdater.faults` up to date, and emits the events."""
+
+    def __init__(self, server: Server, offline_clusters: OfflineClusters) -> None:
+        self._server = server
+        self._offline_clusters = offline_clusters
+        self._known_clusters = server.rejections.known_clusters
+        # The clusters whose links can change without another report.
+        self._unsettled: set[ClusterName] = set()
+        self._limiter = RateLimiter(LINK_CHANGE_BURST, 1 / LINK_CHANGE_INTERVAL_S)
+
+    async def run(self) -> None:
+        """Check periodically until cancelled."""
+        while True:
+            await asyncio.sleep(CHECK_INTERVAL_S)
+            try:
+                await self.check_all()
+            except Exception as error:
+                report_exception(error)
+
+    async def check_all(self) -> None:
+        """Check each cluster in a turn of its own, so that no vote waits."""
+        for name in tuple(self._unsettled):
+            self.check_links(name)
+            await asyncio.sleep(0)
+        off_limits = self._server.metadata.off_limits
+        if labels := [label for label, limits in off_limits.items() if limits]:
+            # The history has the shutdowns from before this start.
+            await self._offline_clusters.load_history()
+        for label in labels:
+            limits = self._known_clusters.check_off_limits(label, off_limits.get(label, {}))
+            last_known = self._known_clusters.get(label)
+            self._record(
+                label, *update_overdue_nodes(self._get_faults(label), label, limits, last_known)
+            )
+            await asyncio.sleep(0)
+
+    def check_links(self, name: ClusterName) -> None:
+        """Record the changes of a cluster's links, or postpone that if there are too many."""
+        server = self._server
+        label = format_cluster_name(name)
+        self._unsettled.discard(name)
+        cluster = server.voting.snapshot(name, server.now())
+        if cluster is None:
+            return
+        cluster = replace(cluster, names=server.names.get(label).current)
+        previous = self._get_faults(label)
+        faults, events = update_links(previous, cluster, self._known_clusters.clock())
+        if faults != previous and self._limiter.try_acquire(name, server.now()):
+            self._record(label, faults, events)
+        if self._get_faults(label).dead_links or any(report.down for report in cluster.links):
+            self._unsettled.add(name)
+
+    def _get_faults(self, label: str) -> RecordedFaults:
+        return self._server.metadata.faults.get(label, NO_FAULTS)
+
+    def _record(self, label: str, faults: RecordedFaults, events: Iterable[LogEvent]) -> None:
+        self._server.metadata.set_faults(label, faults)
+        for event in events:
+            self._server.emit(event)

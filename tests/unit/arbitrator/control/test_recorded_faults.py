@@ -1,0 +1,136 @@
+"""Dead links and overdue nodes get one event for each change, also across a restart."""
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from tests.support.samples.clusters import build_degraded_cluster, build_reporting_cluster
+from tests.unit.arbitrator.control.helpers import run_control_server
+from thirdvote.arbitrator.fault_watch import LINK_CHANGE_BURST, LINK_CHANGE_INTERVAL_S, FaultWatcher
+from thirdvote.arbitrator.metadata_file import MetadataPersister
+from thirdvote.arbitrator.offline_clusters import OfflineClusters
+from thirdvote.arbitrator.recorded_faults import NO_FAULTS, update_links
+from thirdvote.core.model.cluster import Peer
+from thirdvote.core.model.event_details import DisconnectKind, EventDetails
+from thirdvote.core.model.events import FAULT_EVENTS, EventKind, LogEvent
+from thirdvote.explain.links import find_dead_links
+from thirdvote.types import ClusterName, LogLevel
+
+DEAD = build_reporting_cluster([(1, 1), (2, 1)], age_s=5.0)
+HEALTHY = build_reporting_cluster()
+RESTARTED = build_reporting_cluster(reporters=(), age_s=5.0)
+REPAIRED = build_reporting_cluster(age_s=5.0)
+UNREADABLE = build_reporting_cluster(links=())
+LOST = build_degraded_cluster(links=HEALTHY.links[:1])
+# The nodes have too few samples to report a link as down.
+REBOOTED = replace(REPAIRED, nodes=tuple(replace(node, ring_id="1.99") for node in REPAIRED.nodes))
+ALONE = replace(RESTARTED, nodes=(replace(RESTARTED.nodes[0], config_list=(Peer(node=1),)),))
+NAME = ClusterName(DEAD.name.encode())
+
+
+@pytest.mark.parametrize(
+    ("clusters", "kinds"),
+    [
+        ([DEAD, RESTARTED, DEAD, LOST, REBOOTED, UNREADABLE], []),
+        ([RESTARTED, REPAIRED, HEALTHY], ["link-back"]),
+        ([LOST, HEALTHY, DEAD], ["link-back", "link-down"]),
+        ([build_reporting_cluster(links=(0,))], ["link-removed"]),
+        ([LOST, ALONE], ["link-removed"]),
+    ],
+    ids=["undecided", "repaired", "dead again", "link removed", "node removed"],
+)
+def test_each_change_of_a_link_has_one_event(clusters, kinds):
+    faults, (down,) = update_links(NO_FAULTS, DEAD, 0.0)
+    assert down.text == "link 1 between pve1 and pve2 is down"
+    events = []
+    for cluster in clusters:
+        faults, new_events = update_links(faults, cluster, 60.0)
+        events += new_events
+    assert [event.event for event in events] == kinds
+
+
+@pytest.mark.parametrize(
+    ("cluster", "links"), [(RESTARTED, [1]), (REBOOTED, [1]), (REPAIRED, []), (LOST, [])]
+)
+def test_dead_link_is_shown_until_a_report_clears_it(cluster, links):
+    faults, _ = update_links(NO_FAULTS, DEAD, 0.0)
+    assert list(find_dead_links(replace(cluster, dead_links=faults.dead_links))) == links
+
+
+def watch(server):
+    """Return a watcher, and the list to which its events are added."""
+    events = []
+    server.events.subscribe(
+        lambda event: event.event in FAULT_EVENTS and events.append(event), LogLevel.INFO
+    )
+    return FaultWatcher(server, OfflineClusters(server, None)), events
+
+
+def check(watcher, server, cluster):
+    server.voting.snapshot = lambda *_: cluster
+    watcher.check_links(NAME)
+
+
+async def test_restart_neither_repeats_nor_forgets_a_link(tmp_path):
+    kinds = []
+    for cluster in (DEAD, DEAD, RESTARTED, REPAIRED, REPAIRED):
+        (directory := tmp_path / str(len(kinds))).mkdir()
+        async with run_control_server(directory) as harness:
+            persister = MetadataPersister(tmp_path / "names", harness.server)
+            watcher, events = watch(harness.server)
+            check(watcher, harness.server, cluster)
+            await persister.stop()
+        kinds.append([event.event for event in events])
+    assert kinds == [["link-down"], [], [], ["link-back"], []]
+
+
+async def test_damaged_faults_cost_no_other_value(harness, tmp_path):
+    line = {
+        "cluster": "c",
+        "names": {},
+        "may_be_off": [2],
+        "faults": {"dead_links": [{"link": ""}]},
+    }
+    (tmp_path / "names").write_text(f'{{"thirdvote-names": 1}}\n{json.dumps(line)}\n')
+    await MetadataPersister(tmp_path / "names", harness.server).stop()
+    assert harness.server.metadata.may_be_off == {"c": (2,)}
+    assert not harness.server.metadata.faults
+
+
+async def test_flapping_link_is_limited_and_ends_true(harness):
+    server = harness.server
+    watcher, events = watch(server)
+    for cluster in [DEAD, REPAIRED] * 50 + [DEAD]:
+        check(watcher, server, cluster)
+    assert len(events) == LINK_CHANGE_BURST
+
+    later = server.now() + LINK_CHANGE_INTERVAL_S
+    server.now = lambda: later
+    await watcher.check_all()
+    assert [event.event for event in events[-2:]] == ["link-back", "link-down"]
+
+
+async def test_each_exceeded_limit_has_one_event(harness):
+    server = harness.server
+    known_clusters = server.rejections.known_clusters
+    watcher, events = watch(server)
+
+    def shut_down(at):
+        known_clusters.clock = lambda: at
+        ring = EventDetails(members=(1,), configured=(1, 2))
+        stop = EventDetails(disconnect_kind=DisconnectKind.STOPPED)
+        server.emit(LogEvent(LogLevel.INFO, EventKind.LEFT, "", "c", 2, details=stop))
+        server.emit(LogEvent(LogLevel.INFO, EventKind.CHANGED, "", "c", 1, details=ring))
+
+    async def check_at(at, for_s):
+        known_clusters.clock = lambda: at
+        server.metadata.set_may_be_off(ClusterName(b"c"), 2, "root", allowed=True, for_s=for_s)
+        await watcher.check_all()
+
+    shut_down(0.0)
+    for at, for_s in [(50, 60), (70, 60), (80, 60), (90, 30), (100, 120), (130, 120)]:
+        await check_at(at, for_s)
+    shut_down(1_000.0)
+    await check_at(2_000, 60)
+    assert [(event.node, event.details.limit_s) for event in events] == [(2, 60), (2, 120), (2, 60)]
