@@ -2,13 +2,19 @@
 
 All events are from one cluster's bad cable, and the last one is a minute old. The benchmark fails
 if Status, the alert or the dashboard's memory misses its target.
+
+With `--nightly`, it instead compares checkouts on many clusters with nightly shutdowns. They take
+turns, so that the ratio of their times holds on a busy machine too.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import compileall
 import os
+import shutil
+import statistics
 import sys
 import tempfile
 import time
@@ -18,19 +24,24 @@ from contextlib import closing
 from dataclasses import replace
 from itertools import islice
 from pathlib import Path
+from unittest.mock import patch
 from urllib.parse import quote
 
 from bench.beside import fetch_status
 from bench.light_node import LightNode
+from bench.nightly_events import CLUSTERS, fill_nightly_histories
 from bench.process import MIB, cpu_time_s, peak_resident_bytes
+from bench.restart_cpu import read_total_cpu_s
 from bench.servers import Server, create_thirdvote, running
 from tests.support.ports import free_port
 from tests.support.samples.histories import EventScript
 from thirdvote.common.history.history_file import DASHBOARD_FILE, HistoryFile
 from thirdvote.common.system.formatting import format_iso
+from thirdvote.control_client import ControlClient
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.core.settings import Limits
+from thirdvote.dashboard.notify.missed import REVIEW_DELAYS_S
 from thirdvote.dashboard.state.store_file import ReadCursor, StoreFile
 from thirdvote.types import LogLevel
 
@@ -173,11 +184,75 @@ async def measure(directory: Path, count: int) -> dict[str, float]:
     return results
 
 
+def name_nodes(server: Server) -> None:
+    """Name the nodes, as Proxmox VE clusters do. The arbitrator then rewords each event."""
+    names = [{"node": node, "name": f"pve{node}"} for node in (1, 2)]
+    with ControlClient(server.directory / "control", TIMEOUT_S) as client:
+        for cluster in CLUSTERS:
+            client.request({"command": "name-nodes", "cluster": cluster, "names": names})
+
+
+async def measure_nightly(directory: Path, data: Path) -> dict[str, float]:
+    address = f"127.0.0.1:{free_port()}"
+    options = ["--dashboard", address, "--dashboard-access", "open"]
+    options += ["--notify", f"json://127.0.0.1:{free_port()}/"]
+    server = create_thirdvote(directory, *options, tls=False)
+    shutil.copytree(data, directory / "data")
+
+    results = {}
+    async with running(server):
+        nodes = [
+            LightNode(server.port, cluster, f"127.{node}.0.{host}", node, None, ("127.0.0.1",))
+            for host, cluster in enumerate(CLUSTERS, 2)
+            for node in (1, 2)
+        ]
+        await asyncio.gather(*(node.join(asyncio.Semaphore(), TIMEOUT_S) for node in nodes))
+        results["The arbitrator, until all nodes have the vote"] = cpu_time_s(server.pid)
+        name_nodes(server)
+        await asyncio.sleep(max(REVIEW_DELAYS_S) + 2 * SETTLE_S)
+        results["The start"] = read_total_cpu_s(server.pid)
+        results["`thirdvote history`"] = await time_command(server, ("history",))
+
+        # The first request loads the web server and the templates, whatever the history.
+        await asyncio.to_thread(download, f"http://{address}/events")
+        pid = fetch_status(server)["dashboard"]["pid"]
+        before_s = cpu_time_s(pid)
+        await asyncio.to_thread(download, f"http://{address}/")
+        # The bars of the last days are completed in the background.
+        await asyncio.sleep(2 * SETTLE_S)
+        results["The first list of clusters"] = cpu_time_s(pid) - before_s
+    return results
+
+
+def compare_nightly(directory: Path, sources: list[Path], rounds: int) -> None:
+    fill_nightly_histories(directory / "data")
+    runs: dict[Path, list[dict[str, float]]] = {source: [] for source in sources}
+    for number, source in enumerate(sources * rounds):
+        compileall.compile_dir(source, quiet=1)
+        with patch.dict(os.environ, PYTHONPATH=str(source.resolve())):
+            run = measure_nightly(directory / str(number), directory / "data")
+            runs[source].append(asyncio.run(run))
+
+    print("| Median CPU time |", *(f"{source} |" for source in sources))
+    print("|---|" + "---:|" * len(sources))
+    for name in runs[sources[0]][0]:
+        medians = [statistics.median(run[name] for run in runs[source]) for source in sources]
+        print(
+            f"| {name} |", *(f"{median:.2f} s, {median / medians[0]:.0%} |" for median in medians)
+        )
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--events", type=int, nargs="+", default=COUNTS)
-    counts = parser.parse_args().events
+    parser.add_argument("--nightly", type=Path, nargs="+", metavar="SRC")
+    parser.add_argument("--rounds", type=int, default=3, help="for --nightly")
+    arguments = parser.parse_args()
+    counts = arguments.events
     with tempfile.TemporaryDirectory() as directory:
+        if arguments.nightly:
+            compare_nightly(Path(directory), arguments.nightly, arguments.rounds)
+            return 0
         columns = [asyncio.run(measure(Path(directory, str(count)), count)) for count in counts]
     print("| CPU time, s |", *(f"{count:,} events |" for count in counts))
     print("|---|" + "---:|" * len(counts))
