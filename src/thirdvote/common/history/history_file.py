@@ -17,9 +17,10 @@ from __future__ import annotations
 import json
 import sqlite3
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import asdict, dataclass
+from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -94,7 +95,7 @@ UNAUTHENTICATED_EVENTS = frozenset(
 
 _LEVELS_BY_VALUE = {level.value: level for level in LogLevel}
 
-# The columns that `_row_to_event` expects. Only constants are interpolated into the SQL below.
+# The columns that `_rows_to_events` expects. Only constants are interpolated into the SQL below.
 COLUMNS = "id, time, level, event, text, cluster, node, address, fact"
 
 # A query is answered in two steps. `find_id_range` finds the first and the last ID with one of the
@@ -353,7 +354,7 @@ class HistoryFile(DatabaseFile):
         """
         rows = self._database.execute(_REPLAY_SQL, {"until": until, "latest": REPLAY_LIMIT})
         clock_offset_s = time.monotonic() - time.time()
-        return replay_events(map(self._row_to_event, rows), clock_offset_s)
+        return replay_events(self._rows_to_events(rows), clock_offset_s)
 
     def find_id_range(self, query: HistoryQuery) -> tuple[int, int]:
         """Return the IDs of the first and last selected event, or the empty range (1, 0)."""
@@ -371,21 +372,26 @@ class HistoryFile(DatabaseFile):
         """Read up to `PAGE_SIZE` of the selected events in an inclusive range of IDs."""
         parameters = asdict(query) | {"first": first_id, "last": last_id, "page": PAGE_SIZE}
         rows = self._database.execute(_PAGE_SQL, parameters).fetchall()
-        text = ", ".join(_event_to_json(transform(self._row_to_event(row))) for row in rows)
-        last_read_id = rows[-1][0] if rows else last_id
-        return Page(text, next_id=last_read_id + 1)
-
-    def _row_to_event(self, row: Sequence[Any]) -> LogEvent:
-        """Convert a row of `COLUMNS` to an event."""
-        event_id, at, stored_level, kind, text, cluster, node, address, details_json = row
-        # Tolerate an invalid level, because one corrupt row must not hide all the others.
-        level = _LEVELS_BY_VALUE.get(stored_level, LogLevel.WARNING)
-        if not self._is_migrated:
-            details_json = details_json or recover_details(kind, text)
-        details = event_details.deserialize(details_json)
-        return LogEvent(
-            level, kind, text, cluster, node, address=address, details=details, at=at, id=event_id
+        array = json.dumps(
+            [_event_to_json(transform(event)) for event in self._rows_to_events(rows)]
         )
+        last_read_id = rows[-1][0] if rows else last_id
+        return Page(array[1:-1], next_id=last_read_id + 1)
+
+    def _rows_to_events(self, rows: Iterable[Sequence[Any]]) -> Iterator[LogEvent]:
+        """Convert rows of `COLUMNS` to events."""
+        # Parsing the details takes most of the time, and most rows repeat those of an earlier one.
+        deserialize = cache(event_details.deserialize)
+        for id_, at, stored_level, kind, text, cluster, node, address, stored_details in rows:
+            # Tolerate an invalid level, because one corrupt row must not hide all the others.
+            level = _LEVELS_BY_VALUE.get(stored_level, LogLevel.WARNING)
+            if stored_details or self._is_migrated:
+                details = deserialize(stored_details)
+            else:
+                details = deserialize(recover_details(kind, text))
+            yield LogEvent(
+                level, kind, text, cluster, node, address=address, details=details, at=at, id=id_
+            )
 
 
 def read_events(
@@ -453,6 +459,6 @@ def _event_to_row(event: LogEvent, event_id: int, bucket: str, number: int) -> t
     )
 
 
-def _event_to_json(event: LogEvent) -> str:
-    """Serialize an event with the fields that docs/log.md promises."""
-    return json.dumps({"id": event.id, "time": format_iso_ms(event.at), **event.as_json()})
+def _event_to_json(event: LogEvent) -> dict[str, object]:
+    """Return an event as a JSON object, with the fields that docs/log.md promises."""
+    return {"id": event.id, "time": format_iso_ms(event.at), **event.as_json()}

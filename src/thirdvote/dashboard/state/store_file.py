@@ -496,7 +496,7 @@ class StoreFile(HistoryFile):
         }
         sql = _ALL_EVENTS_SQL if query.cluster is None else _CLUSTER_EVENTS_SQL
         # The statement fetches one extra row, which shows whether there is another page.
-        events = list(map(self._row_to_event, self._database.execute(sql, values)))
+        events = list(self._rows_to_events(self._database.execute(sql, values)))
         page = events[: query.limit]
         is_last_page = len(events) == len(page)
 
@@ -544,7 +544,7 @@ class StoreFile(HistoryFile):
         limit = excerpt.MAX_RECENT_EVENTS if is_brief else excerpt.MAX_EVENTS
         selected = excerpt.ExcerptReader(self._database, cluster).select(until, limit)
         rows = self._database.execute(_EVENTS_BY_ID_SQL, (json.dumps(list(selected.ids)),))
-        events = list(map(self._row_to_event, rows))
+        events = list(self._rows_to_events(rows))
         gaps = [HistoryGap(*row) for row in self._database.execute("SELECT * FROM gaps")]
         # Earlier releases did not store their last sign of life before a crash in an event.
         starts = [event.at for event in events if event.event == EventKind.STARTED]

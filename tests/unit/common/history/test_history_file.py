@@ -3,10 +3,12 @@
 import json
 import sqlite3
 from contextlib import closing
+from unittest.mock import patch
 
 import pytest
 
 from thirdvote.common.history.history_file import HistoryFile, HistoryQuery, read_events
+from thirdvote.core.model import event_details
 from thirdvote.core.model.event_details import EventDetails
 from thirdvote.core.model.events import LogEvent
 from thirdvote.errors import UserError
@@ -35,6 +37,18 @@ def execute(path, script):
 def test_stored_event_says_that_a_node_is_inquorate(path):
     (event,) = read_all(path)
     assert event["fact"] == {"quorate": False}
+
+
+def test_repeated_details_are_parsed_once_per_page(path):
+    details = [EventDetails(quorate=quorate) for quorate in (True, False, True)]
+    with closing(HistoryFile(path, 100, 100)) as history:
+        history.append([LogEvent(LogLevel.INFO, "quorum", "", details=item) for item in details])
+
+    with patch.object(event_details, "deserialize", wraps=event_details.deserialize) as parse:
+        events = read_all(path)
+
+    assert [event["fact"]["quorate"] for event in events] == [False, True, False, True]
+    assert parse.call_count == 2
 
 
 def test_history_without_details_column_is_read(path):
