@@ -297,6 +297,7 @@ def test_checks_notice_a_missed_incident(monkeypatch, tmp_path, key, name):
 
 def test_checks_notice_a_repeated_report(monkeypatch, tmp_path):
     monkeypatch.setattr(missed.MissedIncidents, "_mark", lambda *_: None)
+    monkeypatch.setattr(missed.MissedIncidents, "cancel_reviews", lambda *_: None)
     assert "alert: reported twice" in find_violations(play(STORIES["quick crash"], tmp_path))
 
 

@@ -24,6 +24,7 @@ from thirdvote.explain.history.incidents import (
     IncidentKind,
     TimelineEntry,
 )
+from thirdvote.explain.history.states import Record
 
 # The value of `Alert.about` for a mark.
 MARK = "reported"
@@ -59,6 +60,10 @@ class MissedIncidents:
         times = [ceil((now + delay) / REVIEW_STEP_S) * REVIEW_STEP_S for delay in REVIEW_DELAYS_S]
         # A cluster that keeps changing must not postpone its review for ever.
         self._reviews[cluster] = sorted(self._reviews.get(cluster, ()))[:1] + times
+
+    def cancel_reviews(self, cluster: str) -> None:
+        """Cancel a cluster's reviews. Call `pop_missed` next, for any report that it postpones."""
+        self._reviews[cluster] = []
 
     def next_deadline(self) -> float:
         return min((min(times) for times in self._reviews.values() if times), default=inf)
@@ -122,6 +127,20 @@ class MissedIncidents:
         reports = sorted({*self.marks.get(key, _NO_MARK).occurrences, now})[-MAX_REPORTS:]
         self.marks[key] = AlertState(until, tuple(reports), ended_at=until)
         self.store({key: self.marks[key]})
+
+
+def is_settled(record: Record) -> bool:
+    """Return whether a record ends with all nodes in one ring, so that time cannot change it."""
+    if not record.states:
+        return False
+    last = record.states[-1]
+    # `last.nodes` would not do, because it shows a node as connected until its absence is certain.
+    witnesses = {
+        node
+        for node, report in last.reports.items()
+        if report.is_quorate and report.members == last.nodes.keys()
+    }
+    return bool(witnesses) and witnesses == last.nodes.keys() and last.at <= record.now
 
 
 def _list_covering_marks(cluster: str, entry: TimelineEntry, incident: Incident) -> list[Alert]:

@@ -1,5 +1,7 @@
 """Tests for the messages that depend on the history. `tests/sim/reports` has whole stories."""
 
+from unittest.mock import AsyncMock
+
 import pytest
 
 from tests.support.samples.clusters import (
@@ -144,6 +146,17 @@ async def test_postponed_report_survives_a_restart(tmp_path):
     await office.start()
 
     assert len(await office.wait(2_500)) == 4
+
+
+@pytest.mark.parametrize(("has_left", "reviews"), [(False, 1), (True, 2)])
+async def test_only_an_unsettled_history_is_reviewed_again(tmp_path, has_left, reviews):
+    office = Office(tmp_path)
+    office.history.read_recent_history = AsyncMock(wraps=office.history.read_recent_history)
+    if has_left:
+        office._log(EventKind.LEFT, 2, disconnect_kind=DisconnectKind.KILLED)
+    await office.start()
+    await office.wait(100)
+    assert office.history.read_recent_history.await_count == reviews
 
 
 async def test_one_review_reports_every_crash(tmp_path):
