@@ -45,7 +45,7 @@ def test_clusters_shows_both_nodes_and_the_reason(cluster):
         assert node["certificate_verified"] is True
 
     listing = cluster.arbitrator.thirdvote("clusters")
-    assert "it reaches the other node" in listing
+    assert "its last report includes the other node" in listing
     assert "2 nodes in 1 cluster" in cluster.arbitrator.thirdvote("status", "--verbose")
 
 

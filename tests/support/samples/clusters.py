@@ -28,7 +28,7 @@ ADVICE = (
     "after a power cut, failover takes up to 16 s. To reduce this to 9 s, run the commands that "
     "`thirdvote tune --by-hand` prints, or use `thirdvote node` in place of corosync-qdevice"
 )
-GRANT_REASON = "it reaches the other node"
+GRANT_REASON = "its last report includes the other node"
 DENY_REASON = "the other half has node 1, the tie-breaker"
 
 

@@ -102,4 +102,4 @@ def test_denied_newcomer_is_granted_after_rejoin():
         make_member(1, RING_A, membership=(1, 2)), make_member(2, RING_A, membership=(1, 2))
     )
     verdicts = decide(view, {NodeId(1): VoteState.NEWCOMER, NodeId(2): VoteState.ACK}, requester=2)
-    assert verdicts[1] == (Vote.ACK, "it reaches the other node")
+    assert verdicts[1] == (Vote.ACK, "its last report includes the other node")

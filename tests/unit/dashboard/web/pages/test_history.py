@@ -692,9 +692,10 @@ async def test_event_log_finds_a_cluster_in_any_case(tmp_path, store, query):
 @pytest.mark.parametrize(
     "cause", [Reason(ReasonCode.TOGETHER), Reason(ReasonCode.ENOUGH, figures=(2, 2, 0))]
 )
-def test_logged_vote_does_not_claim_contact(cause):
-    text = format_reason(Reason(ReasonCode.VOTE, parts=(cause,)), {}, str)
-    assert text == "vote: its last report includes the other node"
+@pytest.mark.parametrize("code", [ReasonCode.VOTE, ReasonCode.WAITING])
+def test_logged_vote_does_not_claim_contact(code, cause):
+    text = format_reason(Reason(code, parts=(cause,)), {}, str)
+    assert text.endswith(": its last report includes the other node")
 
 
 def test_unreadable_history_claims_nothing(tmp_path):
