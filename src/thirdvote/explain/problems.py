@@ -112,14 +112,18 @@ def classify_problem(view: ClusterView) -> FindingKind | None:
     return FindingKind.CLUSTER_AT_RISK
 
 
-def rank_problem(view: ClusterView) -> tuple[int, bool]:
+def rank_problem(view: ClusterView) -> tuple[int, bool, int, bool]:
     """Return the sort key for clusters of the same health, the worst first.
 
-    A problem that connected nodes report comes before one that is only presumed.
+    Lost quorum and splits come first, and then clusters without a spare vote. A problem that
+    connected nodes report comes before one that is only presumed.
     """
     kinds = (problem.kind for problem in view.condition.problems if not problem.planned)
     rank = min(map(_KINDS_WORST_FIRST.index, kinds), default=len(_KINDS_WORST_FIRST))
-    return rank, view.cluster is None
+    urgency = min(rank, _KINDS_WORST_FIRST.index(ProblemKind.LOST))
+    votes = [partition.votes for partition in view.condition.partitions if partition.quorate]
+    is_at_limit = view.condition.quorum in votes
+    return urgency, not is_at_limit, rank, view.cluster is None
 
 
 def list_problems(

@@ -172,9 +172,10 @@ def _urgency_key(view: ClusterView, verdict: ReadinessRating | None = None) -> t
     return (
         condition.hazard is None,
         not condition.warning,
+        condition.health is Health.GOOD,
+        not is_unready,
         STATE_RANKS[rate_cluster(view)],
         rank_problem(view),
-        not is_unready,
         view.name,
     )
 
@@ -224,6 +225,9 @@ def summarize(views: Collection[ClusterView], refused: Sequence[Refused], awaite
     # The headline names the cluster only if it stands out.
     if counts[state] > 1 and not worst.condition.warning:
         detail = f"in {truncate(worst.name, MAX_HEADLINE_NAME_LENGTH)}, {detail}"
+    elif worst.cluster is None and not worst.revoked:
+        # The headline may already say that the cluster is not connected.
+        detail = banner.second_line(worst)
     detail = capitalize(detail, names_by_id(worst.names))
     return Summary(state, f"{counts[state]:,} of {total}", headline, worst, detail)
 

@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 import pytest
 
 from tests.support.samples.clusters import (
+    WAIT_FOR_ALL_CLUSTER,
     build_cluster,
     build_degraded_cluster,
     build_node,
@@ -96,6 +97,28 @@ def test_confirmed_loss_of_quorum_comes_before_silence():
 
     assert listed_names(overview(views, ClusterFilter())) == "zulu shop"
     assert summarize(views, (), 0).worst.name == "zulu"
+
+
+def test_cluster_without_a_spare_vote_comes_first():
+    nodes = [build_node(node, [1, 2, 3], configured=(1, 2, 3, 4)) for node in (1, 2, 3)]
+    views = [build_view(build_cluster(*nodes, name="a", stopped=(4,))), DEGRADED_VIEW]
+
+    assert listed_names(overview(views, ClusterFilter(), STATUS)) == "c a"
+    assert summarize(views, (), 0).worst.name == "c"
+
+
+def test_unready_cluster_comes_before_a_planned_shutdown():
+    planned = build_view(build_degraded_cluster(name="a", stopped=(2,), may_be_off=(2,)))
+    views = [planned, build_view(WAIT_FOR_ALL_CLUSTER)]
+
+    assert listed_names(overview(views, ClusterFilter(), STATUS)) == "office a"
+
+
+def test_banner_does_not_repeat_its_headline():
+    summary = summarize([HEALTHY_VIEW, OFFLINE_VIEW], (), 0)
+
+    assert summary.headline == "shop is not connected"
+    assert summary.detail.endswith("The nodes may be down, or it may be only the network")
 
 
 def test_search_matches_node_names():
