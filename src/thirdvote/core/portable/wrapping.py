@@ -89,6 +89,11 @@ def fill_comment(line: str, width: int, measure: Measure = len) -> str:
     return f"{start}# " + f"\n{' ' * column}# ".join(lines)
 
 
+def has_command(text: str) -> bool:
+    """Return whether a text has code in backquotes, or a command without them."""
+    return re.search(rf"`|\b{_COMMAND_PATTERN}", text) is not None
+
+
 def quote_final_command(text: str) -> str:
     """Put backquotes around a command that follows a colon at the end of a text."""
     # With `$` in the pattern, a text full of quotes would take exponential time.
