@@ -66,7 +66,7 @@ class HistoryPages:
         key = request.query_params.get("cluster")
         name = resolve_cluster_key(key, views) if key else next(iter(views))
         if name is None:
-            return self._render(request, "missing.html", "/history", 404, resource="cluster")
+            return await self._show_unlisted(request, key or "")
 
         history = await self._histories.load(views[name], request.query_params)
         window = history.window
@@ -94,6 +94,13 @@ class HistoryPages:
             more_url=more_url,
             **await self._load_event_log(query),
         )
+
+    async def _show_unlisted(self, request: Request, cluster: str) -> Response:
+        """Show the event log of a cluster that was removed from the list, if it has any events."""
+        page = await await_or_default(self._context.history.events(EventQuery(cluster)), None)
+        if page is not None and page.events:
+            return await self.show_events(request)
+        return self._render(request, "missing.html", "/history", 404, resource="cluster")
 
     async def show_events(self, request: Request) -> Response:
         query = event_list.parse_event_query(request.query_params)
