@@ -31,9 +31,9 @@ from thirdvote.core.model import cluster as models
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.reasons import REJECTED_BY_PEER, Reason, ReasonCode, free_text_reason
 from thirdvote.core.portable.quoting import escape_unprintable
-from thirdvote.explain.causes import advise_reenrolment
+from thirdvote.explain.causes import advise_reenrolment, offer_reenrolment
 from thirdvote.explain.cluster_state import STATE_EVENTS
-from thirdvote.explain.reasons import find_remedy
+from thirdvote.explain.reasons import find_offer, find_remedy
 from thirdvote.explain.rejections import ENROLMENT, VOTE
 from thirdvote.types import LogLevel, strip_port, unmap_ipv4
 
@@ -109,6 +109,7 @@ class RejectedPeer:
             text=escape_unprintable(unmap_ipv4(format_reason(cause)))[:MAX_TEXT_LENGTH],
             why=cause.code,
             remedy=event.hint or find_remedy(reason),
+            offer=event.offer if event.hint else find_offer(reason),
             cluster=event.cluster,
             node=event.node,
             rival=None if event.rival is None else strip_port(event.rival),
@@ -219,7 +220,9 @@ class RejectionTracker:
         code = _get_reason_code(event)
         rejects_us = code in REJECTED_BY_PEER and event.cluster is not None
         if rejects_us and code is ReasonCode.SERVER_NOT_TRUSTED:
-            event = replace(event, hint=self._untrusted_ca_hint(event.cluster or ""))
+            cluster = event.cluster or ""
+            hint = self._untrusted_ca_hint(cluster)
+            event = replace(event, hint=hint, offer=offer_reenrolment(cluster))
 
         host = strip_port(event.address)
         is_authenticated = is_certified or event.node is not None or code in OWN_CA_REASONS

@@ -80,7 +80,9 @@ class RetiredClusters:
 
     def on_removed(self, cluster: str) -> None:
         if self.get_kind(cluster) is not RetirementKind.REMOVED:
-            self._store(cluster, Retirement(RetirementKind.REMOVED))
+            # The nodes of a revoked cluster keep trying, and must stay dismissed.
+            retirement = self.by_name.get(cluster, Retirement(RetirementKind.REMOVED))
+            self._store(cluster, replace(retirement, kind=RetirementKind.REMOVED))
 
     def on_joined(self, cluster: str) -> None:
         if self.by_name.pop(cluster, None) is not None:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from thirdvote.certificates import (
     arbitrator_client,
+    cluster_enrolments,
     files,
     inventory,
     paths,
@@ -20,6 +21,7 @@ from thirdvote.certificates import (
     x509_utils,
 )
 from thirdvote.certificates.arbitrator_client import VoteNeed
+from thirdvote.certificates.cluster_enrolments import ClosedEnrolments
 from thirdvote.certificates.revocation import RevocationTarget
 from thirdvote.errors import UserError
 from thirdvote.types import ClusterName, format_cluster_name
@@ -91,10 +93,11 @@ def revoke(
     name_or_serial: str,
     reason: str,
     check_quorum: Callable[[str, Collection[str] | None], object] | None,
-) -> RevocationTarget:
-    """Revoke a cluster's certificates, or a single one, and return what was selected.
+) -> tuple[RevocationTarget, ClosedEnrolments]:
+    """Revoke a cluster's certificates, or a single one, and return what was selected and closed.
 
-    The caller has to close the affected connections.
+    A whole cluster also loses its enrolment windows and tokens. The caller has to close the
+    affected connections.
 
     Args:
         check_quorum: Called first for each affected cluster, with the serial numbers to revoke,
@@ -107,10 +110,14 @@ def revoke(
             serial_numbers = [entry.serial_number for entry in target.certificates]
         for cluster in target.clusters:
             check_quorum(cluster, serial_numbers)
+    enrolments = ClosedEnrolments()
+    if target.cluster is not None:
+        # Close first, or a certificate that is signed in between would stay valid.
+        enrolments = cluster_enrolments.close(data_dir, target.cluster)
     # There is no PKI directory if TLS has always been off.
     if paths.pki_layout(data_dir).path.exists():
         revocation.revoke(data_dir, target, reason)
-    return target
+    return target, enrolments
 
 
 def check_can_revoke(

@@ -33,7 +33,7 @@ def handle_revoke(data: Path, control: Path, request: Mapping[str, Any]) -> dict
         hint = "give a serial number, or a cluster's name to revoke all of its certificates"
         raise UserError("the request does not say which certificate", hint)
     arbitrator_client.fetch_and_record_certificates(data, control)
-    revoked = cluster_certificates.revoke(
+    revoked, enrolments = cluster_certificates.revoke(
         data, target, reason, None if forced else partial(_check_can_revoke, data, control)
     )
     ended = arbitrator_client.disconnect_revoked(control, revoked.cluster)
@@ -47,6 +47,8 @@ def handle_revoke(data: Path, control: Path, request: Mapping[str, Any]) -> dict
             for certificate in revoked.certificates
         ],
         "ended": ended,
+        "closed_enrolments": enrolments.closed,
+        "warnings": enrolments.warnings,
     }
 
 

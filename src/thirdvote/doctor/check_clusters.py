@@ -240,7 +240,9 @@ def _check_cluster_settings(arbitrator: ArbitratorFacts) -> Iterator[Finding]:
 
 def _check_refused_nodes(arbitrator: ArbitratorFacts) -> Iterator[Finding]:
     for record in arbitrator.status.get("refused", ()):
-        yield _refusal_finding(arbitrator.where, from_json(Refused, record))
+        refused = from_json(Refused, record)
+        if not refused.dismissed:
+            yield _refusal_finding(arbitrator.where, refused)
     # "Strangers" are unauthenticated peers, including port scanners. The latest one is reported
     # only if it rejected the arbitrator's certificate.
     strangers = arbitrator.status.get("strangers")

@@ -22,6 +22,7 @@ from thirdvote.certificates.inventory import IssuedCertificate
 from thirdvote.common.system.formatting import get_zone_suffix
 from thirdvote.control_client import ControlClient
 from thirdvote.core.model.node_names import join_words
+from thirdvote.core.model.offers import RECONNECT, Offer, OfferError
 from thirdvote.core.portable.quoting import format_command, quoted
 from thirdvote.errors import UserError
 from thirdvote.explain.causes import CLUSTER_PLACEHOLDER
@@ -102,14 +103,15 @@ def check_name_is_free(
             f"every cluster needs a name of its own at an arbitrator: {rename}. If it is the same "
             f"cluster, {replace_hint}"
         )
-    raise UserError(f"the cluster name {quoted(cluster)} is taken: {taken_by}", hint)
+    offer = Offer(action=RECONNECT, instruction=replace_hint, cluster=cluster)
+    raise OfferError(f"the cluster name {quoted(cluster)} is taken: {taken_by}", hint, offer)
 
 
-def describe_offline_clusters(data: Path, control: Path) -> str:
+def describe_offline_clusters(data: Path, control: Path) -> tuple[str, Offer | None]:
     """Return a warning that known clusters are offline, and need --replace to enroll again.
 
-    It is for a user who opens a window for any cluster. The result is empty if no cluster is
-    offline, or if more than `MAX_LISTED_CLUSTERS` are known.
+    It is for a user who opens a window for any cluster. The warning is empty if no cluster is
+    offline, or if more than `MAX_LISTED_CLUSTERS` are known. It is returned with its offer.
     """
     try:
         names = {
@@ -117,12 +119,12 @@ def describe_offline_clusters(data: Path, control: Path) -> str:
         }
     except UserError:
         # A problem with the CA must not prevent opening a window for enrolment by password.
-        return ""
+        return "", None
     if len(names) > MAX_LISTED_CLUSTERS:
-        return ""
+        return "", None
     offline = [name for name in sorted(names) if _is_offline(control, name)]
     if not offline:
-        return ""
+        return "", None
 
     if len(offline) == 1:
         subject = f"the cluster {quoted(offline[0])} is"
@@ -133,9 +135,11 @@ def describe_offline_clusters(data: Path, control: Path) -> str:
         pronoun = "one of them"
         argument = CLUSTER_PLACEHOLDER
     command = format_command("thirdvote", "enroll", "open", "--cluster", argument, "--replace")
+    instruction = f"run instead: `{command}`"
+    cluster = offline[0] if len(offline) == 1 else None
     return (
-        f"{subject} known here, and not connected. To connect {pronoun} again, run instead: "
-        f"`{command}`"
+        f"{subject} known here, and not connected. To connect {pronoun} again, {instruction}",
+        Offer(action=RECONNECT, instruction=instruction, cluster=cluster),
     )
 
 

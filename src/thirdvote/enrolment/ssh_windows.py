@@ -31,6 +31,7 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from thirdvote.common.system.rate_limit import RateLimiter, get_source_key
+from thirdvote.core.model.offers import OPEN_ENROLMENT, Offer, OfferError
 from thirdvote.core.portable.join_url import SECRET_BYTES
 from thirdvote.core.settings.text import strip_quotes
 from thirdvote.enrolment.tokens import IssuedToken, TokenList
@@ -225,14 +226,14 @@ class SshWindows:
         """
         tokens = [issued for _, issued in self.select_open(window_ids)]
         if not tokens:
-            raise UserError(
-                "the enrolment window has ended",
-                "on the arbitrator, open another one: thirdvote enroll open",
-            )
+            hint = "on the arbitrator, open another one: thirdvote enroll open"
+            offer = Offer(action=OPEN_ENROLMENT, instruction=hint)
+            raise OfferError("the enrolment window has ended", hint, offer)
         eligible = [issued for issued in tokens if issued.owner in (cluster, None)]
         if not eligible:
             hint = "on the arbitrator, open one more: thirdvote enroll open"
-            raise UserError(f"this window {tokens[0].ownership_phrase}, not for {cluster!a}", hint)
+            message = f"this window {tokens[0].ownership_phrase}, not for {cluster!a}"
+            raise OfferError(message, hint, Offer(action=OPEN_ENROLMENT, instruction=hint))
         # Prefer a window that already belongs to the cluster, and leave the unclaimed ones free.
         issued = max(
             eligible, key=lambda issued: (issued.cluster is not None, issued.taken_by is not None)
@@ -295,10 +296,10 @@ def normalize_password(text: str) -> str:
     """Return the canonical form of a password that a user entered.
 
     A generated password gets its dashes and lower case back. Any other loses its surrounding
-    quotes, which some ways of setting it pass on.
+    whitespace and quotes, which some ways of setting it pass on.
     """
-    # sshpass passes on the line ending of a file that was saved on Windows.
-    text = text.rstrip("\r\n")
+    # A password file may end in a space, and sshpass passes on a line ending from Windows.
+    text = text.strip()
     letters = "".join(char for char in text.lower() if char not in "- \t")
     has_generated_length = len(letters) == PASSWORD_GROUPS * GROUP_LENGTH
     if not has_generated_length or any(char not in PASSWORD_ALPHABET for char in letters):

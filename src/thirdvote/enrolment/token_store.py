@@ -106,14 +106,28 @@ class TokenStore:
                 self._file_signature = stat_signature(self._path)
 
 
+def _open_store(data: Path) -> TokenStore:
+    store = TokenStore(data)
+    if store.load_error is not None:
+        raise store.load_error
+    return store
+
+
+def close_cluster_tokens(data: Path, cluster: str) -> dict[str, Any]:
+    """Handle a `close-cluster` request while the enrolment process is not running."""
+    store = _open_store(data)
+    stored = store.current
+    if owned := stored.list_owned(cluster):
+        store.save(stored.with_revoked(owned))
+    return tokens.describe_cluster_close(stored, cluster, time.time(), always_open=False)
+
+
 def close_dashboard_tokens(data: Path) -> dict[str, Any]:
     """Revoke the dashboard's tokens while the enrolment process is not running.
 
     Return what that process would respond to the same `close` request.
     """
-    store = TokenStore(data)
-    if store.load_error is not None:
-        raise store.load_error
+    store = _open_store(data)
     stored = store.current
     if selected := [issued for issued in stored.issued if issued.from_dashboard]:
         store.save(stored.with_revoked(selected))

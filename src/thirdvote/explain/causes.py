@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from thirdvote.core.model.offers import RECONNECT, Offer
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.explain.cluster_state import OutageCause
 
@@ -37,3 +38,8 @@ def advise_reenrolment(cluster: str) -> str:
     return (
         f"run `{command}` on the arbitrator, and paste the printed command on a node of the cluster"
     )
+
+
+def offer_reenrolment(cluster: str) -> Offer:
+    """Return the offer for a hint that contains the result of `advise_reenrolment`."""
+    return Offer(action=RECONNECT, instruction=advise_reenrolment(cluster), cluster=cluster)

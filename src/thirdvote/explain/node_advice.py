@@ -45,7 +45,8 @@ def advise_on_rejection(rejection: Refused) -> Steps:
     """Return the arbitrator's remedy for a rejected node, if it has one."""
     if not rejection.remedy:
         return ()
-    return (Step(title=f"check the machine at {rejection.address}", text=rejection.remedy),)
+    title = f"check the machine at {rejection.address}"
+    return (Step(title=title, text=rejection.remedy, offer=rejection.offer),)
 
 
 def advise_on_unreachable_node(cause: OutageCause, node: str) -> Steps:

@@ -147,7 +147,7 @@ def list_problems(
     }
     for entry in status.get("refused", ()):
         refused = from_json(Refused, entry)
-        if refused.text not in mentioned:
+        if refused.text not in mentioned and not refused.dismissed:
             problems.append(
                 ListedProblem(describe_rejection(refused), FindingKind.NODE_REFUSED.level)
             )

@@ -21,7 +21,7 @@ UNKNOWN_MACHINE_HINT = (
 
 
 def drop_dismissed(rejections: Sequence[Refused]) -> list[Refused]:
-    """Return the rejections that deserve a warning in the dashboard, and an alert."""
+    """Return the rejections that deserve a warning and an alert."""
     return [rejection for rejection in rejections if not rejection.dismissed]
 
 

@@ -32,10 +32,10 @@ class FakeContainerEnrolment:
 
         window = {
             "window": len(self.windows) + 1,
-            "cluster": None,
+            "cluster": message.get("cluster"),
             "taken_by": None,
             "done": False,
-            "replace": False,
+            "replace": message.get("replace", False),
             "lasting": False,
             "until": NOW,
             "signed": 0,

@@ -125,14 +125,14 @@ def test_most_likely_fix_comes_first(data, address, connected, hint_prefix):
 def test_warns_if_only_known_cluster_is_offline(data):
     """The warning comes before the user pastes a command that would be rejected."""
     control = data / "control.sock"
-    assert describe_offline_clusters(data, control) == ""
+    assert describe_offline_clusters(data, control)[0] == ""
 
     cluster_certificates.sign(data, make_csr("story"), "story")
     with fake_control_socket(control, SCENARIO):
-        assert describe_offline_clusters(data, control) == ""
+        assert describe_offline_clusters(data, control)[0] == ""
 
     with fake_control_socket(control, SCENARIO, connected=False):
-        assert describe_offline_clusters(data, control) == (
+        assert describe_offline_clusters(data, control)[0] == (
             "the cluster 'story' is known here, and not connected. To connect it again, run "
             "instead: "
             "`thirdvote enroll open --cluster story --replace`"
@@ -140,7 +140,7 @@ def test_warns_if_only_known_cluster_is_offline(data):
 
         for other in ("a", "b", "c"):
             cluster_certificates.sign(data, make_csr(other), other)
-        assert describe_offline_clusters(data, control) == "", "no warning with many clusters"
+        assert describe_offline_clusters(data, control)[0] == "", "no warning with many clusters"
 
 
 def test_token_for_a_taken_name_warns_and_is_refused(data):

@@ -295,7 +295,7 @@ def test_cluster_is_revoked_on_request(tmp_path):
 
     assert [entry["cluster"] for entry in reply["revoked"]] == ["web"]
     assert reply["ended"] is None
-    assert repeated == {"revoked": [], "ended": None}
+    assert repeated == {"revoked": [], "ended": None, "closed_enrolments": 0, "warnings": ()}
 
 
 def test_mistyped_cluster_is_not_revoked(tmp_path):

@@ -233,6 +233,10 @@ def test_typed_password_is_normalized(typed, expected):
     assert normalize_password(typed) == expected
 
 
+def test_space_around_a_password_does_not_count():
+    assert normalize_password("a long password! \n") == "a long password!"
+
+
 @pytest.mark.parametrize(
     "kind",
     ["ssh-ed25519", "ssh-rsa", "ecdsa-sha2-nistp256", "ecdsa-sha2-nistp384", "ecdsa-sha2-nistp521"],

@@ -28,6 +28,7 @@ from thirdvote.common.system import tracebacks
 from thirdvote.common.system.log import LEVELS
 from thirdvote.common.system.tasks import wait_with_timeout
 from thirdvote.core.model.events import LogEvent
+from thirdvote.core.model.offers import Offer
 from thirdvote.core.portable.quoting import escape_unprintable
 from thirdvote.errors import describe_error
 from thirdvote.types import ClusterName, LogLevel, format_cluster_name
@@ -360,6 +361,11 @@ def parse_event(line: bytes) -> LogEvent | None:
     except (ValueError, TypeError, KeyError, RecursionError):
         return None
     address = fields.get("address")
+    offer = None
+    if fields.get("action") and fields.get("instruction"):
+        offer = Offer(
+            action=str(fields["action"]), instruction=str(fields["instruction"]), cluster=cluster
+        )
     return LogEvent(
         level,
         event_name,
@@ -368,5 +374,6 @@ def parse_event(line: bytes) -> LogEvent | None:
         address=None if address is None else str(address),
         # `EventReporter.warning` sends its hint under this key.
         hint=str(fields.get("remedy", "")),
+        offer=offer,
         is_audit="audit" in fields,
     )

@@ -14,9 +14,11 @@ Permissions are not checked here. `AuthMiddleware` has already rejected unauthor
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import MISSING, dataclass, field, replace
+from datetime import UTC, datetime
 from functools import partial
 from http import HTTPStatus
 from typing import Any
@@ -29,6 +31,7 @@ from starlette.routing import Route
 from thirdvote.api import operations, shapes
 from thirdvote.api.codec import from_json, get_typed_fields
 from thirdvote.api.operations import AnyOperation
+from thirdvote.certificates import cluster_enrolments, inventory, paths
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.core.model.node_names import (
     SOURCE_ADMINISTRATOR,
@@ -53,6 +56,8 @@ from thirdvote.errors import NotFound, UsageError, UserError
 from thirdvote.explain.cluster_health import list_nodes_by_id
 from thirdvote.explain.may_be_off import CONFIRMATION_TEXT, describe_limit
 from thirdvote.explain.pmxcfs_divergence import advise_after_release
+from thirdvote.explain.steps import capitalize
+from thirdvote.types import ClusterName, format_cluster_name
 
 
 class ActionHandlers:
@@ -208,6 +213,16 @@ class ActionHandlers:
         async with self._audit(principal, "send a test notification"):
             return await notifications.send_test(self._context)
 
+    async def advise_after_removal(self, cluster: str) -> str:
+        """Return a hint if a removed cluster still has a valid certificate, and otherwise none."""
+        pki_dir = paths.pki_layout(self._context.data).path
+        issued = await asyncio.to_thread(inventory.load_or_empty, pki_dir)
+        has_access = any(
+            format_cluster_name(ClusterName(entry.cluster.encode())) == cluster
+            for entry in inventory.filter_usable(issued, datetime.now(UTC))
+        )
+        return "its certificates stay valid unless they are revoked" if has_access else ""
+
     def follow_enrolment(self, opened: shapes.OpenedWindow) -> EnrolmentProgress:
         return EnrolmentProgress(opened, dict(self._context.live_state.all_clusters))
 
@@ -283,6 +298,8 @@ class Action:
     confirmations: Callable[..., list[str]] | None = None
     # Whether `notice` also takes the request's body, because the result omits what has changed.
     notice_needs_body: bool = False
+    # Takes the handlers and the operation's arguments, and returns the hint for a success.
+    find_hint: Callable[..., Awaitable[str]] | None = None
 
 
 def _release_confirmations(
@@ -310,10 +327,14 @@ def _may_be_off_notice(result: shapes.MayBeOff, body: shapes.SetMayBeOff) -> For
 
 def _revoked_notice(result: shapes.Revoked) -> FormResult:
     if not result.revoked:
-        return FormResult("no valid certificate was left to revoke")
-    if len(result.revoked) == 1:
-        return FormResult("the certificate is revoked")
-    return FormResult(f"{len(result.revoked)} certificates are revoked")
+        text = "no valid certificate was left to revoke"
+    elif len(result.revoked) == 1:
+        text = "the certificate is revoked"
+    else:
+        text = f"{len(result.revoked)} certificates are revoked"
+    if result.closed_enrolments:
+        text += f". {capitalize(cluster_enrolments.describe_closed(result.closed_enrolments))}"
+    return FormResult(text, hint=". ".join(map(capitalize, result.warnings)))
 
 
 def _test_notice(targets: tuple[shapes.Notified, ...]) -> FormResult:
@@ -374,10 +395,8 @@ ACTIONS = (
         operations.FORGET,
         "/act/forget",
         ActionHandlers.forget,
-        lambda _: FormResult(
-            "the cluster is no longer listed",
-            hint="its certificates stay valid unless they are revoked",
-        ),
+        lambda _: FormResult("the cluster is no longer listed"),
+        find_hint=ActionHandlers.advise_after_removal,
     ),
     Action(
         operations.DISMISS,
@@ -428,6 +447,8 @@ def _form_route(handlers: ActionHandlers, action: Action) -> Route:
             result = await action.handler(handlers, get_principal(request), **arguments)
             bodies = [arguments["body"]] if action.notice_needs_body else []
             notice = action.notice(result, *bodies)
+            if notice is not None and action.find_hint is not None:
+                notice = replace(notice, hint=await action.find_hint(handlers, **arguments))
             if session is not None and isinstance(result, shapes.OpenedWindow):
                 session.enrolment = handlers.follow_enrolment(result)
         except UserError as error:

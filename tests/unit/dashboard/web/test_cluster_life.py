@@ -94,7 +94,7 @@ def office(tmp_path):
         yield Office(lambda: stack.enter_context(arbitrator_process(tmp_path, *OPTIONS)))
 
 
-def test_revoked_cluster_is_listed_until_it_is_removed(office):
+def test_revoked_cluster_is_listed_until_it_is_removed(office, capsys):
     with office.connected():
         assert "The certificate is revoked" in office.revoke()
         poll_until(office.poll, "the cluster is offline")
@@ -108,13 +108,35 @@ def test_revoked_cluster_is_listed_until_it_is_removed(office):
     office.retry()
     assert not office.has_warning()
 
-    office.submit("forget", cluster="office")
+    assert "stay valid" not in office.submit("forget", cluster="office")
     assert office.poll() is None
-    assert office.has_warning()
-    office.submit("dismiss", cluster="office")
+    assert not office.has_warning()
     office.restart()
     office.retry()
     assert office.poll() is None
+    assert not office.has_warning()
+    assert run_thirdvote("status", "--control", office.arbitrator.control_path) == 0
+    assert "is refused" not in capsys.readouterr().out
+
+
+def test_cluster_that_was_revoked_while_off_is_reported(office):
+    with office.connected():
+        pass
+    poll_until(office.poll, "the cluster is offline")
+    office.submit("revoke", certificate="office", confirmation="office", force="on")
+    office.retry()
+    assert office.has_warning()
+    office.submit("dismiss", cluster="office")
+    assert not office.has_warning()
+
+
+def test_cluster_that_is_removed_while_off_is_silent(office):
+    with office.connected():
+        pass
+    poll_until(office.poll, "the cluster is offline")
+    command = ["ca", "revoke", "office", "--remove", "--force", "--data", office.arbitrator.data]
+    assert run_thirdvote(*command, "--control", office.arbitrator.control_path) == 0
+    office.retry()
     assert not office.has_warning()
 
 

@@ -6,8 +6,9 @@ from collections import defaultdict
 from collections.abc import Collection, Container, Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
+from typing import NamedTuple
 
-from thirdvote.api.shapes import Certificate, Ending, Health
+from thirdvote.api.shapes import Certificate, Ending, Health, Refused
 from thirdvote.certificates.inventory import IssuedCertificate
 from thirdvote.core.model.node_names import format_count, format_node
 from thirdvote.core.settings import EXPIRY_WARNING_DAYS
@@ -166,17 +167,33 @@ def filter_certificates(rows: Sequence[CertificateRow], text: str) -> tuple[Cert
     )
 
 
-def certificates_headline(rows: Iterable[CertificateRow]) -> str:
-    """Summarize which certificates have expired or expire soon."""
-    due = [row for row in rows if row.health is not Health.GOOD]
+class _DueCertificate(NamedTuple):
+    owner: str
+    days_left: int
+
+
+def certificates_headline(
+    rows: Iterable[CertificateRow], expired_rejections: Iterable[Refused] = ()
+) -> str:
+    """Summarize which certificates have expired or expire soon.
+
+    `expired_rejections` are the nodes that are refused for an expired certificate. It has no row if
+    the inventory lacks it.
+    """
+    due = [
+        _DueCertificate(row.subject if row.cluster is None else row.cluster, row.days_left)
+        for row in rows
+        if row.health is not Health.GOOD
+    ]
+    unlisted = {rejection.cluster or rejection.address for rejection in expired_rejections}
+    unlisted -= {certificate.owner for certificate in due if certificate.days_left < 0}
+    due += [_DueCertificate(owner, days_left=-1) for owner in unlisted]
     if not due:
         return "No certificate expires soon"
 
     if len(due) == 1:
         row = due[0]
-        owner = (
-            row.subject if row.cluster is None else truncate(row.cluster, MAX_HEADLINE_NAME_LENGTH)
-        )
+        owner = truncate(row.owner, MAX_HEADLINE_NAME_LENGTH)
         expiry = (
             "has expired"
             if row.days_left < 0

@@ -13,6 +13,7 @@ from starlette.routing import Route
 from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Enrolment
 from thirdvote.certificates import inventory, paths
+from thirdvote.core.model.reasons import ReasonCode
 from thirdvote.dashboard.context import DashboardContext, get_session
 from thirdvote.dashboard.web.pages import certificate_list, lists, rendering
 from thirdvote.dashboard.web.pages.targets import load_notification_targets
@@ -55,13 +56,16 @@ class EnrolmentPages:
         search = request.query_params.get("q", "").strip()[: lists.MAX_QUERY_LENGTH]
         matches = certificate_list.filter_certificates(cluster_rows, search)
         shown = matches[: certificate_list.CERTIFICATES_PER_PAGE]
-        headline = certificate_list.certificates_headline(rows)
+        refused = () if status is None else status.refused
+        expired = [peer for peer in refused if peer.why == ReasonCode.CERTIFICATE_EXPIRED]
+        headline = certificate_list.certificates_headline(rows, expired)
         return self._render(
             request,
             "certificates.html",
             "/settings",
             headline="The certificates cannot be checked" if problem else headline,
             arbitrator_rows=[row for row in rows if row.cluster is None],
+            expired_rejections=expired,
             rows=shown,
             revocable=certificate_list.find_revocation_offers(shown, listed),
             match_count=len(matches),

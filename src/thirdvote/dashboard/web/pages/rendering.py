@@ -36,6 +36,7 @@ from thirdvote.dashboard.names import (
 from thirdvote.dashboard.state.live_state import LiveState
 from thirdvote.dashboard.web.pages import charts, cluster, reconnect, svg, text
 from thirdvote.explain import banner, node_commands, readiness, split_trailing_command
+from thirdvote.explain.causes import offer_reenrolment
 from thirdvote.explain.may_be_off import LIMIT_CHOICES_S, describe_switch, format_limit
 from thirdvote.explain.pmxcfs_divergence import (
     is_proxmox,
@@ -280,7 +281,8 @@ def _environment() -> Environment:
         "describe_switch": describe_switch,
         "describe_unauthenticated_peers": describe_unauthenticated_peers,
         "drop_dismissed": drop_dismissed,
-        "offer_reconnect": reconnect.offer_reconnect,
+        "offer_reenrolment": offer_reenrolment,
+        "refer_to_button": reconnect.refer_to_button,
         # Commands to run on nodes
         "advise_on_dashboard_address": node_commands.advise_on_dashboard_address,
         "build_check_command": node_commands.build_check_command,

@@ -111,6 +111,21 @@ def test_second_enrolment_waits_for_its_own_cluster(tmp_path, enrolment):
     assert CONNECTED not in visit(open_enrolment(dashboard))
 
 
+def test_reconnection_is_not_called_a_new_cluster(tmp_path):
+    dashboard = create_dashboard(tmp_path)
+    browser = TestClient(make_app(dashboard.context))
+    form = {"csrf": log_in(browser, dashboard), "cluster": "office", "replace": "on"}
+    browser.post("/act/open-window", data=form)
+    assert "Reconnect <bdi>office</bdi>" in visit(browser)
+    assert "New cluster" not in visit(browser)
+
+
+def test_used_command_does_not_look_pending(tmp_path, enrolment):
+    other = TestClient(open_enrolment(create_dashboard(tmp_path)).app)
+    enrolment.issue_certificate("home")
+    assert "Used by <bdi>home</bdi>" in visit(other)
+
+
 def test_expired_command_is_removed(tmp_path, enrolment):
     browser = open_enrolment(create_dashboard(tmp_path))
     enrolment.windows.clear()

@@ -1,35 +1,99 @@
-"""Tests that the pages replace the command that reconnects a cluster with a button."""
+"""Tests that the pages replace the command that enrolls a cluster with a button."""
+
+import time
+from dataclasses import replace
 
 import pytest
+from starlette.testclient import TestClient
 
+from tests.support.fakes.dashboard_services import FakeContainerEnrolment
+from tests.support.servers.dashboard import STATUS, create_dashboard, log_in
+from thirdvote.arbitrator.rejected_peers import RejectionTracker
+from thirdvote.common.children import supervisor
+from thirdvote.common.children.child_process import EventReporter
+from thirdvote.core.model.cluster import Refused
 from thirdvote.core.model.reasons import Reason, ReasonCode
-from thirdvote.dashboard.web.pages.reconnect import offer_reconnect
-from thirdvote.explain.causes import advise_reenrolment
-from thirdvote.explain.reasons import find_remedy
+from thirdvote.core.portable.join_url import Token
+from thirdvote.core.portable.json_encoding import to_json
+from thirdvote.dashboard.context import DashboardContext
+from thirdvote.dashboard.state.arbitrator_client import ArbitratorClient
+from thirdvote.dashboard.web.app import make_app
+from thirdvote.dashboard.web.pages.reconnect import refer_to_button
+from thirdvote.enrolment.tokens import InvalidTokenError, TokenList
+from thirdvote.explain.causes import advise_reenrolment, offer_reenrolment
+from thirdvote.explain.reasons import find_offer, find_remedy
 
-HINTS = {code: find_remedy(Reason(code)) for code in ReasonCode}
+TOKEN = Token(bytes(8), bytes(16), bytes(32))
 
 
-@pytest.mark.parametrize("code", [code for code, hint in HINTS.items() if "--replace" in hint])
-def test_every_rejection_gets_the_button(code):
-    offer = offer_reconnect(HINTS[code], "office")
+def show_rejection(tmp_path, rejection, path):
+    dashboard = create_dashboard(tmp_path)
+    dashboard.context.live_state.set_status(to_json(replace(STATUS, refused=(rejection,))))
+    browser = TestClient(make_app(dashboard.context))
+    log_in(browser, dashboard)
+    return browser.get(path).text
 
-    assert (offer.has_button, offer.cluster) == (True, "office")
-    assert "enroll open" not in offer.text
+
+def reject_token(tokens, cluster):
+    """Return the rejection that the arbitrator lists after a cluster has presented `TOKEN`."""
+    with pytest.raises(InvalidTokenError) as raised:
+        tokens.check(TOKEN, cluster, time.time())
+    error = raised.value
+    lines: list[str] = []
+    reporter = EventReporter("enrolment", lines.append, time.monotonic)
+    reporter.warning(str(error), cluster, "192.0.2.1:4000", error.hint, error.offer)
+    tracker = RejectionTracker()
+    event = supervisor.parse_event(lines[0].encode())
+    assert event is not None
+    tracker.on_event(event, 0.0, is_certified=False)
+    (peer,) = tracker.list_peers(0.0)
+    return peer.to_model(lambda _: "2026-01-01T00:00:00+00:00", lambda _: str(error))
+
+
+@pytest.mark.parametrize("code", ReasonCode)
+def test_rejection_has_an_offer_if_it_needs_one(code):
+    hint = find_remedy(Reason(code))
+    offer = find_offer(Reason(code))
+
+    assert (offer is not None) == ("--replace" in hint)
+    assert "--replace" not in refer_to_button(hint, offer)
 
 
 @pytest.mark.parametrize("name", ["office", "my office", "Ann's", "a`b"])
 def test_button_is_for_the_cluster_in_the_command(name):
-    assert offer_reconnect(advise_reenrolment(name)) == ("choose Reconnect", True, name)
+    offer = offer_reenrolment(name)
+    assert offer.cluster == name
+    assert refer_to_button(advise_reenrolment(name), offer) == "choose Reconnect"
 
 
-def test_command_for_a_container_is_replaced():
-    command = "docker exec -it thirdvote thirdvote enroll open --cluster office --replace"
-    offer = offer_reconnect(f"if it is the same, run on the arbitrator: {command}. If not, rename")
+@pytest.mark.parametrize(
+    ("cluster", "is_used", "button"),
+    [("office", True, "Reconnect <bdi>office</bdi>"), ("shed", False, ">Show a new command<")],
+)
+def test_used_or_misplaced_command_gets_a_button(tmp_path, monkeypatch, cluster, is_used, button):
+    monkeypatch.setattr(DashboardContext, "enrolment", FakeContainerEnrolment())
+    tokens = TokenList().with_new([(TOKEN, "office")], time.time(), 900, of_window=True)
+    if is_used:
+        tokens = TokenList((replace(tokens.issued[0], used=time.time(), serial_number="a1"),))
 
-    assert offer == ("if it is the same, choose Reconnect. If not, rename", True, "office")
+    page = show_rejection(tmp_path, reject_token(tokens, cluster), "/enrol")
+    assert button in page
+    assert f'name="cluster" value="{cluster}"' in page
+    assert "enroll open" not in page
 
 
-def test_other_commands_stay():
-    hint = "run `thirdvote enroll open` on the arbitrator"
-    assert offer_reconnect(hint, "office") == (hint, False, "")
+def test_wording_alone_causes_no_button(tmp_path):
+    rejection = Refused(address="192.0.2.1", text="why", remedy=advise_reenrolment("office"))
+    assert "/act/open-window" not in show_rejection(tmp_path, rejection, "/")
+
+
+def test_expired_certificate_counts_without_inventory(tmp_path, monkeypatch):
+    async def list_none(_):
+        return ()
+
+    monkeypatch.setattr(ArbitratorClient, "certificates", list_none)
+    why = ReasonCode.CERTIFICATE_EXPIRED
+    rejection = Refused(address="192.0.2.1", text="it has expired", why=why, cluster="shed")
+    page = show_rejection(tmp_path, rejection, "/certificates")
+    assert "The certificate of shed has expired" in page
+    assert "192.0.2.1 of shed is refused" in page

@@ -273,7 +273,7 @@ async function fetchAndPatch(isAutomatic) {
   for (const id of ["pages", "main", "foot"]) {
     patchTree(document.getElementById(id), page.getElementById(id));
   }
-  if (hasReadResults && document.title !== page.title) removeResults(".notice.outcome");
+  if (hasReadResults && document.title !== page.title) removeResults("[data-result]");
   document.title = page.title;
   lastSuccessAt = Date.now();
   if (focused !== document.activeElement && focused.isConnected) {

@@ -20,7 +20,7 @@ document.addEventListener("input", ({ target }) => {
 function hasUnsavedContent() {
   const hasInput = [...editedFields].some((field) => field.isConnected && field.value !== "");
   // The server sends a rejected form, or a command with a new token, only once.
-  return hasInput || document.querySelector("#form-error, .outcome .command") !== null;
+  return hasInput || document.querySelector("#form-error, [data-result] pre") !== null;
 }
 
 // Record a reload, and return whether it is the first one for this reason.
