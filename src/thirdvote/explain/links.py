@@ -60,6 +60,10 @@ def find_silent_nodes(cluster: Cluster) -> list[int]:
     """Return the connected nodes that have the timer, but whose report is overdue."""
     if cluster.times is None or not cluster.times.has_timer:
         return []
+    return _find_overdue_reporters(cluster)
+
+
+def _find_overdue_reporters(cluster: Cluster) -> list[int]:
     reported = {report.node for report in cluster.links}
     # Every new ring makes the last report obsolete, even if it has the same members.
     overdue = (node for node in cluster.nodes if node.ring_for_s >= REPORT_GRACE_S)
@@ -68,7 +72,7 @@ def find_silent_nodes(cluster: Cluster) -> list[int]:
 
 def explain_undecided_links(cluster: Cluster) -> str:
     """Say why the state of some link is not known, or return "" if all of them work."""
-    if silent := find_silent_nodes(cluster):
+    if silent := _find_overdue_reporters(cluster):
         return f"no current report from {format_nodes_of(cluster, silent)}"
     if unrepaired := link_state.list_unrepaired(cluster):
         return ", and ".join(f"link {dead.link} was down at the last check" for dead in unrepaired)

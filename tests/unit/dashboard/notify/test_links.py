@@ -15,6 +15,7 @@ from tests.support.samples.clusters import (
     build_split_cluster,
 )
 from tests.support.servers.notification_service import Inbox
+from thirdvote.api.shapes import Peer
 from thirdvote.core.settings import NOTIFY_DELAY_S
 from thirdvote.dashboard.notify.messages import TITLE_PREFIX
 from thirdvote.dashboard.notify.outbox import Outbox
@@ -52,6 +53,7 @@ async def test_reports_at_different_times_cause_one_alert(inbox):
     (alert,) = await inbox.run_with(build_reporting_cluster([(1, 1)]), seconds=DUE_S)
     assert alert.title.endswith(ALERT)
     assert "What to do: Check the link's cables" in alert.body
+    assert "or earlier" in alert.body
 
     assert not await collect_titles(inbox, DEAD, build_reporting_cluster([(2, 1)]))
     assert await collect_titles(inbox, HEALTHY) == [RECOVERY]
@@ -91,6 +93,12 @@ async def test_worse_problem_is_not_announced_as_a_link(inbox, cluster):
 async def test_removed_link_is_not_called_back(inbox):
     titles = await collect_titles(inbox, DEAD, build_reporting_cluster(links=(0,)))
     assert titles == [ALERT, "office: link 1 was removed"]
+
+
+async def test_removed_node_brings_no_link_back(inbox):
+    node = build_node(1, members=(1,), config_list=(Peer(node=1),), membership_for_s=900.0)
+    alone = replace(HEALTHY, nodes=(node,), links=HEALTHY.links[:1])
+    assert "office: link 1 was removed" in await collect_titles(inbox, DEAD, LOST, alone)
 
 
 async def test_alert_is_stored_where_older_versions_do_not_read(inbox):
