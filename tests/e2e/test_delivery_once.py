@@ -1,4 +1,4 @@
-"""Tests that real ntfy and a real mail server get an alert once, despite an outage and restarts."""
+"""Tests that real ntfy and a real mail server get an alert despite an outage and restarts."""
 
 import asyncio
 import os
@@ -6,7 +6,9 @@ import re
 import signal
 import subprocess
 import sys
+import time
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from urllib.parse import quote
 
@@ -16,12 +18,15 @@ from tests.support.fakes import node_pair
 from tests.support.servers.arbitrator_process import arbitrator_process
 from tests.support.servers.receivers import RealMailServer, RealNtfy, needs_receivers
 from tests.support.waiting import poll_until
-from thirdvote.dashboard.notify.outbox import MIN_RETRY_S, Outbox
+from thirdvote.dashboard.notify.attempts import MAX_RETRY_S, MIN_RETRY_S
+from thirdvote.dashboard.notify.outbox import Outbox
 from thirdvote.dashboard.notify.targets import parse_targets
 
 pytestmark = [pytest.mark.slow, needs_receivers, pytest.mark.timeout(600)]
 
 DEBIAN_12_APPRISE = "apprise==1.2.0"
+
+FREEZE_S = 300.0
 
 NTFY_PASSWORD = "the owner's password"
 RECIPIENT = "admin@example.org"
@@ -55,46 +60,95 @@ async def restart_dashboard(arbitrator):
     await wait_for(lambda: get_pid() not in (None, old_pid), "the dashboard has restarted")
 
 
-async def test_alert_arrives_once_across_outage_and_restarts(
-    tmp_path, apprise_version, monkeypatch
-):
-    # With their short heartbeat, the nodes would not last for minutes on a busy machine.
-    monkeypatch.setattr(node_pair, "HEARTBEAT_MS", 8_000)
-    ntfy = RealNtfy(tmp_path)
-    mail = RealMailServer(tmp_path)
-    # The first run creates the user.
-    with ntfy.run():
-        pass
-    urls = f"ntfy://owner:{quote(NTFY_PASSWORD)}@127.0.0.1:{ntfy.port}/alerts?mode=private"
-    urls += f" mailto://127.0.0.1:{mail.port}?from=arbitrator@example.org&to={RECIPIENT}"
-    (tmp_path / "notify").write_text(urls)
-    options = ("--tls", "off", "--notify-file", str(tmp_path / "notify"), "--notify-delay", "6s")
+class Receivers:
+    """An ntfy server and a mail server, which are the targets of an arbitrator."""
 
-    def get_states():
-        return [Outbox(arbitrator.data).get_state(target) for target in parse_targets(urls, "")]
+    def __init__(self, directory):
+        self.ntfy = RealNtfy(directory)
+        self.mail = RealMailServer(directory)
+        self.servers = (self.ntfy, self.mail)
+        # The first run creates the user.
+        with self.ntfy.run():
+            pass
+        urls = f"ntfy://owner:{quote(NTFY_PASSWORD)}@127.0.0.1:{self.ntfy.port}/alerts?mode=private"
+        urls += f" mailto://127.0.0.1:{self.mail.port}?from=arbitrator@example.org&to={RECIPIENT}"
+        self.targets = parse_targets(urls, "")
+        path = directory / "notify"
+        path.write_text(urls)
+        self.options = ("--tls", "off", "--notify-file", str(path), "--notify-delay", "6s")
 
-    def read_inboxes():
-        inboxes = (ntfy.fetch_titles("alerts"), reversed(mail.fetch_subjects(RECIPIENT)))
+    def get_states(self, arbitrator):
+        return [Outbox(arbitrator.data).get_state(target) for target in self.targets]
+
+    def read_inboxes(self):
+        inboxes = (self.ntfy.fetch_titles("alerts"), reversed(self.mail.fetch_subjects(RECIPIENT)))
         return [[PREFIX_RE.sub("", title) for title in inbox] for inbox in inboxes]
 
-    def has_received(title):
+    def has_received(self, arbitrator, title):
         # The servers are asked last, because ntfy limits the rate of requests.
-        is_idle = not any(state.waiting for state in get_states())
-        return is_idle and all(title in inbox for inbox in read_inboxes())
+        is_idle = not any(state.waiting for state in self.get_states(arbitrator))
+        return is_idle and all(title in inbox for inbox in self.read_inboxes())
 
-    with arbitrator_process(tmp_path, *options) as arbitrator:
+
+@pytest.fixture
+def receivers(tmp_path, monkeypatch):
+    # With their short heartbeat, the nodes would not last for minutes on a busy machine.
+    monkeypatch.setattr(node_pair, "HEARTBEAT_MS", 8_000)
+    return Receivers(tmp_path)
+
+
+async def test_alert_arrives_once_across_outage_and_restarts(tmp_path, apprise_version, receivers):
+    def have_both_failed():
+        return all(state.failures for state in receivers.get_states(arbitrator))
+
+    async def wait_for_title(title):
+        await wait_for(lambda: receivers.has_received(arbitrator, title), f"{title!r} has arrived")
+
+    with arbitrator_process(tmp_path, *receivers.options) as arbitrator:
         async with node_pair.connect_fake_pairs(arbitrator, "office") as (office,):
             await office.split()
-            await wait_for(lambda: all(state.failures for state in get_states()), "both fail")
+            await wait_for(have_both_failed, "both fail")
             await restart_dashboard(arbitrator)
 
             with ExitStack() as servers:
                 # The fake nodes would miss their heartbeats if this blocked the event loop.
-                for server in (ntfy, mail):
+                for server in receivers.servers:
                     await asyncio.to_thread(servers.enter_context, server.run())
-                await wait_for(lambda: has_received(TITLES[0]), "the alert has arrived")
+                await wait_for_title(TITLES[0])
                 await restart_dashboard(arbitrator)
                 await office.heal()
-                await wait_for(lambda: has_received(TITLES[1]), "the recovery has arrived")
+                await wait_for_title(TITLES[1])
 
-                assert await asyncio.to_thread(read_inboxes) == [TITLES, TITLES]
+                assert await asyncio.to_thread(receivers.read_inboxes) == [TITLES, TITLES]
+
+
+@pytest.mark.timeout(1_500)
+async def test_frozen_servers_get_the_alert_and_the_recovery(tmp_path, receivers):
+    def are_waiting(count):
+        states = receivers.get_states(arbitrator)
+        return all(state.failures and state.waiting == count for state in states)
+
+    with (
+        receivers.ntfy.run(),
+        receivers.mail.run(),
+        arbitrator_process(tmp_path, *receivers.options) as arbitrator,
+    ):
+        async with node_pair.connect_fake_pairs(arbitrator, "office") as (office,):
+            with ExitStack() as frozen:
+                for server in receivers.servers:
+                    server.process.send_signal(signal.SIGSTOP)
+                    frozen.callback(server.process.send_signal, signal.SIGCONT)
+                thaw_at = time.monotonic() + FREEZE_S
+                await office.split()
+                await wait_for(lambda: are_waiting(1), "the alert hangs")
+                await office.heal()
+                await wait_for(lambda: are_waiting(2), "the recovery waits too")
+                await asyncio.sleep(thaw_at - time.monotonic())
+
+            is_done = partial(receivers.has_received, arbitrator, TITLES[1])
+            await asyncio.to_thread(poll_until, is_done, "both have arrived", MAX_RETRY_S, 2.0)
+            inboxes = await asyncio.to_thread(receivers.read_inboxes)
+
+        assert not any(state.dropped for state in receivers.get_states(arbitrator))
+    # A frozen server still takes the requests, so it has some messages twice.
+    assert [(set(inbox), inbox[-1]) for inbox in inboxes] == [(set(TITLES), TITLES[1])] * 2

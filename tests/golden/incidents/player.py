@@ -408,7 +408,7 @@ class IncidentPlayer:
                 if len({item.cluster for item in message.items} - {""}) <= 1:
                     assert not find_form_errors(f"{rendered.title}\n{rendered.body}"), rendered
                 yield message.time, rendered
-                outbox.record_sent(target, message.id, self.wall_time_s())
+                outbox.record_attempt(target, message, None, self.wall_time_s())
 
     def _start_dashboard(self) -> DashboardContext:
         """Return the context of a newly started dashboard, after noting any change of leader."""

@@ -90,9 +90,11 @@ class FakeWebhookServer(FakeNotificationServer):
 
     def _create_server(self):
         receiver = self
+        self.request_headers = []
 
         class Handler(BaseHTTPRequestHandler):
             def do_POST(self):
+                receiver.request_headers.append(self.headers)
                 content = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
                 if receiver.is_failing:
                     error = 503

@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
+from tests.support.deliveries import record_attempt
 from tests.support.samples.clusters import build_cluster, build_log_event, build_node
 from tests.support.samples.histories import EventScript, build_week
 from tests.support.servers.dashboard import FakeHistoryStore, create_dashboard, serve_dashboard
@@ -318,7 +319,7 @@ def record_deliveries(dashboard):
     context = dashboard.context
     now = datetime.now(UTC).timestamp()
     (target,) = load_targets(context.settings)
-    Outbox(context.data).record_sent(target, 0, now - 4 * 86_400)
+    record_attempt(Outbox(context.data), target, now - 4 * 86_400)
     context.heartbeat_results[context.settings.heartbeat_url] = HeartbeatResult(now - 20, "", 0)
 
 

@@ -76,5 +76,5 @@ class Inbox:
         (target,) = load_targets(self.context.settings)
         self.queued_messages = outbox.get_due_messages(target, self.now)
         for message in self.queued_messages:
-            outbox.record_sent(target, message.id, self.now)
+            outbox.record_attempt(target, message, None, self.now)
         return [render(message.items, "") for message in self.queued_messages]

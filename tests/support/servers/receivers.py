@@ -38,7 +38,7 @@ def _run_server(command, log_path, *ports):
         try:
             for port in ports:
                 wait_until_listening(port)
-            yield
+            yield process
         finally:
             process.terminate()
 
@@ -59,7 +59,7 @@ class RealNtfy:
     @contextmanager
     def run(self):
         command = [NTFY, "serve", "--config", self._configuration]
-        with _run_server(command, self._directory / "ntfy.log", self.port):
+        with _run_server(command, self._directory / "ntfy.log", self.port) as self.process:
             if not self.token:
                 self._administer("user", "add", "--role", "admin", "owner")
                 self.token = re.search(r"tk_\w+", self._administer("token", "add", "owner"))[0]
@@ -92,7 +92,8 @@ class RealMailServer:
         command = [MAILPIT, "--database", self._directory / "mailpit.db"]
         command += ["--smtp", f"127.0.0.1:{self.port}", "--listen", f"127.0.0.1:{self._api_port}"]
         command += ["--disable-version-check", "--smtp-disable-rdns"]
-        with _run_server(command, self._directory / "mailpit.log", self.port, self._api_port):
+        log_path = self._directory / "mailpit.log"
+        with _run_server(command, log_path, self.port, self._api_port) as self.process:
             yield self
 
     def fetch_subjects(self, recipient):

@@ -8,6 +8,7 @@ from threading import Thread
 import pytest
 
 from tests.support.command_line import run_thirdvote
+from tests.support.deliveries import record_attempt, record_failure
 from tests.support.fakes.control_socket import fake_control_socket
 from tests.support.fakes.notification_servers import FakeWebhookServer
 from tests.support.waiting import poll_until
@@ -357,7 +358,7 @@ def test_notify_status_shows_targets_of_arbitrator(tmp_path, capsys, monkeypatch
     outbox = Outbox(tmp_path)
     targets = parse_targets("json://h/secret-one", "notify")
     outbox.save_target_names(targets)
-    outbox.record_sent(targets[0], message_id=1, now=time.time() - 70)
+    record_attempt(outbox, targets[0], time.time() - 70)
     run_thirdvote("notify", "status", "--data", tmp_path)
 
     assert capsys.readouterr().out.startswith(
@@ -381,9 +382,9 @@ def test_notify_status_shows_pending_and_failed(tmp_path, capsys, monkeypatch):
     item = MessageItem(cluster="office", is_urgent=False, is_well=False, title="node 2 is lost")
     outbox.save(changes={}, time=1.0, items=(item,), targets=targets)
     assert "1 message about to be sent" in status()
-    outbox.record_failure(targets[0], "refused", now)
+    record_failure(outbox, targets[0], "refused", now)
     assert "1 message not sent yet: refused. Tried 1 time, next try in 1 min" in status()
     assert json.loads(status("--json"))[0]["problem"] == "refused"
     (message,) = outbox.get_due_messages(targets[0], now=1e12)  # Long after the retry is due.
-    outbox.record_sent(targets[0], message.id, now - 70)
+    outbox.record_attempt(targets[0], message, None, now - 70)
     assert "last message 1 min 10 s ago" in status()

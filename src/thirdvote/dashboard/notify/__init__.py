@@ -5,6 +5,6 @@ when to notify, has `messages.py` write the text, and queues it in `outbox.py`. 
 starts a short-lived process, `delivery.py`, which sends the message through `apprise_client.py` to
 the URLs from `targets.py`. `missed.py` finds incidents in the history that were never reported.
 
-After a failure, `attempts.py` decides whether to wait, or to send the headline from `forms.py`.
+`attempts.py` decides which message is sent next, when, and whether as the headline from `forms.py`.
 The table in `failures.py` gives each cause its retry policy and hint.
 """

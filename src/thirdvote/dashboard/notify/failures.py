@@ -13,7 +13,7 @@ class Retry(IntEnum):
     WAIT = auto()
     # The service has seen the message, but the error is not known to be about its text.
     REPEAT = auto()
-    # The same, but there was no response at all.
+    # The same, but it may have taken the message, and responded too late or with a web page.
     HUNG = auto()
     # The service has refused the text.
     SHORTEN = auto()
@@ -66,8 +66,8 @@ class Cause(Enum):
 
     # These concern services that use HTTP.
     REQUEST_REFUSED = Retry.HOLD
-    # Its text has the advice. The empty hint only distinguishes it from `UNKNOWN`.
-    WEB_PAGE = (Retry.REPEAT, "")
+    # Its text has the advice. The empty hint only distinguishes it from `NO_RESPONSE`.
+    WEB_PAGE = (Retry.HUNG, "")
     NO_TLS = (
         Retry.WAIT,
         "If the server has no TLS on this port, write http:// before its host. In an Apprise URL, "

@@ -7,10 +7,13 @@ from datetime import UTC, datetime
 
 import pytest
 
+from tests.support.deliveries import record_attempt, record_failure
 from tests.support.samples.clusters import build_cluster, build_degraded_cluster
+from tests.support.samples.notifications import HEALTHY_ITEM
 from tests.support.servers.dashboard import NOW, create_dashboard
 from thirdvote.backup import archive
 from thirdvote.backup.restore import restore
+from thirdvote.dashboard.notify.failures import Cause, Failure
 from thirdvote.dashboard.notify.outbox import Outbox
 from thirdvote.dashboard.notify.service import NotificationService
 from thirdvote.dashboard.notify.targets import parse_targets
@@ -45,7 +48,7 @@ class Office:
         outbox = Outbox(self.directory)
         messages = outbox.get_queue(target)
         for message in messages:
-            outbox.record_sent(target, message.id, self.now)
+            outbox.record_attempt(target, message, None, self.now)
         return [item.title for message in messages for item in message.items]
 
 
@@ -71,8 +74,11 @@ async def test_new_target_gets_no_alert_that_has_ended(office):
 
 async def test_dropped_alert_is_repeated_when_the_target_works(office):
     outbox = Outbox(office.directory)
-    outbox.record_failure(OLD, "timed out", office.now)
-    outbox.drop(OLD, outbox.get_queue(OLD), office.now, "timed out")
+    # The alert is held, and dropped when a later message arrives. Then the target fails.
+    record_attempt(outbox, OLD, office.now, Failure(Cause.REQUEST_REFUSED, "400"))
+    outbox.save({}, office.now, [HEALTHY_ITEM], [OLD])
+    record_attempt(outbox, OLD, office.now)
+    record_failure(outbox, OLD, "timed out", office.now)
     await office.run(OLD)
     assert outbox.get_queue(OLD) == []
 

@@ -221,7 +221,7 @@ async def test_undelivered_alert_is_dropped_if_only_the_network_was_down(
     [alert] = await office.wait(30)
     assert alert.is_emergency
     if is_delivered:
-        office.outbox.record_sent(office.target, alert.id, office.now)
+        office.outbox.record_attempt(office.target, alert, None, office.now)
 
     office.form_ring((1, 2), ring_id)
 

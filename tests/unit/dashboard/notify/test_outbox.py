@@ -18,17 +18,22 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.support.deliveries import record_attempt, record_failure
 from tests.support.fakes.notification_servers import FakeSmtpServer
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.support.servers.dashboard import STATUS
 from thirdvote.api.shapes import ProblemKind
-from thirdvote.dashboard.notify import apprise_client, delivery
-from thirdvote.dashboard.notify import outbox as outbox_module
+from thirdvote.dashboard.notify import apprise_client, attempts, delivery
 from thirdvote.dashboard.notify.alerts import (
     DELIVERY_KEY,
     Alert,
     NotificationKind,
     find_arbitrator_alerts,
+)
+from thirdvote.dashboard.notify.attempts import (
+    MAX_MESSAGES_BEFORE_EMERGENCY,
+    MAX_RETRY_S,
+    MIN_RETRY_S,
 )
 from thirdvote.dashboard.notify.delivery import deliver
 from thirdvote.dashboard.notify.failures import Cause, Failure
@@ -37,13 +42,7 @@ from thirdvote.dashboard.notify.messages import (
     build_arbitrator_item,
     build_test_message,
 )
-from thirdvote.dashboard.notify.outbox import (
-    MAX_MESSAGES_BEFORE_EMERGENCY,
-    MAX_RETRY_S,
-    MIN_RETRY_S,
-    DeliveryResult,
-    Outbox,
-)
+from thirdvote.dashboard.notify.outbox import DeliveryResult, Outbox
 from thirdvote.dashboard.notify.rules import AlertState
 from thirdvote.dashboard.notify.targets import parse_targets
 from thirdvote.dashboard.owner_time import load_time_formatter
@@ -66,6 +65,7 @@ def make_item(cluster="office"):
         is_well=False,
         title=f"{cluster}: node 2 is offline",
         lines=("since then",),
+        topic=f"state {cluster}",
     )
 
 
@@ -128,7 +128,7 @@ def test_message_is_queued_only_for_matching_targets(outbox):
         outbox.get_due_messages(URGENT, now=10.0) == outbox.get_due_messages(BRANCH, now=10.0) == ()
     )
 
-    outbox.record_sent(UNFILTERED, message.id, 11.0)
+    outbox.record_attempt(UNFILTERED, message, None, 11.0)
     assert outbox.next_attempt_at() is None
     assert outbox.get_state(UNFILTERED).waiting == 0
     assert outbox.get_state(UNFILTERED).sent_at == "1970-01-01T00:00:11+00:00"
@@ -140,7 +140,7 @@ def test_retry_delay_grows_after_failures(outbox):
 
     delays = []
     for _ in range(9):
-        outbox.record_failure(UNFILTERED, "refused", now)
+        record_failure(outbox, UNFILTERED, "refused", now)
         delays.append(outbox.next_attempt_at() - now)
 
     assert delays[:3] == [MIN_RETRY_S, 2 * MIN_RETRY_S, 4 * MIN_RETRY_S]
@@ -154,13 +154,13 @@ def test_retry_delay_grows_after_failures(outbox):
 
 def test_clock_set_back_does_not_delay_retry(outbox):
     enqueue(outbox, make_item(), at=10.0)
-    outbox.record_failure(UNFILTERED, "refused", datetime.now(UTC).timestamp() + 86_400.0)
+    record_failure(outbox, UNFILTERED, "refused", datetime.now(UTC).timestamp() + 86_400.0)
     assert outbox.next_attempt_at() == 0.0
 
 
 def test_new_message_triggers_immediate_retry(outbox):
     enqueue(outbox, make_item(), at=10.0)
-    outbox.record_failure(UNFILTERED, "refused", now=100.0)
+    record_failure(outbox, UNFILTERED, "refused", now=100.0)
     assert outbox.get_due_messages(UNFILTERED, now=101.0) == ()
 
     enqueue(outbox, make_item("branch"), at=101.0)
@@ -171,7 +171,7 @@ def test_new_message_triggers_immediate_retry(outbox):
 
 
 def test_queue_is_bounded_and_dropped_with_its_target(outbox, monkeypatch):
-    monkeypatch.setattr(outbox_module, "MAX_QUEUED_MESSAGES", 5)
+    monkeypatch.setattr(attempts, "MAX_QUEUED_MESSAGES", 5)
     for number in range(5 + 3):
         enqueue(outbox, make_item(), at=float(number))
     assert outbox.get_due_messages(UNFILTERED, now=1e6)[0].time == 3.0
@@ -181,7 +181,7 @@ def test_queue_is_bounded_and_dropped_with_its_target(outbox, monkeypatch):
 
 
 def test_full_queue_keeps_emergencies(outbox, monkeypatch):
-    monkeypatch.setattr(outbox_module, "MAX_QUEUED_MESSAGES", 3)
+    monkeypatch.setattr(attempts, "MAX_QUEUED_MESSAGES", 3)
     for number, item in enumerate([EMERGENCY, RECOVERY, make_item(), make_item(), make_item()]):
         enqueue(outbox, item, at=float(number))
     assert [message.time for message in outbox.get_due_messages(UNFILTERED, 9.0)] == [0.0, 3.0, 4.0]
@@ -262,6 +262,34 @@ def test_emergency_skips_a_long_queue_and_stale_news(outbox):
 
     assert titles == [item.title for item in (EMERGENCY, *others)]
     assert outbox.get_state(UNFILTERED).dropped
+
+
+def test_emergency_drops_only_the_news_on_its_topic(outbox):
+    link = replace(RECOVERY, title="office: link 1 is back", topic="link 1 office")
+    others = [make_item("branch")] * MAX_MESSAGES_BEFORE_EMERGENCY
+
+    titles = deliver_items(outbox, link, *others, EMERGENCY)
+
+    assert titles == [item.title for item in (EMERGENCY, link, *others)]
+    assert not outbox.get_state(UNFILTERED).dropped
+
+
+def test_emergency_leaves_the_other_items_of_a_message(outbox):
+    others = [make_item(cluster) for cluster in "abcd"]
+    for items in ([*others, RECOVERY], others, others, others, [EMERGENCY]):
+        enqueue(outbox, *items, at=1.0, targets=[UNFILTERED])
+
+    record_attempt(outbox, UNFILTERED, now=2.0)
+
+    assert [list(message.items) for message in outbox.get_queue(UNFILTERED)] == [others] * 4
+    assert outbox.get_state(UNFILTERED).waiting == 4
+
+
+def test_full_queue_keeps_the_last_word_on_a_topic(outbox, monkeypatch):
+    monkeypatch.setattr(attempts, "MAX_QUEUED_MESSAGES", 2)
+    for number, item in enumerate([RECOVERY, make_item("branch"), make_item("branch")]):
+        enqueue(outbox, item, at=float(number))
+    assert [message.time for message in outbox.get_queue(UNFILTERED)] == [0.0, 2.0]
 
 
 def test_emergency_is_not_reduced_to_a_line_of_a_list(outbox):

@@ -10,6 +10,7 @@ import pytest
 from starlette.testclient import TestClient
 
 from tests.support.admin_browser import SMTP_PASSWORD, SMTP_USER, AdminBrowser
+from tests.support.deliveries import record_attempt, record_failure
 from tests.support.fakes.notification_servers import (
     FakeHeartbeatServer,
     FakeSmtpServer,
@@ -369,7 +370,7 @@ def test_only_an_administrator_sees_why_a_target_fails(tmp_path):
     outbox = Outbox(tmp_path)
     item = MessageItem(cluster="office", is_urgent=True, is_well=False, title="office: no quorum")
     outbox.save({}, 0.0, [item], [target])
-    outbox.record_failure(target, "550 mx7.example.org refuses", now=0.0)
+    record_failure(outbox, target, "550 mx7.example.org refuses", now=0.0)
 
     page = admin.browser.get("/settings").text
     readers_page = TestClient(admin.app).get("/settings").text
@@ -391,8 +392,8 @@ def test_failed_form_keeps_the_reply_out_of_the_events(admin):
 def test_api_gives_the_reply_only_to_an_administrator(tmp_path):
     admin = AdminBrowser(tmp_path, notify="json://h")
     (target,) = load_targets(admin.dashboard.context.settings)
-    Outbox(tmp_path).record_sent(
-        target, 0, time.time(), Failure(Cause.RELAY_FAILED, "550 mx7 refuses")
+    record_attempt(
+        Outbox(tmp_path), target, time.time(), Failure(Cause.RELAY_FAILED, "550 mx7 refuses")
     )
     Outbox(tmp_path).record_test(target, "550 mx7 refuses", now=1.0)
 
@@ -429,7 +430,7 @@ def test_removed_target_loses_its_queue(tmp_path):
     outbox = Outbox(tmp_path)
     item = MessageItem(cluster="office", is_urgent=True, is_well=False, title="office: no quorum")
     outbox.save({}, 0.0, [item], [kept, removed])
-    outbox.record_failure(removed, "Connection refused", now=0.0)
+    record_failure(outbox, removed, "Connection refused", now=0.0)
 
     admin.remove_first_target()
 
