@@ -204,7 +204,6 @@ class EventQuery:
     node: int | None = None
     since: str | None = None
     until: str | None = None
-    # The lowest level. `WARNING` also selects the events of `_IS_FAILURE_SQL`.
     level: Level = Level.INFO
     # Event names. An empty set selects all.
     kinds: frozenset[str] = field(default_factory=frozenset)
@@ -213,6 +212,8 @@ class EventQuery:
     # Selects events with a lower ID, for paging.
     before: int | None = None
     limit: int = DEFAULT_PAGE_SIZE
+    # Also selects the events of `_IS_FAILURE_SQL`, which are below `level`.
+    with_failures: bool = False
     # Whether `cluster` was typed, and may differ in case from the name that it means.
     is_cluster_typed: bool = False
 
@@ -485,7 +486,7 @@ class StoreFile(HistoryFile):
         values = {
             "before": query.before or excerpt.ABOVE_ALL_EVENT_IDS,
             "level": LogLevel[query.level.name],
-            "with_failures": query.level is Level.WARNING,
+            "with_failures": query.with_failures,
             "since": since,
             "until": until,
             "cluster": self._match_cluster(query),

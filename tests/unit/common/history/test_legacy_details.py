@@ -147,6 +147,6 @@ def test_old_events_are_failures_by_their_details(path):
     create_old_file(path, *failures, ("left", "is gone: it closed the connection"))
 
     with closing(StoreFile(path, MAX_EVENTS)) as store:
-        page = store.events(EventQuery(level=Level.WARNING))
+        page = store.events(EventQuery(level=Level.WARNING, with_failures=True))
 
     assert [(event.event, event.text) for event in reversed(page.events)] == failures

@@ -32,6 +32,7 @@ def parse_event_query(query: Mapping[str, str], limit: int = DEFAULT_PAGE_SIZE) 
         text=query.get("q", "").strip()[:MAX_QUERY_LENGTH],
         before=parse_int(query.get("before", "")),
         limit=limit,
+        with_failures=level == Level.WARNING,
         is_cluster_typed=bool(query.get("cluster")),
     )
 

@@ -764,17 +764,18 @@ async def test_event_links_and_search_keep_an_earlier_period(tmp_path, store):
     assert "Show later events" in results
 
 
-@pytest.mark.parametrize("path", ["/events.json", "/api/v1/events"])
-async def test_warnings_have_lost_quorum_and_withheld_vote(tmp_path, store, path):
+async def test_warnings_have_lost_quorum_and_withheld_vote(tmp_path, store):
     script = EventScript(ago(9)).split(ago(2), 60)
     for cause in (ReasonCode.STOPPED, ReasonCode.KNOWS_GUESTS, ReasonCode.WINNER_PROBED):
         wait = make_reason(ReasonCode.WAITS_FOR, Reason(cause, since=NOW), nodes=[2])
         script.add(NOW, "held-back", reason=make_reason(ReasonCode.HELD_BACK, wait))
     await store_events(store, script.events)
 
-    answer = make_browser(tmp_path, store).get(f"{path}?level=warning").json()
+    browser = make_browser(tmp_path, store)
+    events = browser.get("/events.json?level=warning").json()
 
-    events = answer if isinstance(answer, list) else answer["events"]
+    # The API's parameter is a plain threshold, on which programs rely.
+    assert browser.get("/api/v1/events?level=warning").json()["events"] == []
     assert [(event["event"], event["node"]) for event in events] == [
         ("held-back", None),
         ("quorum", 2),

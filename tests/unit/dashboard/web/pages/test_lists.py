@@ -197,7 +197,7 @@ def test_event_query_round_trips_through_url():
     )
 
     assert url == "/events?q=gone+%26+lost&cluster=a%2Fb&node=2&level=warning&before=17"
-    assert parsed == replace(query, is_cluster_typed=True)
+    assert parsed == replace(query, with_failures=True, is_cluster_typed=True)
 
 
 def test_invalid_cluster_filter_values_are_ignored():
