@@ -408,7 +408,7 @@ def test_web_page_is_no_confirmation(internet, url, page):
     error = send(url, MESSAGE)
 
     assert error.text == responses.WEB_PAGE_TEXT
-    assert error.cause.retry is Retry.REPEAT
+    assert error.cause.retry is Retry.HUNG
 
 
 @pytest.mark.parametrize("body", ["", "ok", '{"echo": "<html>"}'])
