@@ -408,7 +408,8 @@ def test_web_page_is_no_confirmation(internet, url, page):
     error = send(url, MESSAGE)
 
     assert error.text == responses.WEB_PAGE_TEXT
-    assert error.cause.retry is Retry.HUNG
+    # Only a webhook may have taken the message.
+    assert error.cause.retry is (Retry.HUNG if url == WEBHOOK else Retry.REPEAT)
 
 
 @pytest.mark.parametrize("body", ["", "ok", '{"echo": "<html>"}'])
