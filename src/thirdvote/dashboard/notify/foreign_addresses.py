@@ -53,13 +53,18 @@ _SIGNATURES = (
         rf"[^?]+/api/push/{_GENERATED}(\w{{10}}|\w{{32}})", _MONITOR_HINT, r'200 \{"ok": ?true\}'
     ),
     # These belong to Healthchecks.
-    _Signature(rf"hc-ping\.com/[^?]+|[^/]+/ping/{_UUID}", _MONITOR_HINT),
+    _Signature(r"hc-ping\.com/[^?]+", _MONITOR_HINT),
     _Signature(rf"[^?]+/ping/({_UUID}|[\w-]{{22}}/[\w-]+)", _MONITOR_HINT, "200 OK"),
     # These belong to UptimeRobot and Better Stack.
     _Signature(r"heartbeat\.uptimerobot\.com/[^?]+", _MONITOR_HINT),
     _Signature(r"uptime\.betterstack\.com/api/v1/heartbeat/[^?]+", _MONITOR_HINT),
-    _Signature(r"[^/]+/webhook-test/[^?]+", _N8N_HINT),
-    _Signature(r"[^?]+/webhook-test/[^?]+", _N8N_HINT, r'200 .*"Workflow was started".*'),
+    # These belong to n8n, which generates the path unless the owner chooses one.
+    _Signature(rf"[^?]+/webhook-test/{_UUID}", _N8N_HINT),
+    _Signature(
+        r"[^?]+/webhook-test/[^?]+",
+        _N8N_HINT,
+        r'200 .*"Workflow was started".*|404 .*is not registered.*',
+    ),
 )
 
 _ADDRESS_RE = re.compile(r"http(s?)://(?:[^/?#]*@)?([^/?#]+)([^#]*)", re.IGNORECASE)

@@ -45,8 +45,7 @@ def refuse(admin, address, form="webhook"):
         (f"HTTP://nas/hooks/{TOKEN[:17]}/{TOKEN}/", "rocket://WEBHOOK-ID/TOKEN@HOST"),
         (f"https://me:secret@nas/kuma{UPTIME_KUMA}", "Add a heartbeat"),
         (f"https://HC-ping.com/{UUID}", "Add a heartbeat"),
-        (f"https://nas/ping/{UUID}", "Add a heartbeat"),
-        (f"http://nas:5678/webhook-test/{TOKEN}", "production URL"),
+        (f"http://nas:5678/webhook-test/{UUID}", "production URL"),
     ],
 )
 @pytest.mark.parametrize("form", ["webhook", "service"])
@@ -61,6 +60,8 @@ def test_unmistakable_address_gets_no_request(admin, internet, form, address, ad
         (MATTERMOST, 400, '{"id":"web.incoming_webhook.text.app_error"}', "mmosts://"),
         ("/api/push/Tk9zTk9zab", 200, '{"ok":true}', "Add a heartbeat"),
         (f"/ping/{TOKEN[:22]}/nas", 200, "OK", "Add a heartbeat"),
+        (f"/ping/{UUID}", 200, "OK", "Add a heartbeat"),
+        ("/webhook-test/pve", 404, '{"message":"The webhook is not registered."}', "production"),
         ("/n8n/webhook-test/pve", 200, '{"message":"Workflow was started"}', "production URL"),
     ],
 )
