@@ -285,6 +285,28 @@ def test_emergency_leaves_the_other_items_of_a_message(outbox):
     assert outbox.get_state(UNFILTERED).waiting == 4
 
 
+def test_outdated_item_stays_out_of_a_recipients_own_queue(outbox):
+    others = [make_item(cluster) for cluster in "abcd"]
+    for items in ([*others, RECOVERY], others, others, others, [EMERGENCY]):
+        enqueue(outbox, *items, at=1.0, targets=[UNFILTERED])
+    record_attempt(outbox, UNFILTERED, now=2.0)
+
+    record_attempt(outbox, UNFILTERED, 2.0, REFUSED._replace(missed_recipients=frozenset("x")))
+
+    (message,) = outbox.get_queue(replace(UNFILTERED, recipient_id="x"))
+    assert list(message.items) == others
+
+
+def test_withdrawal_finishes_the_message_that_has_overtaken(outbox):
+    enqueue(outbox, make_item(), at=1.0, targets=[UNFILTERED])
+    enqueue(outbox, make_item("branch"), at=2.0, targets=[UNFILTERED])
+    for failure in (*[REFUSED] * attempts.MAX_FAILURES, None):
+        record_attempt(outbox, UNFILTERED, 3.0, failure)
+
+    assert outbox.withdraw("office", 1.0, [UNFILTERED])
+    assert outbox.next_attempt_at() is None
+
+
 def test_full_queue_keeps_the_last_word_on_a_topic(outbox, monkeypatch):
     monkeypatch.setattr(attempts, "MAX_QUEUED_MESSAGES", 2)
     for number, item in enumerate([RECOVERY, make_item("branch"), make_item("branch")]):
