@@ -4,11 +4,11 @@ import asyncio
 import os
 import re
 import signal
+import sqlite3
 import subprocess
 import sys
 import time
-from contextlib import ExitStack
-from functools import partial
+from contextlib import ExitStack, closing
 from pathlib import Path
 from urllib.parse import quote
 
@@ -18,7 +18,7 @@ from tests.support.fakes import node_pair
 from tests.support.servers.arbitrator_process import arbitrator_process
 from tests.support.servers.receivers import RealMailServer, RealNtfy, needs_receivers
 from tests.support.waiting import poll_until
-from thirdvote.dashboard.notify.attempts import MAX_RETRY_S, MIN_RETRY_S
+from thirdvote.dashboard.notify.attempts import MIN_RETRY_S
 from thirdvote.dashboard.notify.outbox import Outbox
 from thirdvote.dashboard.notify.targets import parse_targets
 
@@ -122,11 +122,16 @@ async def test_alert_arrives_once_across_outage_and_restarts(tmp_path, apprise_v
                 assert await asyncio.to_thread(receivers.read_inboxes) == [TITLES, TITLES]
 
 
-@pytest.mark.timeout(1_500)
 async def test_frozen_servers_get_the_alert_and_the_recovery(tmp_path, receivers):
     def are_waiting(count):
         states = receivers.get_states(arbitrator)
         return all(state.failures and state.waiting == count for state in states)
+
+    def end_pauses_and_check():
+        # By now, a pause lasts for eight minutes.
+        with closing(sqlite3.connect(Outbox(arbitrator.data).path)) as database, database:
+            database.execute("UPDATE targets SET next_try = 0")
+        return receivers.has_received(arbitrator, TITLES[1])
 
     with (
         receivers.ntfy.run(),
@@ -145,8 +150,7 @@ async def test_frozen_servers_get_the_alert_and_the_recovery(tmp_path, receivers
                 await wait_for(lambda: are_waiting(2), "the recovery waits too")
                 await asyncio.sleep(thaw_at - time.monotonic())
 
-            is_done = partial(receivers.has_received, arbitrator, TITLES[1])
-            await asyncio.to_thread(poll_until, is_done, "both have arrived", MAX_RETRY_S, 2.0)
+            await wait_for(end_pauses_and_check, "both have arrived")
             inboxes = await asyncio.to_thread(receivers.read_inboxes)
 
         assert not any(state.dropped for state in receivers.get_states(arbitrator))
