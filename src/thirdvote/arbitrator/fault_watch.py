@@ -53,6 +53,9 @@ class FaultWatcher:
         for name in tuple(self._unsettled):
             self.check_links(name)
             await asyncio.sleep(0)
+        # Until it reconnects, a node that returned while the arbitrator was down seems to be off.
+        if self._offline_clusters.is_in_grace_period():
+            return
         off_limits = self._server.metadata.off_limits
         if labels := [label for label, limits in off_limits.items() if limits]:
             # The history has the shutdowns from before this start.

@@ -2,18 +2,22 @@
 
 import json
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 
 from tests.support.samples.clusters import build_degraded_cluster, build_reporting_cluster
+from tests.support.samples.histories import EventScript
 from tests.unit.arbitrator.control.helpers import run_control_server
 from thirdvote.arbitrator.fault_watch import LINK_CHANGE_BURST, LINK_CHANGE_INTERVAL_S, FaultWatcher
 from thirdvote.arbitrator.metadata_file import MetadataPersister
 from thirdvote.arbitrator.offline_clusters import OfflineClusters
 from thirdvote.arbitrator.recorded_faults import NO_FAULTS, update_links
+from thirdvote.common.history.history_file import replay_events
 from thirdvote.core.model.cluster import Peer
 from thirdvote.core.model.event_details import DisconnectKind, EventDetails
 from thirdvote.core.model.events import FAULT_EVENTS, EventKind, LogEvent
+from thirdvote.core.settings import RECONNECT_GRACE_S
 from thirdvote.explain.links import find_dead_links
 from thirdvote.types import ClusterName, LogLevel
 
@@ -58,13 +62,18 @@ def test_dead_link_is_shown_until_a_report_clears_it(cluster, links):
     assert list(find_dead_links(replace(cluster, dead_links=faults.dead_links))) == links
 
 
-def watch(server):
+def watch(server, history=None):
     """Return a watcher, and the list to which its events are added."""
     events = []
     server.events.subscribe(
         lambda event: event.event in FAULT_EVENTS and events.append(event), LogLevel.INFO
     )
-    return FaultWatcher(server, OfflineClusters(server, None)), events
+    return FaultWatcher(server, OfflineClusters(server, history)), events
+
+
+def advance(server, seconds):
+    later = server.now() + seconds
+    server.now = lambda: later
 
 
 def check(watcher, server, cluster):
@@ -105,8 +114,7 @@ async def test_flapping_link_is_limited_and_ends_true(harness):
         check(watcher, server, cluster)
     assert len(events) == LINK_CHANGE_BURST
 
-    later = server.now() + LINK_CHANGE_INTERVAL_S
-    server.now = lambda: later
+    advance(server, LINK_CHANGE_INTERVAL_S)
     await watcher.check_all()
     assert [event.event for event in events[-2:]] == ["link-back", "link-down"]
 
@@ -115,6 +123,7 @@ async def test_each_exceeded_limit_has_one_event(harness):
     server = harness.server
     known_clusters = server.rejections.known_clusters
     watcher, events = watch(server)
+    advance(server, RECONNECT_GRACE_S)
 
     def shut_down(at):
         known_clusters.clock = lambda: at
@@ -134,3 +143,28 @@ async def test_each_exceeded_limit_has_one_event(harness):
     shut_down(1_000.0)
     await check_at(2_000, 60)
     assert [(event.node, event.details.limit_s) for event in events] == [(2, 60), (2, 120), (2, 60)]
+
+
+@pytest.mark.parametrize(("nodes", "overdue"), [((1, 2), []), ((1,), [2]), ((), [2])])
+async def test_limits_wait_for_the_nodes_to_reconnect(harness, nodes, overdue):
+    server = harness.server
+    script = EventScript(0.0).add(100.0, "left", 2, disconnect_kind=DisconnectKind.STOPPED)
+    script.add(105.0, "changed", 1, members=(1,), configured=(1, 2))
+    fake_history = AsyncMock()
+    fake_history.load_cluster_states.return_value = replay_events(script.events, 0.0)
+    server.rejections.known_clusters.clock = lambda: 5_000.0
+    server.metadata.set_may_be_off(ClusterName(b"office"), 2, "root", allowed=True, for_s=3_600)
+    watcher, events = watch(server, fake_history)
+
+    await watcher.check_all()
+    ring = EventDetails(members=nodes, configured=(1, 2))
+    for node in nodes:
+        for kind in (EventKind.JOINED, EventKind.CHANGED):
+            address = f"192.0.2.{node}:40001"
+            event = LogEvent(LogLevel.INFO, kind, "", "office", node, details=ring)
+            server.emit(replace(event, address=address))
+    for _ in range(2):
+        advance(server, RECONNECT_GRACE_S)
+        await watcher.check_all()
+
+    assert [event.node for event in events] == overdue
