@@ -38,6 +38,7 @@ class FaultWatcher:
         # The clusters whose links can change without another report.
         self._unsettled: set[ClusterName] = set()
         self._limiter = RateLimiter(LINK_CHANGE_BURST, 1 / LINK_CHANGE_INTERVAL_S)
+        self._has_tried_history = False
 
     async def run(self) -> None:
         """Check periodically until cancelled."""
@@ -57,8 +58,11 @@ class FaultWatcher:
         if self._offline_clusters.is_in_grace_period():
             return
         off_limits = self._server.metadata.off_limits
-        if labels := [label for label, limits in off_limits.items() if limits]:
-            # The history has the shutdowns from before this start.
+        labels = [label for label, limits in off_limits.items() if limits]
+        # The history has the shutdowns from before this start. If it is unreadable, the next
+        # request for the clusters tries again, so every check need not.
+        if labels and not self._has_tried_history:
+            self._has_tried_history = True
             await self._offline_clusters.load_history()
         for label in labels:
             limits = self._known_clusters.check_off_limits(label, off_limits.get(label, {}))

@@ -18,6 +18,7 @@ from thirdvote.core.model.cluster import Peer
 from thirdvote.core.model.event_details import DisconnectKind, EventDetails
 from thirdvote.core.model.events import FAULT_EVENTS, EventKind, LogEvent
 from thirdvote.core.settings import RECONNECT_GRACE_S
+from thirdvote.errors import UserError
 from thirdvote.explain.links import find_dead_links
 from thirdvote.types import ClusterName, LogLevel
 
@@ -168,3 +169,19 @@ async def test_limits_wait_for_the_nodes_to_reconnect(harness, nodes, overdue):
         await watcher.check_all()
 
     assert [event.node for event in events] == overdue
+
+
+async def test_unreadable_history_is_tried_once(harness):
+    server = harness.server
+    fake_history = AsyncMock()
+    fake_history.load_cluster_states.side_effect = UserError("it is damaged", "delete it")
+    server.metadata.set_may_be_off(NAME, 2, "root", allowed=True, for_s=3_600)
+    watcher, _ = watch(server, fake_history)
+
+    counts = []
+    for _ in range(3):
+        await watcher.check_all()
+        counts.append(fake_history.load_cluster_states.await_count)
+        advance(server, RECONNECT_GRACE_S)
+
+    assert counts == [0, 1, 1]
