@@ -70,10 +70,16 @@ def _find_overdue_reporters(cluster: Cluster) -> list[int]:
     return [node.node for node in overdue if node.node not in reported]
 
 
+def describe_overdue_reports(cluster: Cluster) -> str:
+    """Name the connected nodes whose report is overdue, or return "" if there are none."""
+    silent = _find_overdue_reporters(cluster)
+    return f"no current report from {format_nodes_of(cluster, silent)}" if silent else ""
+
+
 def explain_undecided_links(cluster: Cluster) -> str:
     """Say why the state of some link is not known, or return "" if all of them work."""
-    if silent := _find_overdue_reporters(cluster):
-        return f"no current report from {format_nodes_of(cluster, silent)}"
+    if overdue := describe_overdue_reports(cluster):
+        return overdue
     if unrepaired := link_state.list_unrepaired(cluster):
         return ", and ".join(f"link {dead.link} was down at the last check" for dead in unrepaired)
     if cluster.missing or len({node.ring_id for node in cluster.nodes}) > 1:
