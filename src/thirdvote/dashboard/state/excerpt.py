@@ -2,6 +2,7 @@
 
 A bad cable causes tens of thousands of events a day. An *excerpt* therefore has only the newest
 events up to a given time, and the few older ones from which the state at its beginning follows.
+A link can be dead for months, so the excerpt also has the later event that ends such an outage.
 """
 
 from __future__ import annotations
@@ -47,6 +48,13 @@ SELECT id, fact FROM events WHERE cluster IS ? AND event = ? AND node IS ? AND i
 AND (event != 'changed' OR instr(fact, '"members"') IS NOT 0) ORDER BY id DESC LIMIT ?
 """
 
+# SQLite takes `event` from the row with the lowest ID. A damaged `fact` would fail the query.
+_NEXT_OF_EACH_LINK_SQL = """
+SELECT min(id), event FROM events WHERE cluster IS ? AND id > ?
+AND event IN ('link-down', 'link-back', 'link-removed') AND json_valid(fact)
+GROUP BY json_extract(fact, '$.link')
+"""
+
 _NODES_SQL = """
 SELECT DISTINCT node FROM events WHERE id IN (SELECT value FROM json_each(?)) AND node IS NOT NULL
 """
@@ -87,7 +95,15 @@ class ExcerptReader:
 
         later = self._list_later(rows[-1].id if rows else 0, CONTEXT_EVENTS)
         ids.update(row.id for row in later)
-        return Excerpt(ids, from_id, later[-1].at if len(later) == CONTEXT_EVENTS else inf)
+        if len(later) < CONTEXT_EVENTS:
+            return Excerpt(ids, from_id, inf)
+        ids.update(self._find_link_endings(later[-1].id))
+        return Excerpt(ids, from_id, later[-1].at)
+
+    def _find_link_endings(self, after_id: int) -> list[int]:
+        """Return the IDs of the events that end the outages of the links still dead at an event."""
+        rows = self._database.execute(_NEXT_OF_EACH_LINK_SQL, (self._cluster, after_id))
+        return [event_id for event_id, kind in rows if kind != EventKind.LINK_DOWN]
 
     def _find_end(self, until: float) -> int:
         """Return the ID of the cluster's first event after a time.

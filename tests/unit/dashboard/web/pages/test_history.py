@@ -611,6 +611,41 @@ async def test_excerpt_keeps_the_problems_that_last(store, noise, next_fault):
     assert starts[0] == pytest.approx(starts[1], abs=1)
 
 
+def add_link_event(script, at, kind, link, **details):
+    script.add(at, kind, link=link, members=BOTH, **details)
+    script.events[-1] = replace(script.events[-1], cluster="office")
+
+
+@pytest.mark.usefixtures("small_excerpts")
+@pytest.mark.parametrize("ending", ["link-back", "link-removed"])
+@pytest.mark.parametrize("until", [ago(19.5), ago(17)], ids=["beginning", "middle"])
+async def test_earlier_period_has_the_whole_link_outage(load, ending, until):
+    script = EventScript(ago(30))
+    add_link_event(script, ago(20), "link-down", 1)
+    repeat(repeat(script, ago(18), "operator"), ago(16), "operator")
+    # The other link's repair comes first.
+    add_link_event(script, ago(15), "link-down", 0)
+    add_link_event(script, ago(14), "link-back", 0, down_s=DAY_S)
+    add_link_event(script, ago(10), ending, 1, down_s=10 * DAY_S)
+
+    history = await load(script.events, until=format_iso(until))
+
+    assert [row.length for row in history.build_rows(9)] == ["10 d"]
+
+
+@pytest.mark.usefixtures("small_excerpts")
+async def test_later_repair_does_not_end_an_earlier_outage(load):
+    script = EventScript(ago(30))
+    add_link_event(script, ago(20), "link-down", 1)
+    # The first repair has no event, as after a rollback.
+    add_link_event(repeat(script, ago(18), "operator"), ago(11), "link-down", 1)
+    add_link_event(script, ago(10), "link-back", 1, down_s=DAY_S)
+
+    history = await load(script.events, until=format_iso(ago(19.5)))
+
+    assert [row.length for row in history.build_rows(9)] == ["at least 0 s"]
+
+
 @pytest.mark.usefixtures("small_excerpts")
 async def test_old_release_is_not_taken_for_the_last_incident(load):
     script = EventScript(ago(30)).add(ago(20), "operator", 2, action=OperatorAction.RELEASE)
