@@ -42,7 +42,7 @@ def test_three_steps_appear_once_after_a_power_cut(name, seed):
     before, after = watch_steps(SETUPS[name], PowerCut(FAULT_AT, 1), seed)
 
     assert before == ()
-    assert [bool(step.caution) for step in after] == [False, False, True]
+    assert [bool(step.caution) for step in after] == [True, False, False]
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -53,7 +53,7 @@ def test_steps_appear_once_after_a_split(name, seed):
     assert before == ()
     # During the link test, it is not known yet which node goes on. Only the repair is advised.
     assert [len(steps) for steps in undecided] in ([], [1])
-    assert "unreplicated changes" in after[-1].caution
+    assert "unreplicated changes" in after[0].caution
 
 
 @pytest.mark.parametrize("has_ha", [True, False])
