@@ -45,9 +45,11 @@ def close(data_dir: Path, cluster: str) -> ClosedEnrolments:
         )
         return ClosedEnrolments(warnings=(warning,))
 
+    # Without a number, that command would also revoke the tokens of all other clusters.
     warnings = [
         f"an enrolment for any cluster is still open until {format_datetime(entry['until'])}. "
-        "Close it under Connect a cluster, or with `thirdvote enroll close`"
+        "Close it under Connect a cluster, or find its number with `thirdvote enroll status`, "
+        "and run `thirdvote enroll close NUMBER`"
         for entry in response["unclaimed"]
     ]
     if response["always_open"]:

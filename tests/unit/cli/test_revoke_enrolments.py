@@ -49,6 +49,14 @@ def test_stopped_arbitrator_loses_the_clusters_windows(data, capsys):
     assert err.count("an enrolment for any cluster is still open") == 1
 
 
+def test_warning_does_not_advise_closing_everything(data, capsys):
+    assert run_thirdvote("ca", "revoke", "shed", "--data", data) == 0
+
+    err = " ".join(capsys.readouterr().err.split())
+    assert f"`thirdvote enroll status --data {data}`" in err
+    assert f"`thirdvote enroll close --data {data} NUMBER`" in err
+
+
 def test_revoking_one_certificate_closes_nothing(data):
     (entry,) = inventory.load(data / "pki")
     assert run_thirdvote("ca", "revoke", entry.serial_number, "--data", data) == 0
