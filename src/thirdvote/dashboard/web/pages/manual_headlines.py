@@ -12,6 +12,7 @@ from itertools import chain, groupby
 from typing import NamedTuple
 
 from thirdvote.dashboard.web.pages.manual_words import SYNONYMS, WORD_RE, extract_keywords
+from thirdvote.explain import manual
 
 # The parts of an example that vary: a duration, and any names and numbers. Further clauses can be
 # inserted at its punctuation.
@@ -27,6 +28,14 @@ _SINGULARS = {"are": "is", "were": "was", "have": "has", "keep": "keeps"}
 _NODE_WORDS = frozenset({"node", "one", "other", "first", "second", "proxmox"})
 
 _MANUAL_WORDS = {word: ours.split()[-1] for theirs, ours in SYNONYMS for word in theirs.split()}
+
+# These name the arbitrator, or its usual hosts. "ds" starts the names of Synology's models.
+_ARBITRATOR_WORDS = frozenset(
+    {"arbitrator", "thirdvote", "dashboard", "nas", "vps", "pi", "raspberry", "raspberrypi", "ds"}
+)
+
+# The number of a model or a host, as in "DS220j" and "pve2".
+_NUMBER_RE = re.compile(r"\d.*")
 
 
 class Match(NamedTuple):
@@ -63,10 +72,29 @@ class HeadlineMatcher:
             # The names are dropped, because a node may be called "backup" or "docker".
             words = "node".join(["", *phrases]) + text[spans[phrases][1] :]
             return Match(_merge(self._by_phrases[phrases]), words)
+        if paths := self._advise_on_outage(query):
+            return Match(paths, query)
         for wording in (query, _CLUSTER_PREFIX_RE.sub("", query)):
             if advice := self._by_gist.get(self._extract_gist(wording)):
                 return Match(_merge(advice), query)
         return None
+
+    def _advise_on_outage(self, query: str) -> list[str]:
+        """Return the sections for "... is down", unless its subject is clearly one node."""
+        stems = (_NUMBER_RE.sub("", word) for word in extract_keywords(query))
+        words = [_MANUAL_WORDS.get(stem, stem) for stem in stems if stem]
+        # An alert's title, which starts with the cluster's name, is about the cluster's nodes.
+        if words[-1:] != ["down"] or _CLUSTER_PREFIX_RE.match(query):
+            return []
+        subject = {"node" if word in ("nodes", "servers") else word for word in words[:-1]}
+        if subject == {"both", "node"}:
+            return [manual.START_ORDER.path]
+        if subject and subject <= _ARBITRATOR_WORDS:
+            return [manual.ARBITRATOR_DOWN.path]
+        if self._extract_gist(query) == ("node", "down") and subject.isdisjoint(_NODE_WORDS):
+            # An unknown name is more likely a node's, but it may be that of the arbitrator's host.
+            return [manual.FAILED_NODE.path, manual.ARBITRATOR_DOWN.path]
+        return []
 
     def _extract_gist(self, text: str) -> tuple[str, ...]:
         """Return the keywords in the manual's terms, with one "node" for each run of names."""

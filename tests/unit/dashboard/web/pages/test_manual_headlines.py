@@ -155,6 +155,31 @@ def test_arbitrator_is_not_taken_for_a_node(query):
     assert search(query)[0] == ARBITRATOR_DOWN
 
 
+@pytest.mark.parametrize("state", ["offline", "down"])
+@pytest.mark.parametrize(
+    "host", ["raspi", "pi4", "my Raspberry Pi 4", "DS220", "DS920+", "synology", "the dashboard"]
+)
+def test_arbitrators_host_is_not_taken_for_a_node(host, state):
+    assert search(f"{host} is {state}")[0] == ARBITRATOR_DOWN
+
+
+@pytest.mark.parametrize("query", ["hades is offline", "hp-elite is down"])
+def test_unknown_name_may_also_be_the_arbitrator(query):
+    assert search(query)[:2] == [manual.FAILED_NODE.heading, ARBITRATOR_DOWN]
+
+
+@pytest.mark.parametrize(
+    "query", ["node is offline", "node is down", "pve2 is down", "home: pi4 is offline"]
+)
+def test_known_node_is_not_taken_for_the_arbitrator(query):
+    assert search(query)[:2] == [manual.FAILED_NODE.heading, manual.BEFORE_REJOIN.heading]
+
+
+@pytest.mark.parametrize("query", ["both nodes are down", "both servers are offline"])
+def test_both_nodes_down_finds_the_start_order(query):
+    assert search(query)[0] == manual.START_ORDER.heading
+
+
 @pytest.mark.parametrize("query", ["shut down a node", "link is down", "VM is down"])
 def test_similar_words_are_no_headline(query):
     assert search(query)[0] not in (manual.FAILED_NODE.heading, manual.BEFORE_REJOIN.heading)
