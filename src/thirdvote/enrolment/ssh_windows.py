@@ -303,7 +303,7 @@ def normalize_password(text: str) -> str:
     letters = "".join(char for char in text.lower() if char not in "- \t")
     has_generated_length = len(letters) == PASSWORD_GROUPS * GROUP_LENGTH
     if not has_generated_length or any(char not in PASSWORD_ALPHABET for char in letters):
-        return strip_quotes(text)
+        return strip_quotes(text).strip()
     return "-".join(
         letters[start : start + GROUP_LENGTH] for start in range(0, len(letters), GROUP_LENGTH)
     )

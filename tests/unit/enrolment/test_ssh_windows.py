@@ -233,8 +233,11 @@ def test_typed_password_is_normalized(typed, expected):
     assert normalize_password(typed) == expected
 
 
-def test_space_around_a_password_does_not_count():
-    assert normalize_password("a long password! \n") == "a long password!"
+@pytest.mark.parametrize(
+    "text", ["a long password! \n", '"a long password! "', '"a long password!" \r']
+)
+def test_space_around_a_password_does_not_count(text):
+    assert normalize_password(text) == "a long password!"
 
 
 @pytest.mark.parametrize(
