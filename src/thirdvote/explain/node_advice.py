@@ -60,8 +60,8 @@ def advise_on_stopped_proxmox_node(cluster: Cluster, node: str, survivor: str) -
     We cannot tell a shutdown from a reboot. By default, the guests of a node that reboots do not
     fail over, even if it never returns. After a shutdown, they fail over without a replication.
     """
-    title = "after a fault or reboot, check the guests"
-    check_guests = Step(title=title, host=survivor, command="ha-manager status")
+    check_guests = Step(title="after a fault or reboot, check the guests")
+    check_guests = _with_ha_status(check_guests, cluster, survivor)
     start, check_corosync = advise_on_unreachable_node(OutageCause.SHUT_DOWN, node)
     start = with_data_warning(_as_return_step(start, cluster), cluster, node)
     return start, check_guests, check_corosync
@@ -106,13 +106,18 @@ def _check_guests_step(cluster: Cluster, absent: str, survivor: str) -> Step:
     case = f"{HA_RESTART_TEXT}. Before you move another guest"
     if not may_have_ha(cluster):
         case = "before you move a guest"
-    return Step(
+    step = Step(
         title="check the guests",
         text=f"{case}, disconnect {absent} from power, or the guest could run twice",
-        host=survivor,
-        command="ha-manager status",
         manual=manual.NON_HA_GUESTS,
     )
+    return _with_ha_status(step, cluster, survivor)
+
+
+def _with_ha_status(step: Step, cluster: Cluster, survivor: str) -> Step:
+    if not may_have_ha(cluster):
+        return step
+    return replace(step, host=survivor, command="ha-manager status")
 
 
 def may_have_ha(cluster: Cluster) -> bool:

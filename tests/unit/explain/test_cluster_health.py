@@ -613,6 +613,17 @@ def test_first_step_on_the_node_warns_of_erased_data(cluster, setup):
     assert "disable" not in result.to_do
 
 
+@pytest.mark.parametrize("is_without_ha", [False, True])
+@pytest.mark.parametrize(
+    "cluster",
+    [build_degraded_cluster(), build_degraded_cluster(stopped=(2,)), build_split_cluster()],
+    ids=["failed", "shut down", "split"],
+)
+def test_ha_manager_is_advised_only_with_ha(cluster, is_without_ha):
+    result = assess_cluster(replace(cluster, ha_guests="possible", is_without_ha=is_without_ha))
+    assert ("ha-manager" in result.to_do) is not is_without_ha
+
+
 def test_cleanly_stopped_node_gets_shutdown_hint():
     result = assess_cluster(build_degraded_cluster(stopped=(2,), names=NAMES))
     assert result.sentence == "pve2 was shut down; pve1 keeps running"
