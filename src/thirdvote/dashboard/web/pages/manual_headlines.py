@@ -36,6 +36,8 @@ _ARBITRATOR_WORDS = frozenset(
 
 # The number of a model or a host, as in "DS220j" and "pve2".
 _NUMBER_RE = re.compile(r"\d.*")
+# A name such as "pi2" or "nas2" is more likely one of the nodes than the arbitrator's host.
+_NUMBERED_HOST_RE = re.compile(r"[^\W\d]\d\d?\b")
 
 
 class Match(NamedTuple):
@@ -89,7 +91,7 @@ class HeadlineMatcher:
         subject = {"node" if word in ("nodes", "servers") else word for word in words[:-1]}
         if subject == {"both", "node"}:
             return [manual.START_ORDER.path]
-        if subject and subject <= _ARBITRATOR_WORDS:
+        if subject and subject <= _ARBITRATOR_WORDS and not _NUMBERED_HOST_RE.search(query):
             return [manual.ARBITRATOR_DOWN.path]
         if self._extract_gist(query) == ("node", "down") and subject.isdisjoint(_NODE_WORDS):
             # An unknown name is more likely a node's, but it may be that of the arbitrator's host.

@@ -157,13 +157,15 @@ def test_arbitrator_is_not_taken_for_a_node(query):
 
 @pytest.mark.parametrize("state", ["offline", "down"])
 @pytest.mark.parametrize(
-    "host", ["raspi", "pi4", "my Raspberry Pi 4", "DS220", "DS920+", "synology", "the dashboard"]
+    "host", ["raspi", "my Raspberry Pi 4", "DS220", "DS920+", "synology", "the dashboard"]
 )
 def test_arbitrators_host_is_not_taken_for_a_node(host, state):
     assert search(f"{host} is {state}")[0] == ARBITRATOR_DOWN
 
 
-@pytest.mark.parametrize("query", ["hades is offline", "hp-elite is down"])
+@pytest.mark.parametrize(
+    "query", ["hades is offline", "hp-elite is down", "pi2 is offline", "ds2 is down"]
+)
 def test_unknown_name_may_also_be_the_arbitrator(query):
     assert search(query)[:2] == [manual.FAILED_NODE.heading, ARBITRATOR_DOWN]
 
