@@ -60,6 +60,7 @@ _SIGNATURES = (
     _Signature(r"uptime\.betterstack\.com/api/v1/heartbeat/[^?]+", _MONITOR_HINT),
     # These belong to n8n, which generates the path unless the owner chooses one.
     _Signature(rf"[^?]+/webhook-test/{_UUID}", _N8N_HINT),
+    _Signature(r"[^/]+(:5678|\.n8n\.cloud)/webhook-test/[^?]+", _N8N_HINT),
     _Signature(
         r"[^?]+/webhook-test/[^?]+",
         _N8N_HINT,

@@ -45,7 +45,8 @@ def refuse(admin, address, form="webhook"):
         (f"HTTP://nas/hooks/{TOKEN[:17]}/{TOKEN}/", "rocket://WEBHOOK-ID/TOKEN@HOST"),
         (f"https://me:secret@nas/kuma{UPTIME_KUMA}", "Add a heartbeat"),
         (f"https://HC-ping.com/{UUID}", "Add a heartbeat"),
-        (f"http://nas:5678/webhook-test/{UUID}", "production URL"),
+        (f"http://nas/webhook-test/{UUID}", "production URL"),
+        ("http://nas:5678/webhook-test/pve", "production URL"),
     ],
 )
 @pytest.mark.parametrize("form", ["webhook", "service"])
