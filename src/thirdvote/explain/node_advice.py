@@ -133,8 +133,7 @@ def with_data_warning(step: Step, cluster: Cluster, absent: str) -> Step:
     """
     case = "guests failed over" if may_have_ha(cluster) else "you moved guests"
     warning = (
-        f"if {case}, read '{manual.BEFORE_REJOIN.heading}', "
-        f"or {absent}'s return erases their unreplicated changes"
+        f"if {case}, {absent}'s return erases their unreplicated changes. Read the manual first"
     )
     caution = f"{step.caution}. {capitalize(warning)}" if step.caution else warning
     return replace(step, caution=caution, manual=step.manual or manual.BEFORE_REJOIN)

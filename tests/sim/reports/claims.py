@@ -237,10 +237,8 @@ PRESENT_REMARKS = (
     "if you shut down N on purpose, allow it to be off",
     # The cautions of first steps.
     "if it was rebooted instead, check its HA guests, which can stay down",
-    (
-        "if (guests failed over|you moved guests), read 'Before you start a failed node', "
-        "or N's return erases their unreplicated changes"
-    ),
+    "if (guests failed over|you moved guests), N's return erases their unreplicated changes",
+    "read the manual first",
     "a guest may have started twice earlier, and would damage its disk",
     "act at once, because such a guest damages its disk",
     "(if you use replication, )?protect the disks on N before its return",

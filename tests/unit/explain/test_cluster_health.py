@@ -607,7 +607,6 @@ def test_first_step_on_the_node_warns_of_erased_data(cluster, setup):
 
     first, *later = (step for step in result.steps if step.action != "may-be-off")
     assert "node 2's return erases their unreplicated changes" in first.caution
-    assert "'Before you start a failed node'" in first.caution
     assert first.manual
     assert not any("unreplicated" in step.caution for step in later)
     assert "disable" not in result.to_do

@@ -143,7 +143,7 @@ def test_every_node_that_is_released_is_unplugged_first():
 
 def test_first_step_suits_a_notification(steps):
     text = f"{steps[0].title}. {steps[0].caution}"
-    assert len(text) <= 220
+    assert len(text) <= 200
     assert "`" not in text
 
 
