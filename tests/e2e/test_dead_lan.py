@@ -77,7 +77,7 @@ def test_lan_dies_during_a_joint_shutdown(pair):
     pair.switch.partition([faulty.name], [healthy.name, pair.arbitrator.name])
     plug_direct_cable(pair)
     pair.start_nodes()
-    await_output(pair, "status", "A node has no LAN")
+    await_output(pair, "status", "dead LAN leaves")
 
 
 def test_node_without_second_link_waits_for_its_lan(pair):
