@@ -32,7 +32,8 @@ LONG_OUTAGE_S = 15.0
 
 MAX_RECONNECT_S = 12
 
-MAX_RESIDENT_KB = 40 * 1024
+# After the other tests of this file, the daemon uses about 40 MiB on Python 3.15.
+MAX_RESIDENT_KB = 42 * 1024
 
 TIMEOUT_KEY = "quorum.device.timeout"
 SYNC_TIMEOUT_KEY = "quorum.device.sync_timeout"
