@@ -19,7 +19,8 @@ SETTINGS = Settings(
     token_ms=QUICK_TOKEN_MS, timeout_ms=2_500, sync_timeout_ms=1_000 * SYNC_TIMEOUT_S
 )
 RING_TIMEOUT_S = 5
-FAILOVER_TIMEOUT_S = SYNC_TIMEOUT_S + 10
+# The arbitrator adds 8 s for a ring change that it has not seen, and 3 s for the killed daemon.
+FAILOVER_TIMEOUT_S = SYNC_TIMEOUT_S + 13
 
 
 def test_change_from_stock_to_safe_waits_for_killed_daemon(real_nodes, tmp_path, certificates):
