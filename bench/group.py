@@ -26,8 +26,8 @@ from bench.worker import Worker, WorkerTimeoutError, run_worker
 from tests.support.fakes.systemd import FakeSystemd
 from tests.support.ports import free_port
 from tests.support.servers.etcd import EtcdCluster, run_etcd
-from thirdvote.arbitrator.ledger_file import LedgerFile
-from thirdvote.arbitrator.ledger_writer import LedgerStore
+from thirdvote.arbitrator.ledger.file import LedgerFile
+from thirdvote.arbitrator.ledger.writer import LedgerStore
 from thirdvote.backup import archive
 from thirdvote.core.settings import GROUP_STATE_FILE
 from thirdvote.core.settings.etcd_url import DEFAULT_HOLD_S

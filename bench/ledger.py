@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from bench.results import THIRDVOTE_SAFE
 from bench.run import Run
 from bench.servers import BenchError
-from thirdvote.arbitrator.ledger_file import LedgerFile
-from thirdvote.arbitrator.ledger_writer import LedgerStore, LedgerWriter
+from thirdvote.arbitrator.ledger.file import LedgerFile
+from thirdvote.arbitrator.ledger.writer import LedgerStore, LedgerWriter
 from thirdvote.core.voting.interface import ClusterRecord, HolderRecord
 from thirdvote.types import Algorithm, ClusterName, NodeId
 

@@ -41,7 +41,7 @@ from thirdvote.control_client import ControlClient
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.core.settings import Limits
-from thirdvote.dashboard.notify.missed import REVIEW_DELAYS_S
+from thirdvote.dashboard.notify.alerting.missed import REVIEW_DELAYS_S
 from thirdvote.dashboard.state.store_file import ReadCursor, StoreFile
 from thirdvote.types import LogLevel
 

@@ -12,7 +12,7 @@ from operator import attrgetter
 from pathlib import Path
 from unittest.mock import patch
 
-from thirdvote.arbitrator.node_names import to_log_event
+from thirdvote.arbitrator.clusters.node_names import to_log_event
 from thirdvote.common.history.history_file import DASHBOARD_FILE, HistoryFile
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.reasons import ReasonCode, convert_times

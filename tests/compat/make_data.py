@@ -33,8 +33,8 @@ from tests.support.servers.arbitrator_process import ArbitratorProcess, ring
 from tests.support.waiting import poll_until
 from thirdvote.control_client import ControlClient
 from thirdvote.core.settings import Settings
-from thirdvote.dashboard.notify.outbox import Outbox
-from thirdvote.dashboard.notify.saved_targets import add_target
+from thirdvote.dashboard.notify.queue.outbox import Outbox
+from thirdvote.dashboard.notify.targets.saved import add_target
 
 PASSPHRASE = "correct horse battery"
 

@@ -16,9 +16,9 @@ from tests.compat.make_data import (
 )
 from tests.compat.releases import COMPAT_DIR, LAST_RELEASE, RELEASES_SINCE_0_11, release_cases
 from tests.support.servers.arbitrator_process import arbitrator_process
-from thirdvote.arbitrator.ledger_file import LedgerFile
+from thirdvote.arbitrator.ledger.file import LedgerFile
 from thirdvote.core.settings import Settings
-from thirdvote.dashboard.notify.targets import load_targets
+from thirdvote.dashboard.notify.targets.parsing import load_targets
 
 
 @pytest.fixture(params=release_cases(RELEASES_SINCE_0_11))

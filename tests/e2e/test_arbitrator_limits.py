@@ -20,7 +20,7 @@ from tests.support.servers.arbitrator_process import (
     make_node_infos,
     ring,
 )
-from thirdvote.arbitrator.listener import EVICTION_GRACE_S
+from thirdvote.arbitrator.network.listener import EVICTION_GRACE_S
 from thirdvote.core.protocol.codec import encode
 from thirdvote.core.protocol.messages import (
     EchoReply,

@@ -18,9 +18,9 @@ from tests.support.fakes import node_pair
 from tests.support.servers.arbitrator_process import arbitrator_process
 from tests.support.servers.receivers import RealMailServer, RealNtfy, needs_receivers
 from tests.support.waiting import poll_until
-from thirdvote.dashboard.notify.attempts import MIN_RETRY_S
-from thirdvote.dashboard.notify.outbox import Outbox
-from thirdvote.dashboard.notify.targets import parse_targets
+from thirdvote.dashboard.notify.queue.delivery_rule import MIN_RETRY_S
+from thirdvote.dashboard.notify.queue.outbox import Outbox
+from thirdvote.dashboard.notify.targets.parsing import parse_targets
 
 pytestmark = [pytest.mark.slow, needs_receivers, pytest.mark.timeout(600)]
 

@@ -15,7 +15,7 @@ from tests.support.fakes.raw_nodes import connect_heartbeating_pair
 from tests.support.servers.arbitrator_process import arbitrator_process, ring
 from tests.support.servers.etcd import needs_etcd, run_etcd
 from tests.support.servers.group_members import NOTIFICATION_TIMEOUT_S, is_leader, wait_for_group
-from thirdvote.dashboard.notify.rules import SEND_DURATION_S
+from thirdvote.dashboard.notify.alerting.rules import SEND_DURATION_S
 
 pytestmark = [pytest.mark.slow, needs_etcd]
 

@@ -10,7 +10,7 @@ from tests.support.samples.ledgers import NODE_1_RECORD, WEB
 from tests.support.servers.arbitrator_process import arbitrator_process
 from tests.support.servers.etcd import needs_etcd, run_etcd
 from tests.support.servers.group_members import wait_until_leader
-from thirdvote.arbitrator.ledger_records import encode_batch
+from thirdvote.arbitrator.ledger.records import encode_batch
 
 pytestmark = [pytest.mark.slow, needs_etcd]
 

@@ -16,7 +16,7 @@ import pytest
 
 from tests.support.ledger_driver import CLUSTER_COUNT, get_ticket_cluster
 from tests.support.samples.ledgers import WEB, create_ledger_file
-from thirdvote.arbitrator.ledger_file import LedgerFile
+from thirdvote.arbitrator.ledger.file import LedgerFile
 from thirdvote.types import ClusterName
 
 pytestmark = pytest.mark.slow

@@ -10,7 +10,7 @@ import pytest
 from tests.support.rights import needs_mount
 from tests.support.samples.ledgers import WEB, create_ledger_file, make_record
 from tests.support.servers.arbitrator_process import arbitrator_process
-from thirdvote.arbitrator.ledger_file import LedgerFile
+from thirdvote.arbitrator.ledger.file import LedgerFile
 from thirdvote.common.system import mounts
 from thirdvote.common.system.storage import MEMORY_OVERLAY, detect_memory_storage
 from thirdvote.explain.arbitrator_health import find_problems

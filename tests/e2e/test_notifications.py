@@ -13,8 +13,8 @@ from tests.support.servers.arbitrator_process import arbitrator_process
 from tests.support.waiting import poll_until
 from thirdvote.api.shapes import ProblemKind
 from thirdvote.control_client import ControlClient
-from thirdvote.dashboard.notify.alerts import Alert
-from thirdvote.dashboard.notify.outbox import Outbox
+from thirdvote.dashboard.notify.alerting.alerts import Alert
+from thirdvote.dashboard.notify.queue.outbox import Outbox
 
 pytestmark = pytest.mark.slow
 

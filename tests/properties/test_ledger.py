@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.hypothesis_examples import scale_examples
-from thirdvote.arbitrator.ledger_file import (
+from thirdvote.arbitrator.ledger.file import (
     LedgerFile,
     LedgerLoadResult,
     record_from_row,

@@ -15,7 +15,7 @@ from tests.golden.scenarios.story import STORY_DIR, StoryPlayer, find_stories
 from tests.support.fakes.splitting_cluster import no_check, play_steps, random_steps
 from tests.support.fakes.world import SAFE_SETTINGS, STOCK_SETTINGS, FakeClient, VotingWorld
 from tests.support.hypothesis_examples import scale_examples
-from thirdvote.arbitrator.node_names import NodeNameRegistry, to_log_event
+from thirdvote.arbitrator.clusters.node_names import NodeNameRegistry, to_log_event
 from thirdvote.core.model.events import EventKind
 from thirdvote.core.model.node_names import SOURCE_ADMINISTRATOR
 from thirdvote.core.portable.json_encoding import to_json

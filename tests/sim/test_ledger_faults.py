@@ -14,8 +14,8 @@ import pytest
 
 from tests.support.hypothesis_examples import scale_examples
 from tests.support.samples.ledgers import move_to_another_disk, read_records
-from thirdvote.arbitrator.ledger_file import LedgerFile
-from thirdvote.arbitrator.ledger_writer import RETRY_INTERVAL_S, LedgerWriter
+from thirdvote.arbitrator.ledger.file import LedgerFile
+from thirdvote.arbitrator.ledger.writer import RETRY_INTERVAL_S, LedgerWriter
 from thirdvote.sim import invariants, world
 from thirdvote.sim.arbitrator import Disk
 from thirdvote.sim.faults import run
@@ -132,7 +132,7 @@ def simulate(tmp_path, monkeypatch):
     directories = (tmp_path / str(number) for number in count())
 
     # These are faults of a disk. In a tmpfs, which `tmp_path` may be, no move is ever believed.
-    monkeypatch.setattr("thirdvote.arbitrator.ledger_file.detect_memory_storage", lambda _: None)
+    monkeypatch.setattr("thirdvote.arbitrator.ledger.file.detect_memory_storage", lambda _: None)
 
     # A full disk makes the real writer abandon the ledger, so the next start may wait longer.
     damages_ledger = invariants.damages_ledger

@@ -5,7 +5,7 @@ import re
 from starlette.testclient import TestClient
 
 from tests.support.servers.dashboard import create_dashboard, log_in
-from thirdvote.dashboard.notify.targets import load_targets
+from thirdvote.dashboard.notify.targets.parsing import load_targets
 from thirdvote.dashboard.web.app import make_app
 
 SMTP_USER = "arbitrator@example.org"

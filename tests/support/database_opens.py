@@ -11,7 +11,7 @@ from pathlib import Path
 
 ALLOWED = {
     # A process has one connection to each of these files, and opens it afterwards.
-    "thirdvote.arbitrator.ledger_file:LedgerFile._create_file",
+    "thirdvote.arbitrator.ledger.file:LedgerFile._create_file",
     "thirdvote.common.storage.database:DatabaseFile.__init__",
     "thirdvote.common.system.inode_version:read_inode_version",
     # No other thread uses an NSS database, a temporary copy, or the files that an import replaces.

@@ -1,7 +1,7 @@
 """Record attempts in an outbox without sending anything."""
 
-from thirdvote.dashboard.notify.attempts import Message
-from thirdvote.dashboard.notify.failures import Cause, Failure
+from thirdvote.dashboard.notify.queue.delivery_rule import Message
+from thirdvote.dashboard.notify.queue.failures import Cause, Failure
 
 
 def record_attempt(outbox, target, now, failure=None):

@@ -10,8 +10,8 @@ import threading
 from pathlib import Path
 
 from tests.support.samples.ledgers import make_record
-from thirdvote.arbitrator.ledger_file import LedgerFile
-from thirdvote.arbitrator.ledger_writer import LedgerWriter
+from thirdvote.arbitrator.ledger.file import LedgerFile
+from thirdvote.arbitrator.ledger.writer import LedgerWriter
 from thirdvote.types import ClusterName
 
 CLUSTER_COUNT = 40

@@ -2,7 +2,7 @@
 
 import re
 
-from thirdvote.dashboard.notify.messages import render
+from thirdvote.dashboard.notify.alerting.messages import render
 
 DASHBOARD_URL = "https://192.0.2.20:5480"
 

@@ -16,10 +16,10 @@ from tests.support.samples.tls_material import make_authority
 from tests.support.samples.trust_cases import HOST
 from thirdvote.client import Client
 from thirdvote.dashboard import heartbeat_request
-from thirdvote.dashboard.notify.apprise_client import send
-from thirdvote.dashboard.notify.failures import Cause
-from thirdvote.dashboard.notify.library_tls import enforce_trust_rules
-from thirdvote.dashboard.notify.messages import build_test_message
+from thirdvote.dashboard.notify.alerting.messages import build_test_message
+from thirdvote.dashboard.notify.queue.failures import Cause
+from thirdvote.dashboard.notify.transport.apprise_client import send
+from thirdvote.dashboard.notify.transport.library_tls import enforce_trust_rules
 from thirdvote.errors import UserError
 
 trust_case = trust_cases.trust_case

@@ -6,13 +6,13 @@ import asyncio
 from collections.abc import Iterable
 from dataclasses import replace
 
-from thirdvote.arbitrator.offline_clusters import OfflineClusters
-from thirdvote.arbitrator.recorded_faults import (
+from thirdvote.arbitrator.clusters.recorded_faults import (
     NO_FAULTS,
     RecordedFaults,
     update_links,
     update_overdue_nodes,
 )
+from thirdvote.arbitrator.offline_clusters import OfflineClusters
 from thirdvote.arbitrator.server import Server
 from thirdvote.common.system.rate_limit import RateLimiter
 from thirdvote.common.system.tracebacks import report_exception

@@ -6,8 +6,8 @@ from pathlib import Path
 
 from thirdvote import __version__
 from thirdvote.arbitrator.certificate_watch import EVENT_NAME as CERTIFICATE_EVENT
-from thirdvote.arbitrator.ledger_file import LedgerError, LedgerLoadResult
-from thirdvote.arbitrator.ledger_link import ledger_status_event
+from thirdvote.arbitrator.ledger.file import LedgerError, LedgerLoadResult
+from thirdvote.arbitrator.ledger.link import ledger_status_event
 from thirdvote.arbitrator.resources import Resources
 from thirdvote.arbitrator.server import Server
 from thirdvote.common.children.enrolment_settings import ADDRESS_PLACEHOLDER, guess_host_address

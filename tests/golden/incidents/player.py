@@ -37,17 +37,21 @@ from tests.support.message_form import DASHBOARD_URL, find_form_errors
 from tests.support.samples.groups import HEALTHY_GROUP, with_third_arbitrator
 from tests.support.servers.dashboard import create_test_client
 from thirdvote.api.shapes import Absent, Cluster
-from thirdvote.arbitrator.control import ClockReading
-from thirdvote.arbitrator.ledger_file import LedgerError, LedgerFile
-from thirdvote.arbitrator.ledger_link import ledger_status_event
-from thirdvote.arbitrator.node_names import NodeNameRegistry, to_log_event
-from thirdvote.arbitrator.offline_clusters import OfflineClusters
-from thirdvote.arbitrator.recorded_faults import NO_FAULTS, RecordedFaults, update_overdue_nodes
-from thirdvote.arbitrator.rejected_peers import (
+from thirdvote.arbitrator.clusters.node_names import NodeNameRegistry, to_log_event
+from thirdvote.arbitrator.clusters.recorded_faults import (
+    NO_FAULTS,
+    RecordedFaults,
+    update_overdue_nodes,
+)
+from thirdvote.arbitrator.clusters.rejected_peers import (
     TRACKED_EVENTS,
     RejectionTracker,
     summarize_unauthenticated,
 )
+from thirdvote.arbitrator.control.commands import ClockReading
+from thirdvote.arbitrator.ledger.file import LedgerError, LedgerFile
+from thirdvote.arbitrator.ledger.link import ledger_status_event
+from thirdvote.arbitrator.offline_clusters import OfflineClusters
 from thirdvote.certificates import expiry, inventory, server_certificates
 from thirdvote.certificates.expiry_warning import CertificateWarning
 from thirdvote.common.children.child_process import EventReporter
@@ -62,10 +66,10 @@ from thirdvote.core.settings import Settings
 from thirdvote.core.voting.interface import Connected, EmitEvent, Marked, Persisted, Received
 from thirdvote.core.voting.state_machine import VotingStateMachine
 from thirdvote.dashboard.context import DashboardContext
-from thirdvote.dashboard.notify.messages import RenderedMessage, render
-from thirdvote.dashboard.notify.outbox import Outbox
+from thirdvote.dashboard.notify.alerting.messages import RenderedMessage, render
+from thirdvote.dashboard.notify.queue.outbox import Outbox
 from thirdvote.dashboard.notify.service import NotificationService
-from thirdvote.dashboard.notify.targets import load_targets
+from thirdvote.dashboard.notify.targets.parsing import load_targets
 from thirdvote.dashboard.state.event_counters import EventCounters
 from thirdvote.dashboard.state.live_state import LiveState
 from thirdvote.dashboard.state.store import Store

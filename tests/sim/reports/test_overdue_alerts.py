@@ -9,7 +9,7 @@ from tests.sim.reports.stories import ClockStep
 from tests.support.samples.clusters import build_cluster, build_degraded_cluster, build_node
 from tests.support.servers.dashboard import create_dashboard
 from tests.support.servers.notification_service import UNREACHABLE_URL
-from thirdvote.dashboard.notify.outbox import Outbox
+from thirdvote.dashboard.notify.queue.outbox import Outbox
 from thirdvote.dashboard.notify.service import NotificationService
 from thirdvote.sim.engine import Engine
 

@@ -15,7 +15,7 @@ from multiprocessing import get_context
 from pathlib import Path
 from unittest.mock import patch
 
-from thirdvote.arbitrator.ledger_records import encode_batch
+from thirdvote.arbitrator.ledger.records import encode_batch
 from thirdvote.core.voting.interface import Close, Persist, Send
 from thirdvote.core.voting.state_machine import VotingStateMachine
 from thirdvote.sim.command import replay_command

@@ -12,7 +12,7 @@ from random import Random
 from unittest.mock import patch
 
 from tests.support.samples.node_reports import build_node_report
-from thirdvote.arbitrator.reported_timeouts import parse_timeouts, timeouts_to_json
+from thirdvote.arbitrator.clusters.reported_timeouts import parse_timeouts, timeouts_to_json
 from thirdvote.core.portable.reported_timeouts import ReportedTimeouts
 from thirdvote.core.voting.interface import NodeReported
 from thirdvote.sim import arbitrator, faults, invariants

@@ -38,7 +38,7 @@ from tests.support.ports import free_port
 from tests.support.rights import CAN_MOUNT
 from tests.support.samples.ledgers import mount_tmpfs
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
-from thirdvote.arbitrator.listener import MEMORY_RESERVE_BYTES
+from thirdvote.arbitrator.network.listener import MEMORY_RESERVE_BYTES
 from thirdvote.common.history.history_file import HistoryFile
 from thirdvote.core.model.events import LogEvent
 from thirdvote.types import ClusterName, LogLevel, NodeId, RingId, Vote

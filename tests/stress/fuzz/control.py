@@ -18,7 +18,7 @@ from tests.stress.fuzz.loop import Loop
 from tests.stress.fuzz.mutate import dictionary_mutator
 from tests.support.servers.arbitrator import run_arbitrator
 from thirdvote.arbitrator.certificate_watch import CertificateManager, LoadedCertificates
-from thirdvote.arbitrator.control import ControlServer
+from thirdvote.arbitrator.control.commands import ControlServer
 from thirdvote.arbitrator.history import History
 from thirdvote.common.net.unix_socket import listen_unix
 from thirdvote.core.protocol.codec import encode

@@ -1,6 +1,6 @@
 """Sample items of notifications: a short one, and one that is too long for some services."""
 
-from thirdvote.dashboard.notify.messages import MessageItem
+from thirdvote.dashboard.notify.alerting.messages import MessageItem
 
 # A strict fake server accepts bodies up to this length. `LONG_PROBLEM_ITEM` exceeds it.
 MAX_ACCEPTED_LENGTH = 1024

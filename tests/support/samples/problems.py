@@ -15,7 +15,7 @@ from tests.support.samples.groups import (
 )
 from thirdvote.certificates.expiry_warning import CertificateWarning
 from thirdvote.core.portable.json_encoding import to_json
-from thirdvote.dashboard.notify.alerts import find_arbitrator_alerts
+from thirdvote.dashboard.notify.alerting.alerts import find_arbitrator_alerts
 from thirdvote.explain.arbitrator_health import find_problems
 from thirdvote.explain.findings import FindingKind
 

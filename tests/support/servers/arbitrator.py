@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
 from tests.support.fakes.world import format_plain_reason
-from thirdvote.arbitrator.listener import Listener
+from thirdvote.arbitrator.network.listener import Listener
 from thirdvote.arbitrator.server import Server
 from thirdvote.common.net.tcp import listen_tcp
 from thirdvote.common.system.log import FORMATTERS, EventLog

@@ -15,14 +15,14 @@ from tests.support.samples.clusters import build_cluster, build_log_event, build
 from tests.support.samples.histories import EventScript, build_week
 from tests.support.servers.dashboard import FakeHistoryStore, create_dashboard, serve_dashboard
 from thirdvote.api.shapes import Bounds, Event, Holder, Level, RoundTrip
-from thirdvote.arbitrator.node_names import NodeNameRegistry
+from thirdvote.arbitrator.clusters.node_names import NodeNameRegistry
 from thirdvote.common.history.legacy_details import recover_details
 from thirdvote.core.model.event_details import DisconnectKind, EventDetails, deserialize
 from thirdvote.core.model.node_names import SOURCE_CLUSTER
 from thirdvote.core.settings import Settings
 from thirdvote.dashboard.context import HeartbeatResult
-from thirdvote.dashboard.notify.outbox import Outbox
-from thirdvote.dashboard.notify.targets import load_targets
+from thirdvote.dashboard.notify.queue.outbox import Outbox
+from thirdvote.dashboard.notify.targets.parsing import load_targets
 from thirdvote.dashboard.state.store_file import StoredHistory
 from thirdvote.explain.node_commands import join_command, join_command_without_curl
 

@@ -6,9 +6,9 @@ from contextlib import asynccontextmanager
 
 from tests.support.servers.dashboard import NOW, create_dashboard
 from thirdvote.dashboard.notify import service
-from thirdvote.dashboard.notify.messages import TITLE_PREFIX, render
-from thirdvote.dashboard.notify.outbox import Outbox
-from thirdvote.dashboard.notify.targets import load_targets, parse_targets
+from thirdvote.dashboard.notify.alerting.messages import TITLE_PREFIX, render
+from thirdvote.dashboard.notify.queue.outbox import Outbox
+from thirdvote.dashboard.notify.targets.parsing import load_targets, parse_targets
 
 # For tests that need notifications to be enabled, but never deliver one.
 UNREACHABLE_URL = "json://127.0.0.1:1"

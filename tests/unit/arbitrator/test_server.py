@@ -19,10 +19,10 @@ import pytest
 from tests.support.loop_clock import advance_loop_clock, wait_until
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from thirdvote.arbitrator import memory_trimmer
-from thirdvote.arbitrator.connection import READ_BUDGET_BYTES, Connection
 from thirdvote.arbitrator.deadline_timer import STALL_THRESHOLD_S
-from thirdvote.arbitrator.listener import Listener
-from thirdvote.arbitrator.scheduler import CpuBudget
+from thirdvote.arbitrator.network.connection import READ_BUDGET_BYTES, Connection
+from thirdvote.arbitrator.network.listener import Listener
+from thirdvote.arbitrator.network.scheduler import CpuBudget
 from thirdvote.arbitrator.server import Server
 from thirdvote.common.net.tcp import listen_tcp
 from thirdvote.common.system import tracebacks
@@ -518,7 +518,7 @@ async def test_excess_connections_are_closed_with_limited_log():
 
 async def test_oldest_pending_connection_is_evicted(monkeypatch):
     """The state machine gets the same event as for any other disconnect."""
-    monkeypatch.setattr("thirdvote.arbitrator.listener.EVICTION_GRACE_S", 0.0)
+    monkeypatch.setattr("thirdvote.arbitrator.network.listener.EVICTION_GRACE_S", 0.0)
     async with run_server(Limits(connections_before_init=2)) as harness:
         peers = [await harness.connect() for _ in range(4)]
         for peer in peers[:2]:

@@ -15,9 +15,9 @@ from tests.support.waiting import poll_until
 from thirdvote.common.net.tcp import listen_tcp
 from thirdvote.control_client import NotRunning
 from thirdvote.dashboard.access.credentials import Credentials
-from thirdvote.dashboard.notify.messages import MessageItem
-from thirdvote.dashboard.notify.outbox import Outbox
-from thirdvote.dashboard.notify.targets import parse_targets
+from thirdvote.dashboard.notify.alerting.messages import MessageItem
+from thirdvote.dashboard.notify.queue.outbox import Outbox
+from thirdvote.dashboard.notify.targets.parsing import parse_targets
 from thirdvote.errors import UserError
 
 DASHBOARD_STATUS = {

@@ -27,7 +27,7 @@ def apprise_log(monkeypatch):
 def internet(apprise_log, monkeypatch):
     """Answer apprise's HTTP requests without a network."""
     fake = FakeInternet()
-    monkeypatch.setattr("thirdvote.dashboard.notify.responses._original_send", fake.send)
+    monkeypatch.setattr("thirdvote.dashboard.notify.transport.responses._original_send", fake.send)
     return fake
 
 

@@ -7,12 +7,12 @@ import pytest
 from tests.support.incident_checks import build_incidents
 from tests.support.samples.clusters import build_cluster, build_node, build_split_cluster
 from thirdvote.api.shapes import Absent, Health, KnownNode, OffLimit, ProblemKind
-from thirdvote.arbitrator.known_clusters import KnownClusters
+from thirdvote.arbitrator.clusters.known_clusters import KnownClusters
 from thirdvote.common.history.replay import replay_events
 from thirdvote.core.model.event_details import DisconnectKind, EventDetails
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.reasons import Reason, ReasonCode
-from thirdvote.dashboard.notify.alerts import find_alert_periods
+from thirdvote.dashboard.notify.alerting.alerts import find_alert_periods
 from thirdvote.explain.cluster_health import (
     assess_cluster,
     assess_offline_cluster,

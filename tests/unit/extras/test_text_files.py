@@ -13,7 +13,7 @@ from thirdvote.core.settings import Settings
 from thirdvote.core.settings.etcd_url import parse_etcd_url
 from thirdvote.dashboard.access.credentials import Credentials
 from thirdvote.dashboard.access.saved_urls import read_saved
-from thirdvote.dashboard.notify.targets import load_targets
+from thirdvote.dashboard.notify.targets.parsing import load_targets
 from thirdvote.dashboard.web.certificate import TlsContextLoader
 from thirdvote.errors import UserError
 from thirdvote.extras.group import encryption, etcd

@@ -1,10 +1,7 @@
 """Notifications: one message when a problem lasts, and one when it is resolved.
 
-`service.py` runs in the dashboard. It finds the current problems with `alerts.py`, asks `rules.py`
-when to notify, has `messages.py` write the text, and queues it in `outbox.py`. `dispatcher.py` then
-starts a short-lived process, `delivery.py`, which sends the message through `apprise_client.py` to
-the URLs from `targets.py`. `missed.py` finds incidents in the history that were never reported.
-
-`attempts.py` decides which message is sent next, when, and whether as the headline from `forms.py`.
-The table in `failures.py` gives each cause its retry policy and hint.
+`service.py` runs in the dashboard. It asks `alerting` what to tell, and stores the messages in
+`queue`. When one is due, `delivery_scheduler.py` has `delivery_starter.py` start a short-lived
+process, `delivery.py`. That process asks `queue/delivery_rule.py` which message is next, and sends
+it through `transport` to the addresses from `targets`.
 """

@@ -7,9 +7,9 @@ from contextlib import suppress
 
 from thirdvote.common.system.tasks import wait_with_timeout
 from thirdvote.dashboard.context import DashboardContext
-from thirdvote.dashboard.notify.outbox import Outbox
-from thirdvote.dashboard.notify.sender import run_sender
-from thirdvote.dashboard.notify.targets import Target, collect_targets
+from thirdvote.dashboard.notify.delivery_starter import run_sender
+from thirdvote.dashboard.notify.queue.outbox import Outbox
+from thirdvote.dashboard.notify.targets.parsing import Target, collect_targets
 from thirdvote.dashboard.state.live_state import Change
 from thirdvote.errors import UserError
 from thirdvote.explain.findings import FindingKind

@@ -53,7 +53,7 @@ from thirdvote.common.system.tracebacks import report_exception
 from thirdvote.core.model.node_names import names_by_id
 from thirdvote.core.portable.json_encoding import encode_model
 from thirdvote.dashboard.context import DashboardContext, get_principal
-from thirdvote.dashboard.notify.outbox import load_delivery_states
+from thirdvote.dashboard.notify.queue.outbox import load_delivery_states
 from thirdvote.dashboard.state.change_feed import ChangeFeed
 from thirdvote.dashboard.state.store_file import EventQuery
 from thirdvote.dashboard.web.actions import ACTIONS, Action, ActionHandlers

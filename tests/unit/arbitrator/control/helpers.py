@@ -14,7 +14,7 @@ from tests.support.servers.arbitrator import InProcessArbitrator, run_arbitrator
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from thirdvote.api.shapes import Holder
 from thirdvote.arbitrator.certificate_watch import CertificateManager, LoadedCertificates
-from thirdvote.arbitrator.control import ControlServer
+from thirdvote.arbitrator.control.commands import ControlServer
 from thirdvote.arbitrator.history import History
 from thirdvote.common.net.unix_socket import listen_unix
 from thirdvote.core.model.event_details import DisconnectKind, EventDetails

@@ -15,7 +15,7 @@ from tests.unit.arbitrator.control.helpers import (
     pluck,
     run_control_server,
 )
-from thirdvote.arbitrator.node_names import to_log_event
+from thirdvote.arbitrator.clusters.node_names import to_log_event
 from thirdvote.core.model.event_details import DisconnectKind
 from thirdvote.core.model.events import EventKind
 from thirdvote.core.model.reasons import Reason, ReasonCode, make_reason

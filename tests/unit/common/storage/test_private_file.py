@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.rights import needs_other_users
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
-from thirdvote.arbitrator.ledger_file import Generation, write_generation
+from thirdvote.arbitrator.ledger.file import Generation, write_generation
 from thirdvote.common.storage import private_file
 from thirdvote.common.storage.private_file import (
     change_mode,

@@ -13,10 +13,10 @@ from tests.support.samples.notifications import HEALTHY_ITEM
 from tests.support.servers.dashboard import NOW, create_dashboard
 from thirdvote.backup import archive
 from thirdvote.backup.restore import restore
-from thirdvote.dashboard.notify.failures import Cause, Failure
-from thirdvote.dashboard.notify.outbox import Outbox
+from thirdvote.dashboard.notify.queue.failures import Cause, Failure
+from thirdvote.dashboard.notify.queue.outbox import Outbox
 from thirdvote.dashboard.notify.service import NotificationService
-from thirdvote.dashboard.notify.targets import parse_targets
+from thirdvote.dashboard.notify.targets.parsing import parse_targets
 from thirdvote.dashboard.state.live_state import Change
 
 OLD, NEW = parse_targets("json://127.0.0.1:1/old json://127.0.0.1:1/new", "notify")

@@ -7,10 +7,10 @@ import requests
 
 from tests.support.fakes.notification_servers import FakeSmtpServer, FakeWebhookServer
 from tests.support.ports import free_port
-from thirdvote.dashboard.notify.apprise_client import send
-from thirdvote.dashboard.notify.email_form import build_email_url
-from thirdvote.dashboard.notify.failures import Cause
-from thirdvote.dashboard.notify.messages import build_test_message
+from thirdvote.dashboard.notify.alerting.messages import build_test_message
+from thirdvote.dashboard.notify.queue.failures import Cause
+from thirdvote.dashboard.notify.targets.email_form import build_email_url
+from thirdvote.dashboard.notify.transport.apprise_client import send
 
 pytestmark = pytest.mark.usefixtures("apprise_log")
 

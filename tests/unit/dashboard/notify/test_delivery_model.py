@@ -15,11 +15,11 @@ from random import Random
 import pytest
 
 from tests.support.hypothesis_examples import scale_examples
-from thirdvote.dashboard.notify import outbox as outbox_module
-from thirdvote.dashboard.notify.failures import Cause, Failure
-from thirdvote.dashboard.notify.messages import MessageItem
-from thirdvote.dashboard.notify.outbox import Outbox
-from thirdvote.dashboard.notify.targets import Target
+from thirdvote.dashboard.notify.alerting.messages import MessageItem
+from thirdvote.dashboard.notify.queue import outbox as outbox_module
+from thirdvote.dashboard.notify.queue.failures import Cause, Failure
+from thirdvote.dashboard.notify.queue.outbox import Outbox
+from thirdvote.dashboard.notify.targets.parsing import Target
 
 MINUTE_S = 60.0
 HOUR_S = 3_600.0

@@ -7,10 +7,10 @@ import pytest
 
 from tests.support.admin_browser import AdminBrowser
 from tests.support.html_text import extract_text_lines
-from thirdvote.dashboard.notify.apprise_client import send
-from thirdvote.dashboard.notify.failures import Retry
-from thirdvote.dashboard.notify.messages import NotifyType, RenderedMessage
-from thirdvote.dashboard.notify.saved_targets import add_target
+from thirdvote.dashboard.notify.alerting.messages import NotifyType, RenderedMessage
+from thirdvote.dashboard.notify.queue.failures import Retry
+from thirdvote.dashboard.notify.targets.saved import add_target
+from thirdvote.dashboard.notify.transport.apprise_client import send
 
 ALERT = RenderedMessage("office", "pve2 is offline", NotifyType.FAILURE, id="1")
 

@@ -21,8 +21,9 @@ from thirdvote.dashboard import poller
 from thirdvote.dashboard.__main__ import report_hangs
 from thirdvote.dashboard.access.credentials import Credentials
 from thirdvote.dashboard.access.login_address import record_login_origin
-from thirdvote.dashboard.notify import delivery, outbox
-from thirdvote.dashboard.notify.outbox import Outbox
+from thirdvote.dashboard.notify import delivery
+from thirdvote.dashboard.notify.queue import outbox
+from thirdvote.dashboard.notify.queue.outbox import Outbox
 from thirdvote.dashboard.owner_time import record_login_zone
 from thirdvote.dashboard.state.live_state import LiveState
 from thirdvote.dashboard.state.store import Store

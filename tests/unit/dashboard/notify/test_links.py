@@ -17,8 +17,8 @@ from tests.support.samples.clusters import (
 from tests.support.servers.notification_service import Inbox
 from thirdvote.api.shapes import Peer
 from thirdvote.core.settings import NOTIFY_DELAY_S
-from thirdvote.dashboard.notify.messages import TITLE_PREFIX
-from thirdvote.dashboard.notify.outbox import Outbox
+from thirdvote.dashboard.notify.alerting.messages import TITLE_PREFIX
+from thirdvote.dashboard.notify.queue.outbox import Outbox
 
 DUE_S = NOTIFY_DELAY_S + 30
 ALERT = "office: link 1 between pve1 and pve2 is down"

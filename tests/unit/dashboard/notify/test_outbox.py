@@ -23,28 +23,30 @@ from tests.support.fakes.notification_servers import FakeSmtpServer
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.support.servers.dashboard import STATUS
 from thirdvote.api.shapes import ProblemKind
-from thirdvote.dashboard.notify import apprise_client, attempts, delivery
-from thirdvote.dashboard.notify.alerts import (
+from thirdvote.dashboard.notify import delivery
+from thirdvote.dashboard.notify.alerting.alerts import (
     DELIVERY_KEY,
     Alert,
     NotificationKind,
     find_arbitrator_alerts,
 )
-from thirdvote.dashboard.notify.attempts import (
-    MAX_MESSAGES_BEFORE_EMERGENCY,
-    MAX_RETRY_S,
-    MIN_RETRY_S,
-)
-from thirdvote.dashboard.notify.delivery import deliver
-from thirdvote.dashboard.notify.failures import Cause, Failure
-from thirdvote.dashboard.notify.messages import (
+from thirdvote.dashboard.notify.alerting.messages import (
     MessageItem,
     build_arbitrator_item,
     build_test_message,
 )
-from thirdvote.dashboard.notify.outbox import DeliveryResult, Outbox
-from thirdvote.dashboard.notify.rules import AlertState
-from thirdvote.dashboard.notify.targets import parse_targets
+from thirdvote.dashboard.notify.alerting.rules import AlertState
+from thirdvote.dashboard.notify.delivery import deliver
+from thirdvote.dashboard.notify.queue import delivery_rule
+from thirdvote.dashboard.notify.queue.delivery_rule import (
+    MAX_MESSAGES_BEFORE_EMERGENCY,
+    MAX_RETRY_S,
+    MIN_RETRY_S,
+)
+from thirdvote.dashboard.notify.queue.failures import Cause, Failure
+from thirdvote.dashboard.notify.queue.outbox import DeliveryResult, Outbox
+from thirdvote.dashboard.notify.targets.parsing import parse_targets
+from thirdvote.dashboard.notify.transport import apprise_client
 from thirdvote.dashboard.owner_time import load_time_formatter
 from thirdvote.errors import UserError
 from thirdvote.explain.arbitrator_health import ArbitratorProblem
@@ -171,7 +173,7 @@ def test_new_message_triggers_immediate_retry(outbox):
 
 
 def test_queue_is_bounded_and_dropped_with_its_target(outbox, monkeypatch):
-    monkeypatch.setattr(attempts, "MAX_QUEUED_MESSAGES", 5)
+    monkeypatch.setattr(delivery_rule, "MAX_QUEUED_MESSAGES", 5)
     for number in range(5 + 3):
         enqueue(outbox, make_item(), at=float(number))
     assert outbox.get_due_messages(UNFILTERED, now=1e6)[0].time == 3.0
@@ -181,7 +183,7 @@ def test_queue_is_bounded_and_dropped_with_its_target(outbox, monkeypatch):
 
 
 def test_full_queue_keeps_emergencies(outbox, monkeypatch):
-    monkeypatch.setattr(attempts, "MAX_QUEUED_MESSAGES", 3)
+    monkeypatch.setattr(delivery_rule, "MAX_QUEUED_MESSAGES", 3)
     for number, item in enumerate([EMERGENCY, RECOVERY, make_item(), make_item(), make_item()]):
         enqueue(outbox, item, at=float(number))
     assert [message.time for message in outbox.get_due_messages(UNFILTERED, 9.0)] == [0.0, 3.0, 4.0]
@@ -300,7 +302,7 @@ def test_outdated_item_stays_out_of_a_recipients_own_queue(outbox):
 def test_withdrawal_finishes_the_message_that_has_overtaken(outbox):
     enqueue(outbox, make_item(), at=1.0, targets=[UNFILTERED])
     enqueue(outbox, make_item("branch"), at=2.0, targets=[UNFILTERED])
-    for failure in (*[REFUSED] * attempts.MAX_FAILURES, None):
+    for failure in (*[REFUSED] * delivery_rule.MAX_FAILURES, None):
         record_attempt(outbox, UNFILTERED, 3.0, failure)
 
     assert outbox.withdraw("office", 1.0, [UNFILTERED])
@@ -308,7 +310,7 @@ def test_withdrawal_finishes_the_message_that_has_overtaken(outbox):
 
 
 def test_full_queue_keeps_the_last_word_on_a_topic(outbox, monkeypatch):
-    monkeypatch.setattr(attempts, "MAX_QUEUED_MESSAGES", 2)
+    monkeypatch.setattr(delivery_rule, "MAX_QUEUED_MESSAGES", 2)
     for number, item in enumerate([RECOVERY, make_item("branch"), make_item("branch")]):
         enqueue(outbox, item, at=float(number))
     assert [message.time for message in outbox.get_queue(UNFILTERED)] == [0.0, 2.0]

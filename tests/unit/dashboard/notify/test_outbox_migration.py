@@ -7,9 +7,9 @@ from contextlib import closing
 import pytest
 
 from thirdvote.api.shapes import ProblemKind
-from thirdvote.dashboard.notify.alerts import Alert
-from thirdvote.dashboard.notify.outbox import Outbox
-from thirdvote.dashboard.notify.rules import AlertState
+from thirdvote.dashboard.notify.alerting.alerts import Alert
+from thirdvote.dashboard.notify.alerting.rules import AlertState
+from thirdvote.dashboard.notify.queue.outbox import Outbox
 
 SPLIT = Alert(ProblemKind.SPLIT, "office")
 # The migration deletes this alert.

@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.samples.histories import BOTH, EventScript
 from thirdvote.core.model.event_details import DisconnectKind
-from thirdvote.dashboard.notify.missed import MissedIncidents
+from thirdvote.dashboard.notify.alerting.missed import MissedIncidents
 from thirdvote.explain.history.incidents import list_entries, list_incidents
 from thirdvote.explain.history.record import build_record
 from thirdvote.explain.history.texts import format_entry

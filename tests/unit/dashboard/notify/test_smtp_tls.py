@@ -10,15 +10,15 @@ import pytest
 
 from tests.support.fakes.notification_servers import FakeSmtpServer
 from tests.support.samples.tls_material import make_authority
-from thirdvote.dashboard.notify import responses, smtp
-from thirdvote.dashboard.notify.email_form import build_email_url
+from thirdvote.dashboard.notify.targets.email_form import build_email_url
+from thirdvote.dashboard.notify.transport import responses, smtp
 
 OLD_APPRISE = "apprise==1.2.0"
 
 SEND_SCRIPT = """
 import sys
 from thirdvote.dashboard.notify.delivery import send
-from thirdvote.dashboard.notify.messages import build_test_message
+from thirdvote.dashboard.notify.alerting.messages import build_test_message
 for url in sys.argv[1:]:
     failure = send(url, build_test_message(""))
     print(failure.cause.name if failure else "sent")

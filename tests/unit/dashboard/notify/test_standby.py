@@ -10,10 +10,11 @@ from tests.support.loop_clock import wait_until
 from tests.support.samples.groups import as_standby, with_unreachable_etcd
 from tests.support.servers.dashboard import create_dashboard
 from thirdvote.api.shapes import ProblemKind
-from thirdvote.dashboard.notify import rules, service
-from thirdvote.dashboard.notify.alerts import Alert, NotificationKind
-from thirdvote.dashboard.notify.outbox import Outbox
-from thirdvote.dashboard.notify.rules import AlertState
+from thirdvote.dashboard.notify import service
+from thirdvote.dashboard.notify.alerting import rules
+from thirdvote.dashboard.notify.alerting.alerts import Alert, NotificationKind
+from thirdvote.dashboard.notify.alerting.rules import AlertState
+from thirdvote.dashboard.notify.queue.outbox import Outbox
 from thirdvote.dashboard.state.live_state import Change
 
 pytestmark = pytest.mark.usefixtures("in_process_sender")

@@ -2,8 +2,8 @@
 
 import pytest
 
-from thirdvote.dashboard.notify.target_labels import find_service, shorten_address
-from thirdvote.dashboard.notify.targets import parse_targets
+from thirdvote.dashboard.notify.targets.labels import find_service, shorten_address
+from thirdvote.dashboard.notify.targets.parsing import parse_targets
 
 
 @pytest.mark.parametrize(

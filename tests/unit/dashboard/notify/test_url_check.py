@@ -11,9 +11,9 @@ from tests.support.servers.dashboard import create_dashboard
 from thirdvote.core.settings import Settings
 from thirdvote.dashboard.notify import url_check
 from thirdvote.dashboard.notify.delivery import check_urls
-from thirdvote.dashboard.notify.outbox import Outbox
-from thirdvote.dashboard.notify.targets import Target
-from thirdvote.dashboard.notify.url_hints import URL_HINTS, suggest_url_format
+from thirdvote.dashboard.notify.queue.outbox import Outbox
+from thirdvote.dashboard.notify.targets.parsing import Target
+from thirdvote.dashboard.notify.targets.url_hints import URL_HINTS, suggest_url_format
 
 # Example values for the upper-case placeholders.
 EXAMPLES = {

@@ -16,7 +16,7 @@ from thirdvote.certificates.arbitrator_client import (
     fetch_and_record_certificates,
 )
 from thirdvote.control_client import ControlClient
-from thirdvote.dashboard.notify.alerts import find_arbitrator_alerts
+from thirdvote.dashboard.notify.alerting.alerts import find_arbitrator_alerts
 from thirdvote.dashboard.web.app import make_app
 from thirdvote.explain.problems import parse_offline_clusters
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from tests.support.etcd_model import FIRST_CANDIDATE, GROUP, SECOND_CANDIDATE, run_operation
-from thirdvote.arbitrator.ledger_records import decode_records
+from thirdvote.arbitrator.ledger.records import decode_records
 from thirdvote.core.settings.etcd_url import MAX_HOLD_S
 from thirdvote.extras.group import etcd_operations
 from thirdvote.extras.group.election import Leader

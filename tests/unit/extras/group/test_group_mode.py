@@ -11,8 +11,8 @@ import pytest
 
 from tests.support.ports import free_port
 from thirdvote.arbitrator import resources
-from thirdvote.arbitrator.ledger_file import LedgerFile
-from thirdvote.arbitrator.ledger_link import open_ledger
+from thirdvote.arbitrator.ledger.file import LedgerFile
+from thirdvote.arbitrator.ledger.link import open_ledger
 from thirdvote.common.net.tcp import listen_tcp
 from thirdvote.core.settings import LEDGER_FILE, SHARED_DIRECTORIES, Settings
 from thirdvote.extras.group import group_mode, shared_settings

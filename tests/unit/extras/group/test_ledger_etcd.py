@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.samples.ledgers import DB, NODE_1_RECORD, WEB
 from tests.unit.extras.group.fake_etcd import GROUP, URL
-from thirdvote.arbitrator.ledger_file import LedgerError
+from thirdvote.arbitrator.ledger.file import LedgerError
 from thirdvote.core.settings import GROUP_KEY_FILE
 from thirdvote.core.settings.etcd_url import parse_etcd_url
 from thirdvote.extras.group.etcd import EtcdClient, EtcdError

@@ -11,7 +11,7 @@ import pytest
 from tests.support.etcd_model import run_operation
 from tests.support.samples.ledgers import NODE_1_RECORD, WEB
 from tests.unit.extras.group.fake_etcd import GROUP, URL
-from thirdvote.arbitrator.ledger_file import LedgerFile
+from thirdvote.arbitrator.ledger.file import LedgerFile
 from thirdvote.core.settings import LEDGER_FILE
 from thirdvote.core.settings.etcd_url import parse_etcd_url
 from thirdvote.errors import UserError

@@ -285,7 +285,7 @@ def test_process_imports_no_arbitrator_modules():
     unwanted = (
         "thirdvote.core.voting.state_machine",
         "thirdvote.core.voting.ffsplit",
-        "thirdvote.arbitrator.ledger_writer",
+        "thirdvote.arbitrator.ledger.writer",
         "thirdvote.arbitrator.server",
         "cryptography",
         "click",

@@ -16,7 +16,7 @@ from tests.support.fakes.node_hosts import (
 )
 from tests.support.samples.corosync_confs import PROXMOX
 from tests.support.setup_jobs import ARBITRATOR_HOST
-from thirdvote.arbitrator.reported_timeouts import (
+from thirdvote.arbitrator.clusters.reported_timeouts import (
     FILES_CHECKSUM,
     has_outdated_files,
     parse_timeouts,

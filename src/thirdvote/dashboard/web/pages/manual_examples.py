@@ -26,9 +26,9 @@ from thirdvote.api.shapes import (
 from thirdvote.core.model.event_details import DisconnectKind
 from thirdvote.core.model.node_names import SOURCE_CLUSTER
 from thirdvote.core.model.reasons import ReasonCode
-from thirdvote.dashboard.notify.alerts import Alert, find_cluster_alerts
-from thirdvote.dashboard.notify.messages import CHECK_GUESTS_TEXT, build_items
-from thirdvote.dashboard.notify.rules import AlertChanges, AlertState
+from thirdvote.dashboard.notify.alerting.alerts import Alert, find_cluster_alerts
+from thirdvote.dashboard.notify.alerting.messages import CHECK_GUESTS_TEXT, build_items
+from thirdvote.dashboard.notify.alerting.rules import AlertChanges, AlertState
 from thirdvote.explain import banner, manual
 from thirdvote.explain.problems import build_view
 

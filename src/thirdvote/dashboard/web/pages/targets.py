@@ -9,7 +9,7 @@ from thirdvote.dashboard.context import (
     DashboardContext,
     await_or_default,
 )
-from thirdvote.dashboard.notify.outbox import load_delivery_states
+from thirdvote.dashboard.notify.queue.outbox import load_delivery_states
 
 
 async def load_notification_targets(context: DashboardContext) -> tuple[Notified, ...]:

@@ -8,8 +8,8 @@ from tests.support.samples.clusters import build_reporting_cluster
 from thirdvote.api.shapes import DeadLink, OffLimit
 from thirdvote.core.model.event_details import DisconnectKind, EventDetails, deserialize, serialize
 from thirdvote.core.model.events import EventKind, LogEvent
-from thirdvote.dashboard.notify import recap
-from thirdvote.dashboard.notify.alerts import Alert, LinkKind, find_alert_periods
+from thirdvote.dashboard.notify.alerting import recap
+from thirdvote.dashboard.notify.alerting.alerts import Alert, LinkKind, find_alert_periods
 from thirdvote.dashboard.state.store_file import StoredHistory
 from thirdvote.dashboard.web.pages.history_view import ClusterHistory
 from thirdvote.dashboard.web.pages.timeline import build_timeline

@@ -8,7 +8,7 @@ from starlette.testclient import TestClient
 
 from tests.support.fakes.dashboard_services import FakeContainerEnrolment
 from tests.support.servers.dashboard import STATUS, create_dashboard, log_in
-from thirdvote.arbitrator.rejected_peers import RejectionTracker
+from thirdvote.arbitrator.clusters.rejected_peers import RejectionTracker
 from thirdvote.common.children import supervisor
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.core.model.cluster import Refused

@@ -1,0 +1,1 @@
+"""What the arbitrator knows about clusters, apart from their votes."""

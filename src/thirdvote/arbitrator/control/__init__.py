@@ -1,0 +1,1 @@
+"""The local sockets through which commands and child processes reach the arbitrator."""

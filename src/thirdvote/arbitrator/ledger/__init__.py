@@ -1,0 +1,1 @@
+"""Store the ledger, without blocking the event loop."""

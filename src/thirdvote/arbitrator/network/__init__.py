@@ -1,0 +1,1 @@
+"""Accept the nodes' connections, and share the CPU between them."""

@@ -1,0 +1,1 @@
+"""Store messages until each target has them, and decide about retries."""

@@ -1,0 +1,1 @@
+"""Parse, check, name and save the targets' addresses."""

@@ -1,0 +1,1 @@
+"""Send one message through Apprise. Only the sending process uses this package."""
