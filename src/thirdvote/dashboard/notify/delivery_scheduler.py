@@ -35,7 +35,7 @@ DROPPED_HINT = (
 )
 
 
-class Dispatcher:
+class DeliveryScheduler:
     """The dashboard's side of sending. The other side is the process in `delivery.py`.
 
     `clock` returns the Unix time.

@@ -46,7 +46,7 @@ async def send_test_messages(
     targets = await asyncio.to_thread(collect_targets, settings, errors)
     if not targets:
         raise errors[0] if errors else UserError(NO_TARGETS_TEXT, NO_TARGETS_HINT)
-    results = await run_sender(settings, "deliver_test", targets, clusters)
+    results = await run_delivery(settings, "deliver_test", targets, clusters)
     invalid = [DeliveryResult(INVALID_TARGET_NAME, error.with_hint) for error in errors]
     return (*sorted(results, key=lambda result: result.target), *invalid)
 
@@ -57,10 +57,10 @@ async def send_due_messages(
     """Send the due messages in `outbox` from a new process: all of them, or those of `target`."""
     only_key = None if target is None else target.key
     targets = await asyncio.to_thread(load_targets, settings)
-    return await run_sender(settings, "deliver_due", targets, outbox.path.parent, only_key)
+    return await run_delivery(settings, "deliver_due", targets, outbox.path.parent, only_key)
 
 
-async def run_sender(
+async def run_delivery(
     settings: Settings, function: str, *arguments: object
 ) -> tuple[DeliveryResult, ...]:
     """Run a function of `delivery.py` in a new process.

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from thirdvote.common.system.tasks import wait_with_timeout
 from thirdvote.dashboard.context import DashboardContext
-from thirdvote.dashboard.notify.delivery_starter import run_sender
+from thirdvote.dashboard.notify.delivery_starter import run_delivery
 from thirdvote.dashboard.notify.queue.outbox import Outbox
 from thirdvote.dashboard.notify.targets.parsing import Target, collect_targets
 from thirdvote.dashboard.state.live_state import Change
@@ -66,5 +66,5 @@ async def _check_urls(context: DashboardContext, targets: tuple[Target, ...]) ->
         await asyncio.to_thread(Outbox(context.data).save_target_names, targets)
     if not targets:
         return []
-    results = await run_sender(context.settings, "check_urls", targets)
+    results = await run_delivery(context.settings, "check_urls", targets)
     return [f"{result.target}: {result.error}" for result in results if result.error]
