@@ -9,7 +9,7 @@ from __future__ import annotations
 from thirdvote.api.shapes import Cluster, Step
 from thirdvote.core.model.cluster import REPORT_GRACE_S
 from thirdvote.explain import link_state, manual
-from thirdvote.explain.plan.plans import format_nodes_of
+from thirdvote.explain.node_lists import format_nodes_of
 
 REPAIR_LINK_STEP = Step(
     title="check the link's cables, switches and firewalls",

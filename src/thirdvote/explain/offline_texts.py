@@ -25,7 +25,7 @@ from thirdvote.explain.cluster_state import (
     was_running,
 )
 from thirdvote.explain.may_be_off import describe_overdue_nodes
-from thirdvote.explain.plan.plans import format_nodes_of
+from thirdvote.explain.node_lists import format_nodes_of
 from thirdvote.explain.steps import StepAction, Steps, with_manual
 
 NO_NODES_TEXT = "no node is connected"

@@ -13,11 +13,15 @@ from thirdvote.explain.cluster_health import (
     is_failing_over,
 )
 from thirdvote.explain.links import summarize_dead_links
+from thirdvote.explain.node_lists import format_nodes_of
 from thirdvote.explain.offline_texts import REVOKED_TEXT
-from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.pmxcfs_divergence import is_newest_copy_unknown
-from thirdvote.explain.readiness import has_quorum
 from thirdvote.explain.risks import is_waiting_for_all
+
+
+def has_quorum(view: ClusterView) -> bool:
+    """Return whether a partition is known to have quorum."""
+    return any(partition.quorate for partition in view.condition.partitions)
 
 
 def is_taking_over(view: ClusterView) -> bool:

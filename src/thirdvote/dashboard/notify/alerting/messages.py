@@ -36,8 +36,8 @@ from thirdvote.explain.history.incidents import FAILURES, QUORUM_LOSSES, Inciden
 from thirdvote.explain.links import REPAIR_LINK_STEP, find_dead_links
 from thirdvote.explain.migration_rule import AFTER_RETURN_TEXT
 from thirdvote.explain.node_advice import HA_RESTART_TEXT, may_have_ha
+from thirdvote.explain.node_lists import format_nodes_of
 from thirdvote.explain.offline_texts import OUTAGE_PREFIX
-from thirdvote.explain.plan.plans import format_nodes_of
 from thirdvote.explain.pmxcfs_divergence import (
     advise_on_newer_disks,
     find_stale_nodes,
@@ -45,8 +45,7 @@ from thirdvote.explain.pmxcfs_divergence import (
     remind_of_replication,
 )
 from thirdvote.explain.problems import build_view
-from thirdvote.explain.readiness import has_quorum
-from thirdvote.explain.situation import describe_situation, is_probably_down
+from thirdvote.explain.situation import describe_situation, has_quorum, is_probably_down
 from thirdvote.explain.steps import StepAction, capitalize
 
 # An item loses details beyond these limits, so its message fits 500 characters and 70 words.

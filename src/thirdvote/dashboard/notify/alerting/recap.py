@@ -14,8 +14,8 @@ from thirdvote.explain.history import incidents
 from thirdvote.explain.history.incidents import IncidentKind, TimelineEntry
 from thirdvote.explain.history.states import SETTLE_TIME_S
 from thirdvote.explain.history.texts import IMMEDIATE_THRESHOLD_S, format_length, format_title
+from thirdvote.explain.node_lists import format_nodes_of
 from thirdvote.explain.offline_texts import was_or_were
-from thirdvote.explain.plan.plans import format_nodes_of
 
 Timeline = Sequence[TimelineEntry]
 

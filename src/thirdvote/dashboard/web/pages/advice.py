@@ -19,7 +19,7 @@ from thirdvote.dashboard.web.pages.timeline import Lane, LaneState
 from thirdvote.errors import UserError
 from thirdvote.explain.cluster_advice import advise_early_release, has_releasable_holder
 from thirdvote.explain.history.incidents import IncidentKind
-from thirdvote.explain.plan.plans import format_nodes_of
+from thirdvote.explain.node_lists import format_nodes_of
 from thirdvote.explain.pmxcfs_divergence import (
     LOST_CHANGES_TEXT,
     advise_on_resuming_replication,

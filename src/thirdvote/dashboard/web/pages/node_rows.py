@@ -11,8 +11,7 @@ from thirdvote.explain.causes import CAUSE_SUMMARIES
 from thirdvote.explain.cluster_health import is_off_as_planned, list_nodes_by_id
 from thirdvote.explain.cluster_state import find_cause_in_cluster, find_confirmed_shutdowns
 from thirdvote.explain.history.states import LastSeen
-from thirdvote.explain.readiness import has_quorum
-from thirdvote.explain.situation import is_taking_over
+from thirdvote.explain.situation import has_quorum, is_taking_over
 from thirdvote.types import strip_port
 
 
