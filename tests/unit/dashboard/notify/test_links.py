@@ -101,7 +101,7 @@ async def test_removed_node_brings_no_link_back(inbox):
     assert "office: link 1 was removed" in await collect_titles(inbox, DEAD, LOST, alone)
 
 
-async def test_alert_is_stored_where_older_versions_do_not_read(inbox):
+async def test_alert_is_stored_where_version_0_11_expects_it(inbox):
     await collect_titles(inbox, DEAD)
     with closing(sqlite3.connect(Outbox(inbox.directory).path)) as database:
         assert not database.execute(

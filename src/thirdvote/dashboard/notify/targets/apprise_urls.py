@@ -9,7 +9,7 @@ from urllib.parse import parse_qsl, quote, unquote, urlencode
 PUBLIC_NTFY_HOST = "ntfy.sh"
 
 # Our own options, with a webhook's path and query as they were pasted. Apprise would re-encode
-# both, and drop repeated parameters. It ignores these options, so an older release still delivers.
+# both, and drop repeated parameters. It ignores these options.
 EXACT_PATH = "exact-path"
 EXACT_QUERY = "exact-query"
 

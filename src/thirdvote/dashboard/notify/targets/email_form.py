@@ -70,7 +70,7 @@ def build_email_url(fields: Mapping[str, str]) -> str:
     sender = senders[0] if senders else default_sender
 
     options = {
-        # After a rollback, an old Apprise would send mail for a bare o'brien@ to brien@.
+        # apprise 1 cuts a bare address at an apostrophe. `correct_url` hides only one in a word.
         "to": ",".join(f"<{address}>" if "'" in address else address for address in recipients),
         "from": f"thirdvote <{sender}>",
         # Otherwise, Apprise substitutes its own settings for the domains of well-known providers.
