@@ -1,12 +1,12 @@
 """Recover from syntax errors in the settings file, and suggest how to fix them.
 
-A typo in the setting of an optional feature must not stop the arbitrator from voting. This module
-is imported only if the file is not valid TOML.
+A typo in the setting of an optional feature must not stop the arbitrator from voting.
 """
 
 from __future__ import annotations
 
 import re
+import tomllib
 from typing import Any
 
 from thirdvote.core.settings.options import (
@@ -15,7 +15,6 @@ from thirdvote.core.settings.options import (
     SECRET_PARSERS,
     OptionalFeature,
 )
-from thirdvote.core.settings.toml_parser import TomlLimitError, parse_toml
 from thirdvote.errors import UserError
 
 # Text copied from a web page or word processor may contain these, and TOML rejects them.
@@ -30,6 +29,11 @@ LOOKALIKE_CHARACTERS = {
 # Lines are truncated to this length, because the patterns below take quadratic time.
 MAX_LINE_LENGTH = 200
 
+# tomllib accepts both of these. Python 3.11 needs gigabytes for a key with many thousands of parts
+# (ours have four), and no Python can print a number with that many hexadecimal digits.
+_KEY_PART = r"""[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+"""
+_OVERSIZED_RE = re.compile(rf"(?:\.{_KEY_PART}){{100}}|\b0[xob][0-9A-Fa-f_]{{3000}}")
+
 # A setting or cluster name without quotes, as other file formats would allow.
 _UNQUOTED_SETTING_RE = re.compile(
     r"\s*(?P<key>[A-Za-z-]+)\s*[=:]\s*(?P<value>[^\s\"'#\[{][^\"'#;]*?)[\s,]*(?:[#;].*)?"
@@ -38,43 +42,46 @@ _UNQUOTED_CLUSTER_RE = re.compile(r"\s*\[\s*clusters\s*\.\s*(?P<name>[^\"'\]]+?)
 
 
 def parse_without_invalid_lines(
-    file_name: str,
-    content: str,
-    error: ValueError,
-    feature_errors: list[tuple[OptionalFeature, UserError]],
+    file_name: str, content: str, feature_errors: list[tuple[OptionalFeature, UserError]]
 ) -> dict[str, Any]:
     """Parse the file without its invalid lines, appending their errors to `feature_errors`.
 
     Raises:
-        UserError: If an invalid line is not recognisably the setting of an optional feature.
+        UserError: If an invalid line is not recognisably the setting of an optional feature, or
+            the file exceeds a limit of the parser.
     """
+    limit_error = UserError(
+        f"{file_name} cannot be read: a setting is nested too deeply, or has too many digits",
+        "correct or remove that setting",
+    )
+    if _OVERSIZED_RE.search(content):
+        raise limit_error
+
     lines = content.split("\n")
     while True:
-        error_text = str(error)
+        try:
+            return tomllib.loads("\n".join(lines))
+        except tomllib.TOMLDecodeError as error:
+            error_text = str(error)
+        except (RecursionError, ValueError):
+            raise limit_error from None
+
         position = re.search(r"at line (\d+)", error_text)
         # An error at the end of the document has no line number.
         index = int(position[1]) - 1 if position else _find_last_nonblank(lines)
         line = lines[index][:MAX_LINE_LENGTH]
-        if isinstance(error, TomlLimitError):
-            message = f"{file_name} cannot be read: {error_text}"
-            hint = "correct or remove this setting"
-        else:
-            message = f"{file_name} is not TOML: {error_text[:1].lower()}{error_text[1:]}"
-            hint = _lookalike_hint(content) or _syntax_hint(line if position else "", error_text)
-        user_error = UserError(message, hint)
+        user_error = UserError(
+            f"{file_name} is not TOML: {error_text[:1].lower()}{error_text[1:]}",
+            _lookalike_hint(content) or _syntax_hint(line if position else "", error_text),
+        )
 
         key = re.match(r"\s*([a-z-]+)\s*[=:]", line)
         option = OPTIONS_BY_NAME.get(key[1]) if key else None
         if option is None or option.feature is None:
             raise user_error
         feature_errors.append((option.feature, user_error))
-
         # Blank the line instead of deleting it, so that later errors have the right line numbers.
         lines[index] = ""
-        try:
-            return parse_toml("\n".join(lines))
-        except ValueError as next_error:
-            error = next_error
 
 
 def _find_last_nonblank(lines: list[str]) -> int:
