@@ -15,6 +15,7 @@ import thirdvote
 
 # The module and the name of the class, newest first.
 LEDGER_CLASSES = (
+    ("arbitrator.ledger.file", "LedgerFile"),
     ("arbitrator.ledger_file", "LedgerFile"),
     ("server.ledger_file", "LedgerFile"),
     ("ledger.sqlite", "SqliteLedger"),
