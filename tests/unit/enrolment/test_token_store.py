@@ -202,5 +202,5 @@ def test_origin_is_stored_outside_the_entries(data):
     store.save(store.current.with_new([(other, "web")], time.time(), TTL_S, from_dashboard=True))
 
     assert [token.from_dashboard for token in TokenStore(data).current.issued] == [False, True]
-    # 0.10.12 rejects the whole file if an entry has an unknown field.
+    # The last release rejects the whole file if an entry has an unknown field.
     assert json.loads((data / TOKENS_FILE).read_bytes())["tokens"][1].keys() == plain.keys()
