@@ -11,7 +11,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 
-from thirdvote.arbitrator.clusters.retired_clusters import RetiredClusters, RetirementKind
+from thirdvote.arbitrator.clusters.retirement import RetiredClusters, RetirementKind
 from thirdvote.certificates.worker_client import ServerCredentials
 from thirdvote.core.model.cluster import OffLimit
 from thirdvote.core.model.events import EventKind, LogEvent

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any
 
 from thirdvote.arbitrator.certificate_watch import CertificateManager
 from thirdvote.arbitrator.cluster_batches import batch_clusters
-from thirdvote.arbitrator.clusters.metadata_updates import is_off_limit
+from thirdvote.arbitrator.clusters.cluster_records import is_off_limit
 from thirdvote.arbitrator.clusters.recorded_faults import NO_FAULTS
 from thirdvote.arbitrator.clusters.rejected_peers import (
     OWN_CA_REASONS,
@@ -39,7 +39,7 @@ from thirdvote.arbitrator.clusters.reported_timeouts import (
     parse_node_report,
     parse_timeouts,
 )
-from thirdvote.arbitrator.clusters.retired_clusters import RetirementKind
+from thirdvote.arbitrator.clusters.retirement import RetirementKind
 from thirdvote.arbitrator.control.codec import (
     ClockReading,
     describe_client,
