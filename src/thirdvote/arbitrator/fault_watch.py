@@ -6,14 +6,13 @@ import asyncio
 from collections.abc import Iterable
 from dataclasses import replace
 
+from thirdvote.arbitrator.clusters.cluster_records import RecordsOwner
 from thirdvote.arbitrator.clusters.recorded_faults import (
-    NO_FAULTS,
     RecordedFaults,
     update_links,
     update_overdue_nodes,
 )
 from thirdvote.arbitrator.offline_clusters import OfflineClusters
-from thirdvote.arbitrator.server import Server
 from thirdvote.common.system.rate_limit import RateLimiter
 from thirdvote.common.system.tracebacks import report_exception
 from thirdvote.core.model.events import LogEvent
@@ -29,12 +28,12 @@ LINK_CHANGE_INTERVAL_S = 20.0
 
 
 class FaultWatcher:
-    """Keeps `MetadataUpdater.faults` up to date, and emits the events."""
+    """Keeps `ClusterRecord.faults` up to date, and emits the events."""
 
-    def __init__(self, server: Server, offline_clusters: OfflineClusters) -> None:
+    def __init__(self, server: RecordsOwner, offline_clusters: OfflineClusters) -> None:
         self._server = server
         self._offline_clusters = offline_clusters
-        self._known_clusters = server.rejections.known_clusters
+        self._records = server.records
         # The clusters whose links can change without another report.
         self._unsettled: set[ClusterName] = set()
         self._limiter = RateLimiter(LINK_CHANGE_BURST, 1 / LINK_CHANGE_INTERVAL_S)
@@ -57,19 +56,17 @@ class FaultWatcher:
         # Until it reconnects, a node that returned while the arbitrator was down seems to be off.
         if self._offline_clusters.is_in_grace_period():
             return
-        off_limits = self._server.metadata.off_limits
-        labels = [label for label, limits in off_limits.items() if limits]
+        labels = self._records.list_with_off_limits()
         # The history has the shutdowns from before this start. If it is unreadable, the next
         # request for the clusters tries again, so every check need not.
         if labels and not self._has_tried_history:
             self._has_tried_history = True
             await self._offline_clusters.load_history()
         for label in labels:
-            limits = self._known_clusters.check_off_limits(label, off_limits.get(label, {}))
-            last_known = self._known_clusters.get(label)
-            self._record(
-                label, *update_overdue_nodes(self._get_faults(label), label, limits, last_known)
-            )
+            faults = self._records.get(label).faults
+            limits = self._records.check_off_limits(label)
+            last_known = self._records.known.get(label)
+            self._record(label, *update_overdue_nodes(faults, label, limits, last_known))
             await asyncio.sleep(0)
 
     def check_links(self, name: ClusterName) -> None:
@@ -80,18 +77,17 @@ class FaultWatcher:
         cluster = server.voting.snapshot(name, server.now())
         if cluster is None:
             return
-        cluster = replace(cluster, names=server.names.get(label).current)
-        previous = self._get_faults(label)
-        faults, events = update_links(previous, cluster, self._known_clusters.clock())
+        cluster = replace(cluster, names=self._records.names.get(label).current)
+        previous = self._records.get(label).faults
+        faults, events = update_links(previous, cluster, self._records.known.clock())
         if faults != previous and self._limiter.try_acquire(name, server.now()):
             self._record(label, faults, events)
-        if self._get_faults(label).dead_links or any(report.down for report in cluster.links):
+        if self._records.get(label).faults.dead_links or any(
+            report.down for report in cluster.links
+        ):
             self._unsettled.add(name)
 
-    def _get_faults(self, label: str) -> RecordedFaults:
-        return self._server.metadata.faults.get(label, NO_FAULTS)
-
     def _record(self, label: str, faults: RecordedFaults, events: Iterable[LogEvent]) -> None:
-        self._server.metadata.set_faults(label, faults)
+        self._records.set_faults(label, faults)
         for event in events:
             self._server.emit(event)

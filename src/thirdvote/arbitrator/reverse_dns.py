@@ -84,7 +84,7 @@ class ReverseDnsResolver:
 
         # An empty name removes one that was looked up earlier.
         names = dict.fromkeys(find_nodes_sharing_address(addresses), "")
-        current_names = self._server.names.get(format_cluster_name(cluster)).current
+        current_names = self._server.records.names.get(format_cluster_name(cluster)).current
         already_named = {name.node for name in current_names if name.source != SOURCE_DNS}
         for node, address in addresses.items():
             if node in already_named or node in names:
@@ -98,7 +98,7 @@ class ReverseDnsResolver:
                 names[node] = name
             await asyncio.sleep(LOOKUP_INTERVAL_S)
         if names:
-            self._server.metadata.set_node_names(cluster, SOURCE_DNS, names)
+            self._server.records.set_node_names(cluster, SOURCE_DNS, names)
 
     def _claim_lookup(self, address: str) -> bool:
         """Record a lookup and return True, unless it would be pointless or too soon."""

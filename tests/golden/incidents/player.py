@@ -31,18 +31,16 @@ from typing import Any
 from unittest.mock import patch
 
 from tests.golden.transcripts.transcript import Block, Session
+from tests.support.fakes.cluster_records import make_records
 from tests.support.fakes.control_socket import STATUS
 from tests.support.html_text import extract_text_lines
 from tests.support.message_form import DASHBOARD_URL, find_form_errors
 from tests.support.samples.groups import HEALTHY_GROUP, with_third_arbitrator
 from tests.support.servers.dashboard import create_test_client
 from thirdvote.api.shapes import Absent, Cluster
-from thirdvote.arbitrator.clusters.node_names import NodeNameRegistry, to_log_event
-from thirdvote.arbitrator.clusters.recorded_faults import (
-    NO_FAULTS,
-    RecordedFaults,
-    update_overdue_nodes,
-)
+from thirdvote.arbitrator.clusters.known_clusters import KnownClusters
+from thirdvote.arbitrator.clusters.node_names import to_log_event
+from thirdvote.arbitrator.clusters.recorded_faults import update_overdue_nodes
 from thirdvote.arbitrator.clusters.rejected_peers import (
     TRACKED_EVENTS,
     RejectionTracker,
@@ -62,7 +60,6 @@ from thirdvote.core.model.node_names import SOURCE_CLUSTER
 from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.core.protocol.codec import encode
 from thirdvote.core.protocol.messages import Init, Preinit
-from thirdvote.core.settings import Settings
 from thirdvote.core.voting.interface import Connected, EmitEvent, Marked, Persisted, Received
 from thirdvote.core.voting.state_machine import VotingStateMachine
 from thirdvote.dashboard.context import DashboardContext
@@ -185,14 +182,12 @@ class IncidentPlayer:
         self._events: list[dict[str, Any]] = []
         # Events that the dashboard has not polled yet.
         self._unpolled_events: list[dict[str, Any]] = []
-        self._names = NodeNameRegistry(Settings())
-        self._may_be_off: dict[str, tuple[int, ...]] = {}
-        self._off_limits: dict[str, dict[int, int]] = {}
-        self._faults: dict[str, RecordedFaults] = {}
+        self._records = make_records()
+        self._names = self._records.names
         self._disk_error: LedgerError | None = None
         self._warnings: list[CertificateWarning] = []
         self._polled_at = 0.0
-        self._rejections = RejectionTracker()
+        self._rejections = RejectionTracker(self._records.known, self._records.is_removed)
         self._arbitrator_count = 1
         # What a takeover reports. Older versions of its command do not say.
         self._has_replication: bool | None = None
@@ -277,14 +272,15 @@ class IncidentPlayer:
                 self._runner.run(self._poll_arbitrator())
 
     def _record_overdue_nodes(self) -> None:
-        known_clusters = self._rejections.known_clusters
-        for name, limits in self._off_limits.items():
-            self._faults[name], events = update_overdue_nodes(
-                self._faults.get(name, NO_FAULTS),
+        records = self._records
+        for name in records.list_with_off_limits():
+            faults, events = update_overdue_nodes(
+                records.get(name).faults,
                 name,
-                known_clusters.check_off_limits(name, limits),
-                known_clusters.get(name),
+                records.check_off_limits(name),
+                records.known.get(name),
             )
+            records.set_faults(name, faults)
             for event in events:
                 self._log_event(event, self.wall_time_s())
 
@@ -293,21 +289,14 @@ class IncidentPlayer:
         # All sites represent the same arbitrator, so only the first one counts.
         if self._current_site is not self._sites[0]:
             return
-        known_clusters = self._rejections.known_clusters
+        known_clusters = self._records.known
         for _, record in known_clusters:
             record.on_arbitrator_restart()
-        self._rejections = RejectionTracker()
-        self._rejections.known_clusters.clock = self.wall_time_s
-        self._rejections.known_clusters.restore(dict(known_clusters), 0.0)
-        self._offline_clusters = OfflineClusters(
-            SimpleNamespace(
-                rejections=self._rejections,
-                names=self._names,
-                metadata=SimpleNamespace(may_be_off=self._may_be_off, off_limits=self._off_limits),
-                now=self.wall_time_s,
-            ),
-            None,
-        )
+        self._records.known = KnownClusters(self.wall_time_s)
+        self._records.known.restore(dict(known_clusters), 0.0)
+        self._rejections = RejectionTracker(self._records.known, self._records.is_removed)
+        fake_server = SimpleNamespace(records=self._records, now=self.wall_time_s)
+        self._offline_clusters = OfflineClusters(fake_server, None)
         self._started_at = self._now
         self._notifications = None
         details = (
@@ -341,6 +330,7 @@ class IncidentPlayer:
                     # The simulator uses the same name for every cluster.
                     event = replace(event, cluster=site.name)
                 if event.event in TRACKED_EVENTS:
+                    self._records.on_event(event, local_now)
                     self._rejections.on_event(event, local_now, is_certified=False)
                 self._log_event(event, site.clock_reading.wall_time.timestamp())
         return effects
@@ -484,20 +474,9 @@ class IncidentPlayer:
                 clock_reading.make_reason_formatter(self._names.get(site.name).by_node),
             )
             if snapshot is not None:
-                last_known = self._rejections.known_clusters.get(site.name)
+                snapshot = replace(snapshot, name=site.name)
                 clusters.append(
-                    self._names.annotate_cluster(
-                        replace(
-                            snapshot,
-                            name=site.name,
-                            unconnected=last_known.list_disconnected(clock_reading.now),
-                            back_from_shutdown=last_known.list_back_from_shutdown(),
-                            may_be_off=self._may_be_off.get(site.name, ()),
-                            off_limits=self._rejections.known_clusters.check_off_limits(
-                                site.name, self._off_limits.get(site.name, {})
-                            ),
-                        )
-                    )
+                    self._records.annotate(snapshot, SIMULATED_CLUSTER, clock_reading.now)
                 )
         return clusters
 
@@ -584,10 +563,9 @@ class IncidentPlayer:
                 site.state_machine.snapshot_offline(SIMULATED_CLUSTER, site.world.engine.now),
                 name=site.name,
             )
-            if site.name not in connected and self._rejections.known_clusters.get(site.name).nodes:
-                offline.append(
-                    self._offline_clusters._add_details(snapshot, None, has_vote=has_vote)
-                )
+            if site.name not in connected and self._records.known.get(site.name).nodes:
+                snapshot = self._offline_clusters._add_details(snapshot, None, has_vote=has_vote)
+                offline.append(self._records.annotate(snapshot, SIMULATED_CLUSTER, 0.0))
         return offline
 
     def add_cluster(self, name: str, nodes: str) -> None:
@@ -607,11 +585,9 @@ class IncidentPlayer:
 
     def allow_off(self, node: str, minutes: str | None = None) -> None:
         site = next(site for site in self._sites if node in site.nodes)
-        allowed = self._may_be_off.get(site.name, ())
-        self._may_be_off[site.name] = (*allowed, site.nodes.index(node) + 1)
-        if minutes:
-            limits = self._off_limits.setdefault(site.name, {})
-            limits[site.nodes.index(node) + 1] = 60 * int(minutes)
+        for_s = 60 * int(minutes) if minutes else None
+        node_id = site.nodes.index(node) + 1
+        self._records.set_may_be_off(site.name.encode(), node_id, "root", allowed=True, for_s=for_s)
 
     def use_three_arbitrators(self) -> None:
         self._arbitrator_count = 3

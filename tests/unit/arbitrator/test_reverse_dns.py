@@ -70,7 +70,7 @@ def join(server, addresses):
 
 
 async def wait_for_names(server, expected):
-    await wait_until(lambda: expected == server.names.get("c").by_node)
+    await wait_until(lambda: expected == server.records.names.get("c").by_node)
 
 
 async def test_nodes_are_named_after_their_addresses(fake_dns):
@@ -105,7 +105,7 @@ async def test_failed_lookup_is_retried(fake_dns, monkeypatch):
     async with run_resolver() as server:
         join(server, {1: "192.0.2.1", 2: "192.0.2.2"})
         await wait_until(lambda: len(fake_dns.queries) >= 4)
-        assert server.names.get("c").by_node == {}
+        assert server.records.names.get("c").by_node == {}
 
         fake_dns.hosts = {"192.0.2.1": "pve1", "192.0.2.2": "pve2"}
         await wait_for_names(server, {1: "pve1", 2: "pve2"})
@@ -114,7 +114,7 @@ async def test_failed_lookup_is_retried(fake_dns, monkeypatch):
 async def test_nodes_named_by_cluster_are_not_looked_up(fake_dns):
     fake_dns.hosts = {"192.0.2.2": "other"}
     async with run_resolver() as server:
-        server.metadata.set_node_names(CLUSTER, SOURCE_CLUSTER, {1: "pve1"})
+        server.records.set_node_names(CLUSTER, SOURCE_CLUSTER, {1: "pve1"})
         join(server, {1: "192.0.2.1", 2: "192.0.2.2"})
         await wait_for_names(server, {1: "pve1", 2: "other"})
     assert fake_dns.queries == ["192.0.2.2"]
@@ -157,7 +157,7 @@ async def test_resolver_yields_between_clusters(fake_dns):
         with patch.object(server.voting, "snapshot", wraps=server.voting.snapshot) as snapshot:
             join(server, dict.fromkeys(range(1, 17), "192.0.2.1"))
             for _ in range(SETTLE_ITERATIONS):
-                with patch.object(server.metadata, "set_node_names") as set_node_names:
+                with patch.object(server.records, "set_node_names") as set_node_names:
                     await asyncio.sleep(0)
                 updates_per_iteration.append(set_node_names.call_count)
 

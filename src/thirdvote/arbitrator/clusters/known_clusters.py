@@ -11,16 +11,10 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 
-from thirdvote.arbitrator.clusters.retirement import RetiredClusters, RetirementKind
 from thirdvote.certificates.worker_client import ServerCredentials
 from thirdvote.core.model.cluster import OffLimit
 from thirdvote.core.model.events import EventKind, LogEvent
-from thirdvote.explain.cluster_state import (
-    STATE_EVENTS,
-    LastKnownCluster,
-    LastKnownNode,
-    is_revocation,
-)
+from thirdvote.explain.cluster_state import STATE_EVENTS, LastKnownCluster, LastKnownNode
 from thirdvote.types import strip_port
 
 # The limit for all records together. It is twice the number of nodes that can be connected.
@@ -39,37 +33,28 @@ class KnownClusters:
         credentials: Which clusters have certificates, or may still trust a previous CA. The nodes
             of the latter reject the arbitrator before they present a certificate of their own.
         has_joined: Whether any node has joined since the arbitrator started.
-        retired: The clusters that are revoked or removed.
     """
 
     def __init__(self, clock: Callable[[], float] = time.time) -> None:
         self.clock = clock
         self.credentials = ServerCredentials()
         self.has_joined = False
-        self.retired = RetiredClusters()
         # Ordered from the least to the most recently active.
         self._records: OrderedDict[str, LastKnownCluster] = OrderedDict()
         self._node_count = 0
 
     def on_event(self, event: LogEvent, now: float) -> None:
         """Update the record of the cluster that an event is about, if any."""
-        if event.cluster is None:
-            return
-        if event.event == EventKind.REMOVED:
-            self.retired.on_removed(event.cluster)
-        if event.node is None or event.event not in STATE_EVENTS:
+        if event.cluster is None or event.node is None or event.event not in STATE_EVENTS:
             return
         if event.event == EventKind.JOINED:
             self.has_joined = True
-            self.retired.on_joined(event.cluster)
 
         record = self._records.setdefault(event.cluster, LastKnownCluster())
         self._records.move_to_end(event.cluster)
         self._node_count -= len(record.nodes)
         record.on_event(replace(event, at=self.clock()), event.node, now, strip_port(event.address))
         self._node_count += len(record.nodes)
-        if is_revocation(event) and not record.is_connected:
-            self.retired.on_revoked(event.cluster, self.get_node_addresses(event.cluster).values())
         while self._node_count > MAX_NODES:
             _, evicted = self._records.popitem(last=False)
             self._node_count -= len(evicted.nodes)
@@ -95,22 +80,11 @@ class KnownClusters:
         """Return a cluster's record, or an empty one if the cluster is unknown."""
         return self._records.get(cluster or "", LastKnownCluster())
 
-    def list_expected(self) -> list[str]:
-        """Return the names of the clusters that are connected or may come back."""
+    def list_recent(self) -> list[str]:
+        """Return the names of the clusters that are connected, or were within `RETENTION_S`."""
         cutoff = self.clock() - RETENTION_S
         # `left_at` is infinite unless the cluster's last node is known to have left.
-        recent = [
-            name
-            for name, record in self._records.items()
-            if record.left_at > cutoff and not self.is_removed(name)
-        ]
-        return list(dict.fromkeys([*recent, *self.retired.list_revoked()]))
-
-    def is_removed(self, cluster: str | None) -> bool:
-        """Return whether a cluster was removed, and none of its nodes has joined since."""
-        kind = self.retired.get_kind(cluster)
-        # A removal by an earlier version is only in the history.
-        return self.get(cluster).is_removed if kind is None else kind is RetirementKind.REMOVED
+        return [name for name, record in self._records.items() if record.left_at > cutoff]
 
     def check_off_limits(self, cluster: str, limits: Mapping[int, int]) -> tuple[OffLimit, ...]:
         """Compare how long each node has been off with its limit, which is in seconds."""

@@ -19,7 +19,7 @@ Clusters are identified by their escaped names here, as in the history and in JS
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
@@ -89,21 +89,14 @@ NO_NAMES = ClusterNames({}, ())
 NO_LEARNED_NAMES = LearnedNames({})
 
 
-async def _skip_save() -> str:
-    return ""
-
-
 class NodeNameRegistry:
     """The node names of all clusters. The `annotate_*` methods may be called from any thread.
 
-    Attributes:
-        on_changed: Called when there is something new to save. `MetadataPersister` sets it.
-        save: Saves immediately, and returns a warning or "". `MetadataPersister` sets it.
+    `on_changed` is called when there is something new to save.
     """
 
-    def __init__(self, settings: Settings) -> None:
-        self.on_changed: Callable[[], object] = lambda: None
-        self.save: Callable[[], Awaitable[str]] = _skip_save
+    def __init__(self, settings: Settings, on_changed: Callable[[], object] = lambda: None) -> None:
+        self._on_changed = on_changed
         self._limits = settings.limits
         # Names from the settings file.
         self._configured: dict[str, NodeNames] = {}
@@ -161,7 +154,7 @@ class NodeNameRegistry:
         stored = self._store(cluster, LearnedNames(by_source, config_version))
         self._evict_oldest_clusters()
         if stored != previous:
-            self.on_changed()
+            self._on_changed()
         return _diff_names(old_names, new_names)
 
     def _merge_within_limit(self, older: NodeNames, newer: NodeNames) -> dict[int, str]:
@@ -185,7 +178,7 @@ class NodeNameRegistry:
             by_source = dict(learned.by_source)
             by_source[SOURCE_PREVIOUS_CONFIG] = by_source.pop(SOURCE_CLUSTER)
             self._store(cluster, LearnedNames(by_source))
-            self.on_changed()
+            self._on_changed()
 
     def parse_request(self, cluster: str, request: Mapping[str, Any]) -> tuple[str, NodeNames]:
         """Return the source and the names in a `name-nodes` request.
@@ -234,11 +227,16 @@ class NodeNameRegistry:
         removed_earlier = self._learned[cluster].by_source.get(SOURCE_REMOVED_NODE, {})
         removed = {**removed_earlier, **names_by_id(self.get(cluster).current)}
         self._store(cluster, LearnedNames({SOURCE_REMOVED_NODE: removed}))
-        self.on_changed()
+        self._on_changed()
 
     def export(self) -> dict[str, LearnedNames]:
         """Return the names to save, by cluster."""
         return dict(self._learned)
+
+    def restore(self, cluster: str, learned: LearnedNames) -> None:
+        """Apply an entry of `export` from before a restart."""
+        for source, names in learned.by_source.items():
+            self.update(cluster, source, names, learned.config_version)
 
     def annotate_event(self, event: LogEvent) -> LogEvent:
         """Return the event with node names, for the log and for clients."""
@@ -246,13 +244,6 @@ class NodeNameRegistry:
         if cluster_names is NO_NAMES:
             return event
         return render_event(event, cluster_names.by_node, format_time)
-
-    def annotate_cluster(self, cluster: models.Cluster) -> models.Cluster:
-        """Return the snapshot with node names."""
-        cluster_names = self.get(cluster.name)
-        if cluster_names is NO_NAMES:
-            return cluster
-        return replace(cluster, names=cluster_names.current)
 
     def annotate_rejected_peer(
         self, peer: RejectedPeer, format_timestamp: Callable[[float], str]

@@ -50,7 +50,7 @@ MAX_TEXT_LENGTH = 1_000
 
 REJECTION_EVENTS = frozenset({EventKind.REFUSED, EventKind.PROTOCOL_ERROR, EventKind.EXHAUSTED})
 
-# The events that the tracker needs. Callers skip the others, which can occur for every message.
+# The events that the tracker and the records need. The others can occur for every message.
 TRACKED_EVENTS = STATE_EVENTS | REJECTION_EVENTS | {EventKind.ENROLMENT, EventKind.REMOVED}
 
 # Rejections that occur only for certificates that our CA has signed.
@@ -135,8 +135,9 @@ def summarize_unauthenticated(
 class RejectionTracker:
     """Collects rejections from the event stream, using bounded time and memory."""
 
-    def __init__(self) -> None:
-        self.known_clusters = KnownClusters()
+    def __init__(self, known: KnownClusters, is_removed: Callable[[str | None], bool]) -> None:
+        self._known = known
+        self._is_removed = is_removed
         # Both are ordered by the time of the latest rejection, oldest first.
         self._listed: OrderedDict[_PeerKey, RejectedPeer] = OrderedDict()
         self._unauthenticated_by_host: OrderedDict[str, RejectedPeer] = OrderedDict()
@@ -146,7 +147,6 @@ class RejectionTracker:
 
         `is_certified` means that the peer has presented a certificate from our CA.
         """
-        self.known_clusters.on_event(event, now)
         if event.event == EventKind.JOINED:
             self._on_joined(event)
         elif event.event == EventKind.ENROLMENT:
@@ -186,9 +186,9 @@ class RejectionTracker:
         reason = event.details.reason
         if reason is None or all(part.code != ReasonCode.HEARTBEAT_LIMIT for part in reason.parts):
             return False
-        if self.known_clusters.is_removed(event.cluster):
+        if self._is_removed(event.cluster):
             return False
-        addresses = self.known_clusters.get_node_addresses(event.cluster)
+        addresses = self._known.get_node_addresses(event.cluster)
         return strip_port(event.address) in addresses.values()
 
     def _on_joined(self, event: LogEvent) -> None:
@@ -226,9 +226,9 @@ class RejectionTracker:
 
         host = strip_port(event.address)
         is_authenticated = is_certified or event.node is not None or code in OWN_CA_REASONS
-        has_node_address = host in self.known_clusters.get_node_addresses(event.cluster).values()
+        has_node_address = host in self._known.get_node_addresses(event.cluster).values()
         trusts_previous_ca = (
-            rejects_us and event.cluster in self.known_clusters.credentials.stranded_clusters
+            rejects_us and event.cluster in self._known.credentials.stranded_clusters
         )
         is_recognized = is_authenticated or has_node_address or trusts_previous_ca
         if event.address is not None and is_recognized:
@@ -244,20 +244,18 @@ class RejectionTracker:
         These are the two exceptions in the module docstring. `rejects_us` means that it was the
         peer that rejected the arbitrator or its certificate.
         """
-        if event.cluster in self.known_clusters.credentials.last_use_by_cluster:
-            return not self.known_clusters.get(event.cluster).has_joined
+        if event.cluster in self._known.credentials.last_use_by_cluster:
+            return not self._known.get(event.cluster).has_joined
         if not rejects_us:
             return False
         is_already_listed = _PeerKey(event.cluster, event.node, ANY_HOST, VOTE) in self._listed
-        return not self.known_clusters.has_joined or is_already_listed
+        return not self._known.has_joined or is_already_listed
 
     def _untrusted_ca_hint(self, cluster: str) -> str:
         """Return the hint for a cluster that trusts our previous CA, or another arbitrator's."""
         enroll_hint = advise_reenrolment(cluster)
-        if (
-            self.known_clusters.credentials.was_replaced
-            or cluster in self.known_clusters.credentials.stranded_clusters
-        ):
+        credentials = self._known.credentials
+        if credentials.was_replaced or cluster in credentials.stranded_clusters:
             return enroll_hint
         return (
             f"its cluster knows an earlier arbitrator. {previous_data_hint()}. "

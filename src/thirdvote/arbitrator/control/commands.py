@@ -28,18 +28,12 @@ from typing import TYPE_CHECKING, Any
 from thirdvote.arbitrator.certificate_watch import CertificateManager
 from thirdvote.arbitrator.cluster_batches import batch_clusters
 from thirdvote.arbitrator.clusters.cluster_records import is_off_limit
-from thirdvote.arbitrator.clusters.recorded_faults import NO_FAULTS
 from thirdvote.arbitrator.clusters.rejected_peers import (
     OWN_CA_REASONS,
     RejectedPeer,
     summarize_unauthenticated,
 )
-from thirdvote.arbitrator.clusters.reported_timeouts import (
-    has_outdated_files,
-    parse_node_report,
-    parse_timeouts,
-)
-from thirdvote.arbitrator.clusters.retirement import RetirementKind
+from thirdvote.arbitrator.clusters.reported_timeouts import parse_node_report, parse_timeouts
 from thirdvote.arbitrator.control.codec import (
     ClockReading,
     describe_client,
@@ -70,7 +64,7 @@ from thirdvote.common.net.unix_socket import (
 )
 from thirdvote.common.system.log import LEVELS
 from thirdvote.common.system.tasks import run_in_thread
-from thirdvote.core.model.cluster import Absent, Cluster, OffLimit, Refused
+from thirdvote.core.model.cluster import Absent, Cluster, Refused
 from thirdvote.core.model.event_details import NO_DETAILS, EventDetails, OperatorAction
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.node_names import (
@@ -82,7 +76,6 @@ from thirdvote.core.model.node_names import (
 from thirdvote.core.model.reasons import ReasonCode
 from thirdvote.core.settings import Limits
 from thirdvote.core.voting.interface import ForgetCluster, Marked
-from thirdvote.core.voting.node_reports import is_without_ha
 from thirdvote.errors import UserError
 from thirdvote.explain.cluster_state import OfflineState, classify_offline_cluster
 from thirdvote.explain.may_be_off import describe_excess
@@ -143,6 +136,7 @@ class ControlServer(UnixServer):
         revoke: Callable[[Request], dict[str, Any]] | None = None,
     ) -> None:
         self._server = server
+        self._records = server.records
         self._get_status = status
         self._shutdown = shutdown
         self._certificates = certificates
@@ -275,7 +269,7 @@ class ControlServer(UnixServer):
         clock = self._read_clock()
         clusters = []
         for name in names:
-            node_names = server.names.get(format_cluster_name(name)).by_node
+            node_names = self._records.names.get(format_cluster_name(name)).by_node
             format_reason = clock.make_reason_formatter(node_names)
             cluster = server.voting.snapshot(name, clock.now, clock.format_iso, format_reason)
             if cluster is None:
@@ -283,40 +277,19 @@ class ControlServer(UnixServer):
             rejected_nodes = tuple(
                 peer for peer in rejected if peer.cluster == cluster.name and peer.node is not None
             )
-            last_known = server.rejections.known_clusters.get(cluster.name)
-            times = cluster.times
-            reported = server.voting.get_reported_timeouts().get(name)
-            configured = {*cluster.missing, *(node.node for node in cluster.nodes)}
-            if times and reported and has_outdated_files(reported, configured):
-                times = replace(times, files_outdated=True)
-            cluster = replace(
-                cluster,
-                times=times,
-                is_without_ha=is_without_ha(reported, configured, time.time()),
-                refused=rejected_nodes,
-                unconnected=last_known.list_disconnected(clock.now),
-                back_from_shutdown=last_known.list_back_from_shutdown(),
-                may_be_off=server.metadata.may_be_off.get(cluster.name, ()),
-                off_limits=self._check_off_limits(cluster.name),
-                dead_links=server.metadata.faults.get(cluster.name, NO_FAULTS).dead_links,
-            )
-            clusters.append(server.names.annotate_cluster(cluster))
+            cluster = replace(cluster, refused=rejected_nodes)
+            clusters.append(self._records.annotate(cluster, name, clock.now))
         return clusters
-
-    def _check_off_limits(self, cluster: str) -> tuple[OffLimit, ...]:
-        limits = self._server.metadata.off_limits.get(cluster, {})
-        return self._server.rejections.known_clusters.check_off_limits(cluster, limits)
 
     def _list_rejected_peers(self, clock: ClockReading) -> list[Refused]:
         peers = self._server.rejections.list_peers(clock.now)
         return [self._describe_rejected_peer(peer, clock) for peer in peers]
 
     def _describe_rejected_peer(self, peer: RejectedPeer, clock: ClockReading) -> Refused:
-        description = self._server.names.annotate_rejected_peer(peer, clock.format_iso)
-        if description.why == ReasonCode.CERTIFICATE_REVOKED:
-            retired = self._server.rejections.known_clusters.retired
-            if retired.is_dismissed(description.cluster, description.address):
-                return replace(description, dismissed=True)
+        description = self._records.names.annotate_rejected_peer(peer, clock.format_iso)
+        is_revoked = description.why == ReasonCode.CERTIFICATE_REVOKED
+        if is_revoked and self._records.is_dismissed(description.cluster, description.address):
+            return replace(description, dismissed=True)
         if description.why in FOREIGN_CERTIFICATE_REASONS:
             cluster = ClusterName((description.cluster or "").encode())
             # If all of the cluster's nodes are connected, this peer is not one of them, and the
@@ -376,16 +349,15 @@ class ControlServer(UnixServer):
         await self._offline_clusters.load_history()
         cluster = resolve_cluster_name(self._server.voting, request.get("cluster"))
         label = format_cluster_name(cluster)
-        retired = self._server.rejections.known_clusters.retired
         is_connected = self._server.voting.get_cluster_size(cluster) > 0
         is_offline = bool(await self._offline_clusters.find((), {label}))
-        if (is_connected or is_offline) and retired.get_kind(label) is None:
+        if (is_connected or is_offline) and self._records.get(label).retirement is None:
             raise UserError(
                 f"nothing was dismissed: the cluster {label} still uses this arbitrator",
                 "find the machines that are refused, and reconnect them or shut them down",
             )
         if hosts := self._list_revoked_hosts(label):
-            retired.dismiss(label, hosts)
+            self._records.dismiss(label, hosts)
         await client.send_json({"ok": True})
 
     def _list_revoked_hosts(self, cluster: str) -> list[str]:
@@ -398,12 +370,11 @@ class ControlServer(UnixServer):
 
     def _dismiss_own_nodes(self, cluster: str, *, only_if_rejected: bool) -> None:
         """Stop warning when a removed cluster's own nodes present a revoked certificate."""
-        known_clusters = self._server.rejections.known_clusters
-        hosts = set(known_clusters.get_node_addresses(cluster).values())
+        hosts = set(self._records.known.get_node_addresses(cluster).values())
         if only_if_rejected:
             hosts.intersection_update(self._list_revoked_hosts(cluster))
         if hosts:
-            known_clusters.retired.dismiss(cluster, sorted(hosts))
+            self._records.dismiss(cluster, sorted(hosts))
 
     async def _handle_release(self, request: Request, client: UnixConnection) -> None:
         await self._release_command.handle(request, client, self._read_clock())
@@ -429,7 +400,8 @@ class ControlServer(UnixServer):
             raise UserError("has_replication is not true, false or null", "omit it if in doubt")
         is_early = request.get("early") is True
         node_label = format_node(
-            node_id, authoritative_names(server.names.get(format_cluster_name(cluster)).current)
+            node_id,
+            authoritative_names(self._records.names.get(format_cluster_name(cluster)).current),
         )
         hint = "`thirdvote status` shows who has the vote, and what to do"
 
@@ -466,7 +438,7 @@ class ControlServer(UnixServer):
                 'it was disabled with --history off (history = "off", THIRDVOTE_HISTORY=off)',
             )
         query = parse_history_query(request, self._server.limits)
-        pages = self._history.iter_pages(query, self._server.names.annotate_event)
+        pages = self._history.iter_pages(query, self._records.names.annotate_event)
         # Read the first page before writing anything, so that a failure gets an error response.
         first_page = await anext(pages, "")
         await client.write(f'{{"ok": true, "events": [{first_page}'.encode())
@@ -479,7 +451,7 @@ class ControlServer(UnixServer):
         """Send the current or last known address of each node in a cluster."""
         await self._offline_clusters.load_history()
         cluster = parse_cluster_name(request.get("cluster"))
-        nodes = self._server.rejections.known_clusters.get(format_cluster_name(cluster)).nodes
+        nodes = self._records.known.get(format_cluster_name(cluster)).nodes
         addresses = [
             {"node": node_id, "address": node.host, "connected": node.ring is not None}
             for node_id, node in sorted(nodes.items())
@@ -493,14 +465,14 @@ class ControlServer(UnixServer):
         In the response, "certain" lists the names that are reliable enough to select a node by.
         """
         cluster = resolve_cluster_name(self._server.voting, request.get("cluster"))
-        registry = self._server.names
+        registry = self._records.names
         source, new_names = registry.parse_request(format_cluster_name(cluster), request)
         if source == SOURCE_CLUSTER:
-            self._server.metadata.on_config_reported(cluster, new_names, version=None)
+            self._records.on_config_reported(cluster, new_names, version=None)
         else:
             # A colon follows the requester in the event, so drop the closing comma.
             requester = describe_requester(request, client).rstrip(",")
-            self._server.metadata.set_node_names(cluster, source, new_names, requester)
+            self._records.set_node_names(cluster, source, new_names, requester)
 
         response: dict[str, Any] = {
             "ok": True,
@@ -508,7 +480,7 @@ class ControlServer(UnixServer):
             "certain": registry.get_authoritative_names(format_cluster_name(cluster)),
         }
         if new_names and source == SOURCE_ADMINISTRATOR:
-            warning = await registry.save()
+            warning = await self._records.save()
             if warning:
                 response["warnings"] = [warning]
         await client.write(encode_json(response) + b"\n")
@@ -519,8 +491,8 @@ class ControlServer(UnixServer):
         cluster = resolve_cluster_name(server.voting, request.get("cluster"))
         label = format_cluster_name(cluster)
         await self._offline_clusters.load_history()
-        configured = server.rejections.known_clusters.get(label).configured
-        if not configured and label not in server.metadata.may_be_off:
+        configured = self._records.known.get(label).configured
+        if not configured and not self._records.get(label).may_be_off:
             raise UserError(
                 f"the nodes of the cluster {label} are not known",
                 "check the name with `thirdvote clusters`, or wait until a node has connected",
@@ -548,16 +520,14 @@ class ControlServer(UnixServer):
                     "`thirdvote clusters` lists the clusters and their nodes",
                 )
             requester = describe_requester(request, client).rstrip(",")
-            server.metadata.set_may_be_off(
-                cluster, node_id, requester, allowed=allowed, for_s=for_s
-            )
+            self._records.set_may_be_off(cluster, node_id, requester, allowed=allowed, for_s=for_s)
             snapshot = server.voting.snapshot(cluster, server.now())
-            allowed_ids = server.metadata.may_be_off.get(label, ())
+            allowed_ids = sorted(self._records.get(label).may_be_off)
             excess = describe_excess(snapshot, allowed_ids) if snapshot and allowed else ""
-            if warnings := list(filter(None, [excess, await server.names.save()])):
+            if warnings := list(filter(None, [excess, await self._records.save()])):
                 response["warnings"] = warnings
-        response["may_be_off"] = server.metadata.may_be_off.get(label, ())
-        response["off_limits"] = self._check_off_limits(label)
+        response["may_be_off"] = sorted(self._records.get(label).may_be_off)
+        response["off_limits"] = self._records.check_off_limits(label)
         await client.write(encode_json(response) + b"\n")
 
     async def _handle_reported_timeouts(self, request: Request, client: UnixConnection) -> None:
@@ -577,15 +547,15 @@ class ControlServer(UnixServer):
             raw_names = fields.get("names", [])
 
         names_request = {"source": SOURCE_CLUSTER, "names": raw_names}
-        _, names = self._server.names.parse_request(format_cluster_name(cluster), names_request)
-        self._server.metadata.on_config_reported(cluster, names, config_version)
-        self._server.metadata.set_reported_timeouts(cluster, timeouts)
+        _, names = self._records.names.parse_request(format_cluster_name(cluster), names_request)
+        self._records.on_config_reported(cluster, names, config_version)
+        self._records.set_reported_timeouts(cluster, timeouts)
         await client.send_json({"ok": True})
 
     async def _handle_node_report(self, request: Request, client: UnixConnection) -> None:
         cluster = resolve_cluster_name(self._server.voting, request.get("cluster"))
         report = parse_node_report(request.get("report"), time.time())
-        self._server.metadata.on_node_report(cluster, report)
+        self._records.on_node_report(cluster, report)
         self.fault_watcher.check_links(cluster)
         await client.send_json({"ok": True})
 
@@ -597,17 +567,16 @@ class ControlServer(UnixServer):
         revoked, and "removed" in the response says whether they were forgotten.
         """
         cluster = parse_cluster_name(request.get("cluster"))
+        label = format_cluster_name(cluster)
         await self._offline_clusters.load_history()
-        known_clusters = self._server.rejections.known_clusters
         was_revoked = request.get("removed") is True
-        retirement = known_clusters.retired.get_kind(format_cluster_name(cluster))
-        if was_revoked and retirement is RetirementKind.REVOKED:
+        if was_revoked and self._records.is_revoked(label):
             # Neither a repeated revocation nor a failed attempt to reconnect may remove it.
             await client.send_json({"ok": True, "removed": False})
             return
 
         self._server.feed(ForgetCluster(cluster))
-        was_expected = not known_clusters.is_removed(format_cluster_name(cluster))
+        was_expected = not self._records.is_removed(label)
         is_offline = self._server.voting.get_cluster_size(cluster) == 0
 
         if is_offline and was_expected:
@@ -615,19 +584,17 @@ class ControlServer(UnixServer):
                 cause = "all of its certificates were revoked"
             else:
                 cause = "it was removed from the list"
-            # `KnownClusters` records the removal when it sees this event.
+            # `ClusterRecords` stores the removal when it sees this event.
             text = (
                 f"the cluster '{escape_cluster_name(cluster)}' "
                 f"does not use this arbitrator any more: {cause}"
             )
-            self._server.emit(
-                LogEvent(LogLevel.INFO, EventKind.REMOVED, text, format_cluster_name(cluster))
-            )
+            self._server.emit(LogEvent(LogLevel.INFO, EventKind.REMOVED, text, label))
             # A cluster that was revoked while it was off may be meant to return. Its owner then
             # needs the warning, because nobody has asked for the removal.
-            self._dismiss_own_nodes(format_cluster_name(cluster), only_if_rejected=was_revoked)
+            self._dismiss_own_nodes(label, only_if_rejected=was_revoked)
         if is_offline or not was_revoked:
-            self._server.metadata.forget_cluster(cluster)
+            self._records.forget(cluster)
 
         response = {"ok": True}
         if was_revoked:
@@ -644,7 +611,7 @@ class ControlServer(UnixServer):
         """Stream events until the client disconnects or falls too far behind."""
         server = self._server
         subscription = Subscription(
-            request, server.limits.control_queue, server.names.annotate_event
+            request, server.limits.control_queue, self._records.names.annotate_event
         )
         # No further requests are read from this connection.
         client.is_done = True

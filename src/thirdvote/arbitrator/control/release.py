@@ -63,7 +63,9 @@ class ReleaseCommand:
         # reconnect in between.
         cluster = resolve_cluster_name(self._server.voting, request.get("cluster"))
         # Names from DNS are left out. They could lead the operator to declare the wrong node off.
-        names = authoritative_names(self._server.names.get(format_cluster_name(cluster)).current)
+        names = authoritative_names(
+            self._server.records.names.get(format_cluster_name(cluster)).current
+        )
         holders, joined_at = self._get_holders(cluster, names, clock)
         requested_ids = parse_node_ids(request)
         lost = _select_releasable(
@@ -174,7 +176,7 @@ class ReleaseCommand:
     ) -> list[dict[str, Any]]:
         """Describe each node with its address and last contact, to help identify the machine."""
         await wait_with_timeout(self._offline_clusters.load_history(), HISTORY_READ_TIMEOUT_S)
-        known_nodes = self._server.rejections.known_clusters.get(format_cluster_name(cluster)).nodes
+        known_nodes = self._server.records.known.get(format_cluster_name(cluster)).nodes
         descriptions = []
         for holder in lost:
             node = known_nodes.get(holder.node, LastKnownNode())

@@ -131,7 +131,7 @@ class Story:
 async def start(directory, path, random):
     directory.mkdir()
     async with run_control_server(directory) as harness:
-        harness.server.rejections.known_clusters.clock = time.time
+        harness.server.records.known.clock = time.time
         persister = MetadataPersister(path, harness.server)
         client = await harness.connect()
         try:
@@ -152,14 +152,14 @@ async def test_every_change_is_saved_by_itself(tmp_path, monkeypatch, seed):
     compared = []
     async with start(tmp_path / "first", path, random) as story:
         await story.connect()
-        await story.server.names.save()
+        await story.server.records.save()
         for index, step in enumerate(random.choices(Story.STEPS, k=STEP_COUNT)):
             clock[0] += 100
             await step(story)
             await story.persister.flush()
             saved = path.read_bytes()
             # This writes the file even if nothing has announced a change.
-            await story.server.names.save()
+            await story.server.records.save()
             assert saved == path.read_bytes(), step.__name__
 
             expected = await story.get_saved_state()

@@ -7,13 +7,13 @@ from datetime import UTC, datetime
 
 import pytest
 
+from tests.support.fakes.cluster_records import TrackerWithRecords, make_records
 from tests.support.fakes.world import make_split_pair
 from thirdvote.arbitrator.clusters.node_names import (
     NodeNameRegistry,
     format_name_changes,
     to_log_event,
 )
-from thirdvote.arbitrator.clusters.rejected_peers import RejectionTracker
 from thirdvote.arbitrator.control.commands import ClockReading
 from thirdvote.common.system.log import FORMATTERS
 from thirdvote.core.model.events import EventKind, LogEvent
@@ -199,7 +199,7 @@ def test_rejected_node_is_not_named(registry):
     assert "in the same ring as pve1" in annotated.text
 
     # The log has the same text and hint as the status.
-    tracker = RejectionTracker()
+    tracker = TrackerWithRecords()
     tracker.on_event(event, 0.0, is_certified=True)
     (peer,) = tracker.list_peers(0.0)
     model = registry.annotate_rejected_peer(peer, str)
@@ -211,7 +211,9 @@ def test_cluster_snapshot_uses_node_names(registry):
     format_reason = ClockReading(world.now, datetime.now(UTC)).make_reason_formatter(NAMES)
     snapshot = world.state_machine.snapshot(CLUSTER, world.now, format_reason=format_reason)
 
-    cluster = registry.annotate_cluster(snapshot)
+    records = make_records()
+    records.names = registry
+    cluster = records.annotate(snapshot, CLUSTER, world.now)
 
     # The snapshot has both a list of names, and texts that use them.
     assert [(entry.node, entry.name, entry.source) for entry in cluster.names] == [

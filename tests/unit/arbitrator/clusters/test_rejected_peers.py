@@ -13,6 +13,7 @@ from math import inf
 
 import pytest
 
+from tests.support.fakes.cluster_records import TrackerWithRecords
 from tests.support.fakes.tls_node import arbitrator_context, connect_tls_node
 from tests.support.fakes.world import format_plain_reason
 from tests.support.loop_clock import wait_until
@@ -23,7 +24,6 @@ from thirdvote.arbitrator.clusters.rejected_peers import (
     ENTRY_TTL_S,
     MAX_PEERS,
     MAX_PEERS_PER_CLUSTER,
-    RejectionTracker,
 )
 from thirdvote.arbitrator.history import History
 from thirdvote.certificates.revocation_list import RevocationList
@@ -144,7 +144,7 @@ async def test_invalid_certificate_is_listed(tmp_path, ca, issue_arguments, text
 
 async def test_local_address_of_cluster_is_recorded(tmp_path, ca):
     async with run_control_server(tmp_path, context=arbitrator_context(ca)) as harness:
-        known_clusters = harness.server.rejections.known_clusters
+        known_clusters = harness.server.records.known
         with await connect_tls_node(harness, ca.issue("office")):
             await wait_until(lambda: known_clusters.get("office").own_address == "127.0.0.1")
 
@@ -178,7 +178,7 @@ async def test_known_cluster_distrusting_server_stays_listed(tmp_path, ca):
     """After a restore from an old backup, the clusters are enrolled again one at a time."""
     newer_ca = make_authority(tmp_path / "later")
     async with run_control_server(tmp_path, context=arbitrator_context(ca)) as harness:
-        harness.server.rejections.known_clusters.credentials = credentials_for("home", "office")
+        harness.server.records.known.credentials = credentials_for("home", "office")
         client = await harness.connect()
         with (
             await connect_tls_node(harness, ca.issue("home"), cluster="home"),
@@ -318,7 +318,7 @@ def feed(tracker, event, now):
 
 @pytest.fixture
 def tracker():
-    return RejectionTracker()
+    return TrackerWithRecords()
 
 
 def test_repeated_rejections_share_one_entry(tracker):
@@ -386,7 +386,7 @@ def listed_clusters(tracker, now=1.0):
 
 def test_distrusting_clusters_stay_listed_until_they_join(tracker):
     """This happens after the arbitrator was restored from an old backup."""
-    tracker.known_clusters.credentials = credentials_for(OFFICE, "rack", "slow")
+    tracker.records.known.credentials = credentials_for(OFFICE, "rack", "slow")
     feed(tracker, distrust_event("rack", "192.0.2.11", connection=1), now=1.0)
     feed(tracker, joined_event(node=1, host="192.0.2.1"), now=1.0)
     assert listed_clusters(tracker) == ["rack"]
@@ -404,7 +404,7 @@ def test_distrusting_clusters_stay_listed_until_they_join(tracker):
 
 def test_known_cluster_is_listed_for_any_reason(tracker):
     """For example, the arbitrator was restarted with a different TLS setting."""
-    tracker.known_clusters.credentials = credentials_for(OFFICE, "rack")
+    tracker.records.known.credentials = credentials_for(OFFICE, "rack")
     feed(tracker, joined_event(node=1, host="192.0.2.1", cluster=OFFICE), now=1.0)
     tls_off = EventDetails(reason=Reason(ReasonCode.TLS_OFF))
 

@@ -41,7 +41,7 @@ async def test_history_stores_ids_and_shows_current_names(tmp_path):
             (before,) = await client.get_history()
             assert before["text"] == "no vote: node 1 already had the vote when it connected"
 
-            harness.server.metadata.set_node_names(
+            harness.server.records.set_node_names(
                 ClusterName(b"c"), "cluster", {1: "pve1", 2: "pve2"}
             )
             (after,) = await client.get_history()

@@ -11,7 +11,7 @@ from thirdvote.types import LogLevel, NodeId
 def configure(harness, *node_ids):
     details = EventDetails(members=(NodeId(1),), configured=node_ids)
     event = LogEvent(LogLevel.INFO, EventKind.CHANGED, "", "c", 1, details=details)
-    harness.server.rejections.known_clusters.on_event(event, 0.0)
+    harness.server.records.known.on_event(event, 0.0)
 
 
 async def set_switch(client, **fields):
@@ -52,7 +52,7 @@ async def test_invalid_limit_is_rejected(tmp_path, for_s):
     async with run_control_server(tmp_path) as harness:
         configure(harness, 1, 2)
         assert not (await set_switch(await harness.connect(), node=2, for_s=for_s))["ok"]
-        assert not harness.server.metadata.may_be_off
+        assert not harness.server.records.get("c").may_be_off
 
 
 @pytest.mark.parametrize(
@@ -64,4 +64,4 @@ async def test_invalid_request_is_rejected(tmp_path, fields):
         configure(harness, 1, 2)
         response = await set_switch(await harness.connect(), **fields)
         assert not response["ok"]
-        assert not harness.server.metadata.may_be_off
+        assert not harness.server.records.get("c").may_be_off

@@ -182,7 +182,7 @@ async def test_invalid_names_change_nothing(client, arguments, error):
 
 async def test_name_from_settings_file_cannot_be_overridden(harness, client):
     settings = Settings(clusters={ClusterName(b"c"): ClusterSettings(names={1: "above"})})
-    harness.server.names.configure(settings)
+    harness.server.records.names.configure(settings)
 
     for name in ("below", ""):
         response = await client.name_nodes(names=[{"node": 1, "name": name}])

@@ -192,7 +192,7 @@ async def test_helper_files_follow_the_report(harness, client, files, expected):
     assert (times["boot_guard"], times["take_over"], times["files_outdated"]) == expected
 
 
-async def test_watchdog_clears_no_ha_until_the_next_tune(harness, client, monkeypatch):
+async def test_watchdog_clears_no_ha_until_the_next_tune(harness, client):
     connect(harness.server)
     await client.report_timeouts(SETUP)
     assert not (await get_cluster(client))["is_without_ha"]
@@ -205,7 +205,7 @@ async def test_watchdog_clears_no_ha_until_the_next_tune(harness, client, monkey
     assert (await get_cluster(client))["is_without_ha"]
 
     expired_at = time.time() + MAX_REPORT_AGE_S
-    monkeypatch.setattr(time, "time", lambda: expired_at)
+    harness.server.records.known.clock = lambda: expired_at
     assert not (await get_cluster(client))["is_without_ha"]
 
 
@@ -218,7 +218,7 @@ async def test_tune_resets_values_and_repeats_write_nothing(harness, client):
 
     await report(client)
     writes = []
-    harness.server.names.on_changed = lambda: writes.append(1)
+    harness.server.records.on_changed = lambda: writes.append(1)
     await report(client, ring="1.5", links_down=[])
     assert writes == []
 
@@ -271,6 +271,6 @@ async def test_reports_survive_a_restart(tmp_path, harness, client):
         await MetadataPersister(path, second.server).stop()
         voting = second.server.voting
         assert voting.get_reported_timeouts() == harness.server.voting.get_reported_timeouts()
-        second.server.rejections.known_clusters.on_event(left_event("c"), 0.0)
+        second.server.records.known.on_event(left_event("c"), 0.0)
         (offline,) = (await (await second.connect()).get_snapshot())["absent"]
         assert offline["is_without_ha"]

@@ -104,8 +104,8 @@ async def test_damaged_faults_cost_no_other_value(harness, tmp_path):
     }
     (tmp_path / "names").write_text(f'{{"thirdvote-names": 1}}\n{json.dumps(line)}\n')
     await MetadataPersister(tmp_path / "names", harness.server).stop()
-    assert harness.server.metadata.may_be_off == {"c": (2,)}
-    assert not harness.server.metadata.faults
+    assert harness.server.records.get("c").may_be_off == {2: None}
+    assert harness.server.records.get("c").faults == NO_FAULTS
 
 
 async def test_flapping_link_is_limited_and_ends_true(harness):
@@ -122,7 +122,7 @@ async def test_flapping_link_is_limited_and_ends_true(harness):
 
 async def test_each_exceeded_limit_has_one_event(harness):
     server = harness.server
-    known_clusters = server.rejections.known_clusters
+    known_clusters = server.records.known
     watcher, events = watch(server)
     advance(server, RECONNECT_GRACE_S)
 
@@ -135,7 +135,7 @@ async def test_each_exceeded_limit_has_one_event(harness):
 
     async def check_at(at, for_s):
         known_clusters.clock = lambda: at
-        server.metadata.set_may_be_off(ClusterName(b"c"), 2, "root", allowed=True, for_s=for_s)
+        server.records.set_may_be_off(ClusterName(b"c"), 2, "root", allowed=True, for_s=for_s)
         await watcher.check_all()
 
     shut_down(0.0)
@@ -153,8 +153,8 @@ async def test_limits_wait_for_the_nodes_to_reconnect(harness, nodes, overdue):
     script.add(105.0, "changed", 1, members=(1,), configured=(1, 2))
     fake_history = AsyncMock()
     fake_history.load_cluster_states.return_value = replay_events(script.events, 0.0)
-    server.rejections.known_clusters.clock = lambda: 5_000.0
-    server.metadata.set_may_be_off(ClusterName(b"office"), 2, "root", allowed=True, for_s=3_600)
+    server.records.known.clock = lambda: 5_000.0
+    server.records.set_may_be_off(ClusterName(b"office"), 2, "root", allowed=True, for_s=3_600)
     watcher, events = watch(server, fake_history)
 
     await watcher.check_all()
@@ -175,7 +175,7 @@ async def test_unreadable_history_is_tried_once(harness):
     server = harness.server
     fake_history = AsyncMock()
     fake_history.load_cluster_states.side_effect = UserError("it is damaged", "delete it")
-    server.metadata.set_may_be_off(NAME, 2, "root", allowed=True, for_s=3_600)
+    server.records.set_may_be_off(NAME, 2, "root", allowed=True, for_s=3_600)
     watcher, _ = watch(server, fake_history)
 
     counts = []

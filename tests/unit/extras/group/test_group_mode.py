@@ -99,6 +99,6 @@ async def test_stopping_leader_warns_about_a_late_change(tmp_path, monkeypatch):
     settings = Settings(str(tmp_path), ledger=ledger, tls=TlsSupport.UNSUPPORTED, history=False)
 
     async with unstarted_leader(settings) as process:
-        assert await process._server.names.save() == ""
+        assert await process._server.records.save() == ""
         await process._stop_voting()
-        assert "may be lost" in await process._server.names.save()
+        assert "may be lost" in await process._server.records.save()

@@ -6,9 +6,9 @@ from dataclasses import replace
 import pytest
 from starlette.testclient import TestClient
 
+from tests.support.fakes.cluster_records import TrackerWithRecords
 from tests.support.fakes.dashboard_services import FakeContainerEnrolment
 from tests.support.servers.dashboard import STATUS, create_dashboard, log_in
-from thirdvote.arbitrator.clusters.rejected_peers import RejectionTracker
 from thirdvote.common.children import supervisor
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.core.model.cluster import Refused
@@ -42,7 +42,7 @@ def reject_token(tokens, cluster):
     lines: list[str] = []
     reporter = EventReporter("enrolment", lines.append, time.monotonic)
     reporter.warning(str(error), cluster, "192.0.2.1:4000", error.hint, error.offer)
-    tracker = RejectionTracker()
+    tracker = TrackerWithRecords()
     event = supervisor.parse_event(lines[0].encode())
     assert event is not None
     tracker.on_event(event, 0.0, is_certified=False)
