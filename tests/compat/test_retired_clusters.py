@@ -8,7 +8,7 @@ import pytest
 
 from tests.compat.archives import export_source
 from tests.compat.releases import LAST_RELEASE
-from thirdvote.arbitrator import metadata_file
+from thirdvote.arbitrator.clusters import metadata_file
 from thirdvote.arbitrator.clusters.node_names import NO_LEARNED_NAMES
 from thirdvote.arbitrator.clusters.retirement import Retirement, RetirementKind
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 READ_SCRIPT = """
 import pathlib, sys
-from thirdvote.arbitrator.metadata_file import _read_file
+from thirdvote.arbitrator.clusters.metadata_file import _read_file
 content = _read_file(pathlib.Path(sys.argv[1]))
 assert not content.is_corrupt and [cluster.name for cluster in content.clusters] == ["office"]
 """

@@ -40,6 +40,7 @@ from tests.support.servers.dashboard import create_test_client
 from thirdvote.api.shapes import Absent, Cluster
 from thirdvote.arbitrator.clusters.known_clusters import KnownClusters
 from thirdvote.arbitrator.clusters.node_names import to_log_event
+from thirdvote.arbitrator.clusters.offline_clusters import OfflineClusters
 from thirdvote.arbitrator.clusters.recorded_faults import update_overdue_nodes
 from thirdvote.arbitrator.clusters.rejected_peers import (
     TRACKED_EVENTS,
@@ -49,7 +50,6 @@ from thirdvote.arbitrator.clusters.rejected_peers import (
 from thirdvote.arbitrator.control.commands import ClockReading
 from thirdvote.arbitrator.ledger.file import LedgerError, LedgerFile
 from thirdvote.arbitrator.ledger.link import ledger_status_event
-from thirdvote.arbitrator.offline_clusters import OfflineClusters
 from thirdvote.certificates import expiry, inventory, server_certificates
 from thirdvote.certificates.expiry_warning import CertificateWarning
 from thirdvote.common.children.child_process import EventReporter

@@ -28,6 +28,8 @@ from typing import TYPE_CHECKING, Any
 from thirdvote.arbitrator.certificate_watch import CertificateManager
 from thirdvote.arbitrator.cluster_batches import batch_clusters
 from thirdvote.arbitrator.clusters.cluster_records import is_off_limit
+from thirdvote.arbitrator.clusters.fault_watch import FaultWatcher
+from thirdvote.arbitrator.clusters.offline_clusters import OfflineClusters
 from thirdvote.arbitrator.clusters.rejected_peers import (
     OWN_CA_REASONS,
     RejectedPeer,
@@ -48,9 +50,7 @@ from thirdvote.arbitrator.control.codec import (
     resolve_cluster_name,
 )
 from thirdvote.arbitrator.control.release import ReleaseCommand
-from thirdvote.arbitrator.fault_watch import FaultWatcher
 from thirdvote.arbitrator.history import History
-from thirdvote.arbitrator.offline_clusters import OfflineClusters
 from thirdvote.arbitrator.server import Server
 from thirdvote.common.history.history_file import HistoryQuery
 from thirdvote.common.net.unix_socket import (

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from math import inf
 from typing import Any
 
+from thirdvote.arbitrator.clusters.offline_clusters import OfflineClusters
 from thirdvote.arbitrator.control.codec import (
     ClockReading,
     dataclass_to_dict,
@@ -14,7 +15,6 @@ from thirdvote.arbitrator.control.codec import (
     parse_time,
     resolve_cluster_name,
 )
-from thirdvote.arbitrator.offline_clusters import OfflineClusters
 from thirdvote.arbitrator.server import Server
 from thirdvote.common.net.unix_socket import Request, UnixConnection
 from thirdvote.common.system.tasks import wait_with_timeout

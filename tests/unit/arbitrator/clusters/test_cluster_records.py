@@ -7,10 +7,10 @@ from random import Random
 import pytest
 
 from tests.unit.arbitrator.control.helpers import TIMES, encode_join, run_control_server
-from thirdvote.arbitrator import metadata_file
-from thirdvote.arbitrator.fault_watch import FaultWatcher
-from thirdvote.arbitrator.metadata_file import MetadataPersister
-from thirdvote.arbitrator.offline_clusters import OfflineClusters
+from thirdvote.arbitrator.clusters import metadata_file
+from thirdvote.arbitrator.clusters.fault_watch import FaultWatcher
+from thirdvote.arbitrator.clusters.metadata_file import MetadataPersister
+from thirdvote.arbitrator.clusters.offline_clusters import OfflineClusters
 from thirdvote.core.model.event_details import DisconnectKind, EventDetails
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.reasons import Reason, ReasonCode

@@ -9,7 +9,7 @@ import pytest
 from tests.unit.arbitrator.control.helpers import TIMES, encode_join, left_event, run_control_server
 from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Cluster
-from thirdvote.arbitrator.metadata_file import MetadataPersister
+from thirdvote.arbitrator.clusters.metadata_file import MetadataPersister
 from thirdvote.core.model.cluster import REPORT_GRACE_S
 from thirdvote.core.protocol.codec import encode
 from thirdvote.core.protocol.messages import NodeList

@@ -9,10 +9,14 @@ import pytest
 from tests.support.samples.clusters import build_degraded_cluster, build_reporting_cluster
 from tests.support.samples.histories import EventScript
 from tests.unit.arbitrator.control.helpers import run_control_server
+from thirdvote.arbitrator.clusters.fault_watch import (
+    LINK_CHANGE_BURST,
+    LINK_CHANGE_INTERVAL_S,
+    FaultWatcher,
+)
+from thirdvote.arbitrator.clusters.metadata_file import MetadataPersister
+from thirdvote.arbitrator.clusters.offline_clusters import OfflineClusters
 from thirdvote.arbitrator.clusters.recorded_faults import NO_FAULTS, update_links
-from thirdvote.arbitrator.fault_watch import LINK_CHANGE_BURST, LINK_CHANGE_INTERVAL_S, FaultWatcher
-from thirdvote.arbitrator.metadata_file import MetadataPersister
-from thirdvote.arbitrator.offline_clusters import OfflineClusters
 from thirdvote.common.history.history_file import replay_events
 from thirdvote.core.model.cluster import Peer
 from thirdvote.core.model.event_details import DisconnectKind, EventDetails

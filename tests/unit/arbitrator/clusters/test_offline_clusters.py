@@ -9,8 +9,8 @@ import pytest
 from tests.support.fakes.cluster_records import TrackerWithRecords
 from tests.support.samples.clusters import REJECTED_NODE
 from thirdvote.api.shapes import Absent
-from thirdvote.arbitrator import offline_clusters
-from thirdvote.arbitrator.offline_clusters import OfflineClusters
+from thirdvote.arbitrator.clusters import offline_clusters
+from thirdvote.arbitrator.clusters.offline_clusters import OfflineClusters
 from thirdvote.certificates.worker_client import ServerCredentials
 from thirdvote.common.history.replay import replay_events
 from thirdvote.core.model.event_details import NO_DETAILS, DisconnectKind, EventDetails

@@ -7,12 +7,12 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from thirdvote.arbitrator.clusters.cluster_records import RecordsOwner
+from thirdvote.arbitrator.clusters.offline_clusters import OfflineClusters
 from thirdvote.arbitrator.clusters.recorded_faults import (
     RecordedFaults,
     update_links,
     update_overdue_nodes,
 )
-from thirdvote.arbitrator.offline_clusters import OfflineClusters
 from thirdvote.common.system.rate_limit import RateLimiter
 from thirdvote.common.system.tracebacks import report_exception
 from thirdvote.core.model.events import LogEvent

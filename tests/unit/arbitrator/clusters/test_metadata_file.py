@@ -14,8 +14,8 @@ import pytest
 from tests.support.loop_clock import settle, wait_until
 from tests.support.servers.arbitrator import run_arbitrator
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
-from thirdvote.arbitrator import metadata_file
-from thirdvote.arbitrator.metadata_file import MetadataPersister
+from thirdvote.arbitrator.clusters import metadata_file
+from thirdvote.arbitrator.clusters.metadata_file import MetadataPersister
 from thirdvote.common.storage.database import BROKEN_SUFFIX
 from thirdvote.core.model.node_names import SOURCE_ADMINISTRATOR, SOURCE_CLUSTER, names_by_id
 from thirdvote.core.portable.quorum_device import Dependency
