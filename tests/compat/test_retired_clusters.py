@@ -9,8 +9,8 @@ import pytest
 from tests.compat.archives import export_source
 from tests.compat.releases import LAST_RELEASE
 from thirdvote.arbitrator.clusters import metadata_file
+from thirdvote.arbitrator.clusters.cluster_records import Retirement, RetirementKind
 from thirdvote.arbitrator.clusters.node_names import NO_LEARNED_NAMES
-from thirdvote.arbitrator.clusters.retirement import Retirement, RetirementKind
 
 pytestmark = pytest.mark.slow
 

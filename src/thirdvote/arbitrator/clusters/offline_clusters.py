@@ -37,9 +37,9 @@ class OfflineClusters:
 
     def __init__(self, server: RecordsOwner, history: History | None) -> None:
         self._server = server
-        self._known_clusters = server.records.known
+        self._known = server.records.known
         self._history = history
-        self._started_at = self._known_clusters.clock()
+        self._started_at = self._known.clock()
         self._grace_ends_at = server.now() + RECONNECT_GRACE_S
         self._is_history_loaded = False
 
@@ -56,7 +56,7 @@ class OfflineClusters:
             states = {}
             if self._history is not None:
                 states = await self._history.load_cluster_states(self._started_at)
-            self._known_clusters.restore(states, self._server.now())
+            self._known.restore(states, self._server.now())
             self._is_history_loaded = True
 
     async def find(
@@ -100,7 +100,7 @@ class OfflineClusters:
         Peers are matched by address if possible. The cluster may have been renamed, and a peer that
         uses a stolen certificate from another address explains nothing.
         """
-        hosts = self._known_clusters.get_node_addresses(name).values()
+        hosts = self._known.get_node_addresses(name).values()
         if not hosts:
             return by_cluster.get(name)
         for host in hosts:
@@ -111,7 +111,7 @@ class OfflineClusters:
     def _add_details(
         self, cluster: Absent, rejected_node: Refused | None, *, has_vote: bool
     ) -> Absent:
-        last_known = self._known_clusters.get(cluster.name)
+        last_known = self._known.get(cluster.name)
         # The ledger remembers a stale node even after it was deleted from the cluster.
         deleted = last_known.find_deleted_nodes().difference(cluster.last)
         # The vote also stays with a daemon that was stopped just before its heartbeat.
@@ -138,9 +138,7 @@ class OfflineClusters:
     def _add_lost_addresses(self, clusters: list[Absent]) -> list[Absent]:
         """Mark the clusters that last connected to an address that this host no longer has."""
         # `own_address` is the arbitrator's address, not the cluster's.
-        last_addresses = [
-            self._known_clusters.get(cluster.name).own_address for cluster in clusters
-        ]
+        last_addresses = [self._known.get(cluster.name).own_address for cluster in clusters]
         lost_addresses = {address for address in set(last_addresses) if is_remote_address(address)}
         # A container may be unable to see the host's addresses.
         if not lost_addresses or has_isolated_network():

@@ -6,7 +6,7 @@ repeats an event or forgets a dead link, even without a history. Nothing here af
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 from thirdvote.core.model.cluster import Cluster, DeadLink, OffLimit
@@ -97,7 +97,11 @@ def update_overdue_nodes(
     """Return the faults after a check of the limits, and an event for each newly exceeded one."""
     by_node = {overdue.node: overdue for overdue in faults.overdue_nodes}
     events = []
-    for overdue in _list_overdue(limits, last_known):
+    for limit in limits:
+        if not limit.exceeded:
+            continue
+        off_since = last_known.nodes[limit.node].off_since
+        overdue = OverdueNode(node=limit.node, off_since=off_since, for_s=limit.for_s)
         if _is_news(overdue, by_node.get(overdue.node)):
             by_node[overdue.node] = overdue
             text = f"has been off for more than {format_limit(overdue.for_s)}"
@@ -107,15 +111,6 @@ def update_overdue_nodes(
                 LogEvent(LogLevel.WARNING, kind, text, name, overdue.node, details=details)
             )
     return replace(faults, overdue_nodes=tuple(by_node.values())), events
-
-
-def _list_overdue(
-    limits: Iterable[OffLimit], last_known: LastKnownCluster
-) -> Iterator[OverdueNode]:
-    for limit in limits:
-        if limit.exceeded:
-            off_since = last_known.nodes[limit.node].off_since
-            yield OverdueNode(node=limit.node, off_since=off_since, for_s=limit.for_s)
 
 
 def _is_news(overdue: OverdueNode, recorded: OverdueNode | None) -> bool:
