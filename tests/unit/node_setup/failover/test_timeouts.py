@@ -513,18 +513,6 @@ def test_join_advises_four_nodes_a_lower_token(tmp_path):
     assert any("lower `token` to 5000" in line for line in output)
 
 
-@pytest.mark.parametrize(("key", "value"), [("token", "20000"), ("consensus", "24000")])
-def test_join_refuses_new_cluster_that_ha_would_fence(tmp_path, key, value):
-    fake_cluster = create_fake_proxmox_cluster(tmp_path, PROXMOX)
-    fake_cluster.hosts[0].run("corosync-cmapctl", "-s", f"runtime.config.totem.{key}", "u32", value)
-
-    with pytest.raises(UserError, match=key) as raised:
-        make_join_job(fake_cluster).prepare()
-
-    assert "--force" in raised.value.hint
-    assert "`tune`" not in raised.value.hint
-
-
 def test_join_only_warns_a_cluster_that_reconnects(tmp_path):
     fake_cluster = create_fake_proxmox_cluster(tmp_path, PROXMOX)
     run_join(fake_cluster)

@@ -1,0 +1,55 @@
+"""Tests that `join` refuses, and `tune` warns of, the risks in the outlook that need --force."""
+
+import pytest
+
+from tests.support.fakes.node_hosts import create_fake_proxmox_cluster
+from tests.support.samples.corosync_confs import PROXMOX
+from tests.support.setup_jobs import make_join_job, make_tune_job
+from thirdvote.errors import UserError
+from thirdvote.node_setup.conf import conf_edit
+from thirdvote.node_setup.conf.cluster import choose_device, parse_cluster
+
+# With two votes for each node, the setup chooses lms.
+LMS_CONF = PROXMOX.replace("quorum_votes: 1", "quorum_votes: 2")
+
+FATAL_OPTIONS = [
+    pytest.param(PROXMOX, "runtime.config.totem.token", 20_000, id="token"),
+    pytest.param(PROXMOX, "runtime.config.totem.consensus", 24_000, id="consensus"),
+    pytest.param(LMS_CONF, "quorum.wait_for_all", 1, id="wait_for_all"),
+]
+
+
+def create_fake_cluster_with(tmp_path, text, key, value):
+    """Return a cluster whose second node runs with this option, and the option's quoted name."""
+    fake_cluster = create_fake_proxmox_cluster(tmp_path, text)
+    fake_cluster.hosts[1].run("corosync-cmapctl", "-s", key, "u32", str(value))
+    return fake_cluster, f"`{key.rpartition('.')[2]}`"
+
+
+@pytest.mark.parametrize(("text", "key", "value"), FATAL_OPTIONS)
+def test_join_needs_force(tmp_path, text, key, value):
+    fake_cluster, option = create_fake_cluster_with(tmp_path, text, key, value)
+
+    with pytest.raises(UserError, match=option) as raised:
+        make_join_job(fake_cluster).prepare()
+    assert raised.value.hint.endswith("add --force")
+    assert "`tune`" not in raised.value.hint
+
+    job = make_join_job(fake_cluster, force=True)
+    job.prepare()
+    assert option in job.plan.done_message
+
+
+@pytest.mark.parametrize(("text", "key", "value"), FATAL_OPTIONS)
+def test_tune_only_warns(tmp_path, text, key, value):
+    text = conf_edit.with_device(text, "10.0.0.9", choose_device(parse_cluster(text), forced=False))
+    fake_cluster, option = create_fake_cluster_with(tmp_path, text, key, value)
+    for host in fake_cluster.hosts:
+        (host.root / "running").touch()
+    output = []
+    job = make_tune_job(fake_cluster, output)
+
+    job.prepare()
+
+    assert any(line.startswith("warning: ") and option in line for line in output)
+    assert option in job.plan.done_message
