@@ -12,7 +12,7 @@ from tests.support.samples.clusters import (
 )
 from thirdvote.core.portable.bootstrap_command import TUNE_HINT
 from thirdvote.explain.risks import advise_on_proxy
-from thirdvote.node_setup.enrol.token_enrolment import MAX_TEXT_LENGTH
+from thirdvote.node_setup.enrol.https_request import MAX_TEXT_LENGTH
 
 
 def test_advice_gives_failover_time_and_fix():

@@ -25,6 +25,9 @@ SERVER_NAME = "Qnetd Server"
 
 _OPENSSL_VERIFY_FAILED = "CERTIFICATE_VERIFY_FAILED"
 
+# Longer messages from the arbitrator are truncated.
+MAX_TEXT_LENGTH = 500
+
 
 class ArbitratorUnreachableError(UserError):
     """The arbitrator cannot be reached over HTTPS, or the server cannot prove its identity."""
@@ -124,3 +127,11 @@ def _verification_error(error: ssl.SSLError, endpoint: str) -> UserError:
         f"nothing secret was sent. Is it the arbitrator, and is {now} UTC the right time? "
         "`timedatectl` shows whether it is synchronised",
     )
+
+
+def sanitize(value: object) -> str:
+    """Make a value from the network safe to print on a terminal. Non-strings become ""."""
+    if not isinstance(value, str):
+        return ""
+    text = value[:MAX_TEXT_LENGTH]
+    return "".join(character if character.isprintable() else "?" for character in text)

@@ -39,12 +39,10 @@ from thirdvote.node_setup.enrol import authenticated_requests
 from thirdvote.node_setup.enrol.https_request import (
     ArbitratorUnreachableError,
     not_an_arbitrator_error,
+    sanitize,
     send_request,
 )
 from thirdvote.node_setup.execution.host import Host
-
-# Longer messages from the arbitrator are truncated.
-MAX_TEXT_LENGTH = 500
 
 RECEIPT_BYTES = 16
 
@@ -141,7 +139,7 @@ class TokenEnrolment:
 
     def explain_rejection(self, cluster_name: str) -> tuple[str, str]:
         response = self._post_with_receipt("/refused", cluster_name)
-        return _sanitize(response.get("text")), _sanitize(response.get("remedy"))
+        return sanitize(response.get("text")), sanitize(response.get("remedy"))
 
     def nodes_by_certificate(self, cluster_name: str) -> tuple[Collection[int], Collection[int]]:
         response = self._post_with_receipt("/nodes", cluster_name)
@@ -155,7 +153,7 @@ class TokenEnrolment:
 
     def confirm_certificate(self, cluster_name: str, may_revoke: bool = True) -> str:
         response = self._post_with_receipt("/keep" if may_revoke else "/keep-all", cluster_name)
-        return _sanitize(response.get("advice"))
+        return sanitize(response.get("advice"))
 
     def revoke_certificate(self, cluster_name: str) -> str:
         if not self._may_be_signed:
@@ -196,10 +194,10 @@ class TokenEnrolment:
             raise not_an_arbitrator_error(self._endpoint)
 
         if status != http.HTTPStatus.OK:
-            message = _sanitize(response.get("error")) or f"status {status}"
+            message = sanitize(response.get("error")) or f"status {status}"
             if not message.startswith("the arbitrator "):
                 message = f"the arbitrator refuses: {message}"
-            hint = _sanitize(response.get("remedy")) or "its log says why"
+            hint = sanitize(response.get("remedy")) or "its log says why"
             raise EnrolmentRejectedError(message, hint, status)
         return response
 
@@ -208,14 +206,6 @@ class TokenEnrolment:
             f"the answer of {self._endpoint} is incomplete",
             "the arbitrator may run another version of thirdvote",
         )
-
-
-def _sanitize(value: object) -> str:
-    """Make a value from the network safe to print on a terminal. Non-strings become ""."""
-    if not isinstance(value, str):
-        return ""
-    text = value[:MAX_TEXT_LENGTH]
-    return "".join(character if character.isprintable() else "?" for character in text)
 
 
 def _extract_certificates(text: str) -> list[str]:
