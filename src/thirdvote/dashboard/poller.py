@@ -132,10 +132,16 @@ class StatePoller:
     async def _poll_status(self) -> None:
         while True:
             try:
-                self._state.set_status(await self._arbitrator.status())
+                status = await self._arbitrator.status()
+                self._state.set_status(status)
             except UserError:
                 self._state.set_status(None)
                 raise
+            # No event names the clusters whose outlook changes with the state of the ledger.
+            is_ledger_failing = status["ledger"]["state"] != "ok"
+            for name, view in self._state.clusters.items():
+                if view.cluster and view.cluster.is_ledger_failing != is_ledger_failing:
+                    self._mark_changed(name)
             self._subscription_ended.clear()
             # Poll at once if the subscription ends, because the arbitrator may have stopped.
             await wait_with_timeout(self._subscription_ended.wait(), STATUS_INTERVAL_S)

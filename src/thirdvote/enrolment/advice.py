@@ -13,6 +13,7 @@ from thirdvote.api.codec import from_json
 from thirdvote.control_client import ControlClient
 from thirdvote.core.model.cluster import Cluster
 from thirdvote.core.portable.bootstrap_command import format_outdated_settings
+from thirdvote.core.portable.outlook import NO_RISKS, Promise
 from thirdvote.errors import UserError
 from thirdvote.explain.risks import advise_on_proxy, assess_outlook
 
@@ -30,11 +31,17 @@ def get_join_advice(control: Path, cluster: str) -> str:
 
 
 def get_report_feedback(control: Path, cluster: str) -> dict[str, Any]:
-    """Return the settings that contradict a cluster's timeouts, and its longest failover."""
+    """Return the settings that contradict a cluster's timeouts, and its outlook."""
     snapshot = _fetch_cluster(control, cluster)
+    outlook = NO_RISKS if snapshot is None else assess_outlook(snapshot)
     return {
         "contradicting_settings": () if snapshot is None else _get_contradictions(snapshot),
-        "after_failure_s": None if snapshot is None else assess_outlook(snapshot).failover_s,
+        "after_failure_s": outlook.failover_s,
+        "risks": [
+            {"summary": risk.summary, "text": risk.sentence, "remedy": risk.remedy}
+            for risk in outlook.risks
+            if risk.voids is Promise.SURVIVAL
+        ],
     }
 
 

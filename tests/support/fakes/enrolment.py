@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass, field
 
+from thirdvote.core.portable.outlook import NO_RISKS
 from thirdvote.errors import UserError
 
 
@@ -43,6 +44,7 @@ class FakeEnrolment:
 
     def send_timeout_report(self, cluster_name, times, nodes):
         self.times.update(times.to_json())
+        return NO_RISKS
 
     def explain_rejection(self, cluster_name):
         return self.rejection

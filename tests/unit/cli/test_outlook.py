@@ -1,5 +1,7 @@
 """Tests that no screen makes a promise that a row of the outlook voids."""
 
+import json
+import random
 import re
 from dataclasses import replace
 from math import inf
@@ -18,14 +20,15 @@ from tests.support.samples.clusters import (
     build_view,
 )
 from tests.support.samples.doctor_facts import CONF, make_arbitrator_facts, make_node_facts
-from thirdvote.api.shapes import Bounds, NodeLinks
+from thirdvote.api.shapes import Bounds, Dependency, NodeLinks
 from thirdvote.cli import plan
 from thirdvote.cli.arbitrator_report import ArbitratorReport
 from thirdvote.cli.clusters import show_cluster
 from thirdvote.common.system.deployment import rewrite_settings_for_host
 from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.core.portable.outlook import RISKS, Promise
-from thirdvote.dashboard.web import metrics
+from thirdvote.core.voting.interface import TimeoutsReported
+from thirdvote.dashboard.web import api, metrics
 from thirdvote.dashboard.web.badge import draw_cluster
 from thirdvote.dashboard.web.pages.cluster import forecast_failures
 from thirdvote.doctor import check_clusters, check_conf
@@ -34,14 +37,25 @@ from thirdvote.enrolment import advice
 from thirdvote.explain.failover_estimates import describe_next_failure
 from thirdvote.explain.plan.plan_json import plan_to_json
 from thirdvote.explain.readiness import assess_readiness
-from thirdvote.explain.risks import assess_outlook, collect_facts
-from thirdvote.node_setup.failover.timeout_report import print_failover_time
+from thirdvote.explain.risks import assess_outlook, collect_facts, is_behind_proxy
+from thirdvote.extras.mqtt.messages import build_cluster_state
+from thirdvote.node_setup.enrol.authenticated_requests import parse_outlook
 from thirdvote.node_setup.nodes.running_cluster import PROXMOX_CONF_PATH
+from thirdvote.node_setup.tasks.failover_warnings import print_outlook
+from thirdvote.sim.arbitrator import CLUSTER, get_reported_timeouts
+from thirdvote.sim.schedule import Schedule, Setup
+from thirdvote.sim.world import World
+from thirdvote.types import Algorithm, Handover
 
 SURVIVAL_RE = re.compile(r"survives the loss|regains? quorum|MET Quorum|may fail: [1-9]")
 TIME_RE = re.compile(r"takes? up to|uorum within")
 
 HEALTHY = build_cluster(ha_guests="possible", times=BOOT_GUARD_TIMEOUTS)
+
+
+# Enough for every row to apply to several of the generated clusters.
+GENERATED_COUNT = 64
+CONNECTED_S = 5.0
 
 
 def with_times(**changes):
@@ -61,23 +75,66 @@ CLUSTERS = {
     "token setting without a report": replace(HEALTHY, token_setting_ms=16_000, times=None),
     "consensus": with_times(consensus_ms=24_000),
     "long forecast": replace(HEALTHY, bounds=replace(HEALTHY.bounds, after_failure_s=70.0)),
+    "missing time": replace(HEALTHY, bounds=replace(HEALTHY.bounds, after_failure_s=None)),
     "proxy": replace(HEALTHY, nodes=build_proxied_cluster().nodes),
     "slow path": replace(HEALTHY, nodes=(build_node(1, round_trip_s=0.9), build_node(2))),
 }
 
 
+def generate_cluster(seed):
+    """Return a real snapshot of a random cluster whose nodes are all up."""
+    rng = random.Random(seed)
+
+    def rarely(usual, *others):
+        return rng.choice(others) if rng.random() < 0.25 else usual
+
+    nodes = rarely(2, 3, 4)
+    setup = Setup(
+        nodes=nodes,
+        algorithm=Algorithm.LMS if nodes == 3 else rarely(Algorithm.FFSPLIT, Algorithm.LMS),
+        handover=rarely(Handover.SAFE, Handover.FAST, Handover.STOCK),
+        timeout_ms=rng.choice([2_500, 10_000]),
+        token_ms=rarely(3_000, 10_000, 20_000),
+        has_token_setting=rarely(False, True),
+        wait_for_all=rarely(False, True),
+        tls=rarely(True, False),
+        through_proxy=rarely(False, True),
+        has_reported_timeouts=True,
+        ha_guests=rarely(True, False),
+    )
+    guest = Dependency(rng.choice(["arbitrator", "router"]))
+    name_server = Dependency("name-server", 1)
+    dependencies = rarely((), (guest,), (replace(guest, node=2),), (name_server,))
+    report = replace(get_reported_timeouts(setup), dependencies=dependencies)
+    # The arbitrator's settings then contradict the report.
+    report = rarely(report, replace(report, token_ms=3_000), replace(report, wait_for_all=False))
+
+    world = World(Schedule(seed=seed, setup=setup, faults=(), until=CONNECTED_S))
+    world.engine.run(CONNECTED_S)
+    voting = world.arbitrator.state_machine
+    voting.step(TimeoutsReported(CLUSTER, rarely(report, None, report)), world.engine.now)
+    is_ledger_failing = rarely(False, False, True)
+    cluster = voting.snapshot(CLUSTER, world.engine.now, is_ledger_failing=is_ledger_failing)
+    return replace(cluster, name="office")
+
+
 def render_screens(cluster, capsys):
     """Return the text of each screen, by its name."""
     view = build_view(cluster)
+    ledger_state = "failing" if cluster.is_ledger_failing else "ok"
     live_state = SimpleNamespace(clusters={"office": view}, fresh_status=STATUS)
-    status = SimpleNamespace(ledger=SimpleNamespace(state="ok"), tune_command=None)
+    status = SimpleNamespace(ledger=SimpleNamespace(state=ledger_state), tune_command=None)
     arbitrator = make_arbitrator_facts(clusters=(cluster,))
     checks = assess_readiness(view, status, []).checks
     with patch.object(advice, "_fetch_cluster", return_value=cluster):
-        reported_s = advice.get_report_feedback(None, "office")["after_failure_s"]
+        reported = parse_outlook(advice.get_report_feedback(None, "office"))
     existing = plan.from_arbitrator(cluster)
     limit_s = next(row[-1](view) for row in metrics.CLUSTER_METRICS if "handover_limit" in row[0])
+    sensors = json.loads(build_cluster_state(view))
     screens = {
+        "mqtt": f"may fail: {sensors['may-fail']}"
+        + (" takes up to" if sensors["handover"] else ""),
+        "api plan": str(api._compute_plan(view)),
         "metric": f"takes up to {limit_s}" if limit_s < inf else "",
         "plan --json": str(plan_to_json(existing.setup, existing.state, existing.names)),
         "badge": str(draw_cluster(live_state, "office", 0.0)),
@@ -95,16 +152,66 @@ def render_screens(cluster, capsys):
         "clusters": lambda: show_cluster(view, with_details=True),
         "list of clusters": lambda: show_cluster(view, with_details=False),
         "plan": lambda: plan._show_existing(existing),
-        "setup and tune": lambda: print_failover_time(reported_s, print),
+        "setup and tune": lambda: print_outlook(
+            SimpleNamespace(print_line=print, risks=[]), reported
+        ),
     }.items():
         show()
         screens[name] = " ".join(capsys.readouterr().out.split())
     return screens
 
 
-@pytest.mark.parametrize("row", RISKS)
-def test_every_row_has_a_cluster(row):
-    assert any(row(collect_facts(cluster)) for cluster in CLUSTERS.values())
+def find_screens(screens, pattern):
+    return {name for name, text in screens.items() if re.search(pattern, text)}
+
+
+def test_every_row_has_a_cluster():
+    clusters = [*CLUSTERS.values(), *map(generate_cluster, range(GENERATED_COUNT))]
+    facts = list(map(collect_facts, clusters))
+    assert [row.__name__ for row in RISKS if not any(map(row, facts))] == []
+
+
+@pytest.mark.parametrize("seed", range(GENERATED_COUNT))
+def test_screens_agree_with_each_other(seed, capsys):
+    """This test does not consult the outlook, so it also notices a missing row."""
+    cluster = generate_cluster(seed)
+    screens = render_screens(cluster, capsys)
+    with_time = find_screens(screens, TIME_RE)
+    with_survival = find_screens(screens, SURVIVAL_RE)
+    hosts = [entry.node for entry in cluster.dependencies or () if entry.part != "name-server"]
+    is_warned = "warning:" in screens["setup and tune"]
+
+    assert screens["api plan"] == screens["plan --json"]
+    assert is_warned == ("may fail to take over" in screens["plan"]) or hosts
+    if hosts or cluster.is_ledger_failing:
+        assert cluster.bounds.after_failure_s is None
+    if cluster.bounds.after_failure_s is None:
+        assert not with_time
+        assert not TIME_RE.search(cluster.bounds.advice)
+        assert is_warned or hosts
+        assert "MET Quorum" not in screens["readiness"]
+    else:
+        assert with_time >= {"metric", "mqtt", "setup and tune", "clusters"}
+
+    if is_warned:
+        assert not with_survival
+    elif not hosts:
+        assert with_survival >= {"api and metrics", "mqtt", "plan", "api plan", "failures"}
+    elif len(cluster.nodes) == 2:
+        assert with_survival <= {"plan", "plan --json", "api plan"}
+        assert ("survives the loss of node 1," in screens["plan"]) == (hosts == [2])
+
+    if cluster.is_ledger_failing:
+        assert find_screens(screens, "ledger") >= {"clusters", "plan", "setup and tune"}
+        assert "WARNING Failover is at risk" in screens["readiness"]
+    elif hosts:
+        assert find_screens(screens, "vote depends on") >= {"clusters", "list of clusters"}
+        assert "WARNING The vote may be lost too" in screens["readiness"]
+    for cause in ("arbitrator's `token`", "`wait_for_all` can", "no time limit"):
+        if find_screens(screens, cause):
+            assert cause in screens["setup and tune"]
+    if is_behind_proxy(cluster) and "through a proxy" not in screens["doctor"]:
+        assert "no time limit" in screens["doctor"]
 
 
 def test_default_cluster_gets_the_promises(capsys):

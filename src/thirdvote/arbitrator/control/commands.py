@@ -271,7 +271,9 @@ class ControlServer(UnixServer):
         for name in names:
             node_names = self._records.names.get(format_cluster_name(name)).by_node
             format_reason = clock.make_reason_formatter(node_names)
-            cluster = server.voting.snapshot(name, clock.now, clock.format_iso, format_reason)
+            cluster = server.voting.snapshot(
+                name, clock.now, clock.format_iso, format_reason, server.is_ledger_failing
+            )
             if cluster is None:
                 continue
             rejected_nodes = tuple(

@@ -6,7 +6,7 @@ options. `assess` compares them with the table `RISKS`, and every screen lays ou
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
 from enum import Enum
 from math import inf
@@ -15,6 +15,7 @@ from thirdvote.core.portable.bootstrap_command import TUNE_HINT
 from thirdvote.core.portable.fault_tolerance import LMS, VoteCount
 from thirdvote.core.portable.quorum_device import (
     DEFAULT_TOKEN_MS,
+    Dependency,
     can_lose_several_nodes,
     describe_power_cut,
     effective_token_ms,
@@ -57,6 +58,8 @@ class Promise(Enum):
     SURVIVAL = "survival"
     # In a large cluster, a single loss needs no vote, so a slow vote endangers only this promise.
     MULTI_LOSS_SURVIVAL = "survival of several losses at once"
+    # Without this promise, the count of the votes still shows which losses the cluster survives.
+    VOTE = "a vote that outlasts any node"
     TIME = "time"
     NO_OVERLAP = "no overlap"
 
@@ -80,13 +83,18 @@ class Facts:
     uses_leases: bool | None = None
     # Without the timer, the arbitrator learns of a correction only from `tune`.
     has_timer: bool | None = None
+    dependencies: Collection[Dependency] = ()
+    node_names: Mapping[int, str] | None = None
 
     # Only the arbitrator knows the rest. Here, `inf` stands for a time without a limit.
+    is_ledger_failing: bool = False
     is_handover_safe: bool | None = None
     # The arbitrator's own `token` setting, which lacks the time that Corosync adds per node.
     token_setting_ms: int | None = None
     handover_s: float | None = None
     failover_s: float | None = None
+    # Whether `failover_s` should be known. It need not be while a node is without the vote.
+    expects_time: bool = False
     # The token timeout that `failover_s` assumes, as a suffix for that time.
     assumption: str = ""
     overlap_s: float | None = None
@@ -123,6 +131,8 @@ class Risk:
     needs_force: bool = False
     # Whether the remedy ends with `tune`.
     needs_tuning: bool = False
+    # A risk that is also reported as a problem, with its remedy, needs only this label in a list.
+    problem_label: str = ""
 
     @property
     def sentence(self) -> str:
@@ -136,6 +146,33 @@ def _overlap(facts: Facts) -> Risk | None:
     summary = f"both sides can have quorum {'indefinitely' if facts.overlap_s == inf else limit}"
     long_text = f"after a network split, {summary} (an overlap)"
     return Risk(Promise.NO_OVERLAP, summary, facts.overlap_remedy, long_text)
+
+
+def _failing_ledger(facts: Facts) -> Risk | None:
+    if not facts.is_ledger_failing:
+        return None
+    return Risk(
+        Promise.SURVIVAL,
+        "failover is at risk, because the arbitrator's ledger is failing",
+        "run `thirdvote status` on the arbitrator to see why",
+        problem_label="Failover is at risk",
+    )
+
+
+def _dependency(facts: Facts) -> Risk | None:
+    dependency = next((entry for entry in facts.dependencies if entry.takes_the_vote), None)
+    if dependency is None:
+        return None
+    host = "a guest"
+    if dependency.node is not None:
+        host = (facts.node_names or {}).get(dependency.node, f"node {dependency.node}")
+    return Risk(
+        Promise.VOTE,
+        f"failover is at risk, because the vote depends on {host}",
+        dependency.remedy,
+        dependency.sentence(host),
+        problem_label="The vote may be lost too",
+    )
 
 
 def _high_expected_votes(facts: Facts) -> Risk | None:
@@ -161,7 +198,7 @@ def _wait_for_all(facts: Facts) -> Risk | None:
         "`wait_for_all` can prevent failover",
         'follow "Remove wait_for_all" in docs/faster-failover.md',
         help_path="faster-failover#remove-wait_for_all",
-        needs_force=facts.votes.algorithm in (LMS, "2nodelms"),
+        needs_force=facts.votes.algorithm == LMS,
     )
 
 
@@ -173,6 +210,25 @@ def _no_dead_peer_detection(facts: Facts) -> Risk | None:
         "failover has no time limit without dead-peer detection",
         'turn dead-peer detection back on, or set `handover = "safe"` in the settings',
     )
+
+
+def _missing_time(facts: Facts) -> Risk | None:
+    if facts.failover_s is not None or not facts.expects_time:
+        return None
+    causes = (_high_expected_votes, _wait_for_all, _no_dead_peer_detection)
+    if _is_time_void(facts) or any(row(facts) for row in causes):
+        return None
+    return Risk(
+        Promise.SURVIVAL,
+        "failover has no time limit, and may not succeed",
+        "if the arbitrator's settings file has `wait-for-all` for a cluster without that option, "
+        "remove it",
+    )
+
+
+def _is_time_void(facts: Facts) -> bool:
+    """Return whether the arbitrator may be unable to vote after a failure, however long it has."""
+    return bool(_failing_ledger(facts) or _dependency(facts))
 
 
 def _long_token(facts: Facts) -> Risk | None:
@@ -227,8 +283,9 @@ def _long_forecast(facts: Facts) -> Risk | None:
 
 
 def _proxy(facts: Facts) -> Risk | None:
-    # Unlike a stale node, `wait_for_all` removes the forecast without keeping the vote in place.
-    if not facts.seems_proxied or (facts.failover_s is None and not facts.wait_for_all):
+    # Unlike a stale node, these risks remove the forecast without keeping the vote in place.
+    may_move_vote = facts.failover_s is not None or facts.wait_for_all or _is_time_void(facts)
+    if not facts.seems_proxied or not may_move_vote:
         return None
     cause = f"the nodes connect through a proxy{' or NAT' if facts.is_direct is None else ''}"
     connector = ", so"
@@ -258,9 +315,12 @@ def _slow_path(facts: Facts) -> Risk | None:
 # One row for each risk, the worst first.
 RISKS: tuple[Callable[[Facts], Risk | None], ...] = (
     _overlap,
+    _failing_ledger,
+    _dependency,
     _high_expected_votes,
     _wait_for_all,
     _no_dead_peer_detection,
+    _missing_time,
     _long_token,
     _long_forecast,
     _proxy,
@@ -284,19 +344,28 @@ class Outlook:
         return self.find_risk(Promise.SURVIVAL)
 
     @property
+    def caveat(self) -> Risk | None:
+        """The worst reason not to promise a failover, whichever node fails."""
+        return self.find_risk(Promise.SURVIVAL, Promise.VOTE)
+
+    @property
     def delay(self) -> Risk | None:
         """The reason why failover may take longer than calculated."""
         return self.find_risk(Promise.TIME)
 
-    def find_risk(self, promise: Promise) -> Risk | None:
-        """Return the worst risk that voids a promise."""
-        return next((risk for risk in self.risks if risk.voids is promise), None)
+    def find_risk(self, *promises: Promise) -> Risk | None:
+        """Return the worst risk that voids one of these promises."""
+        return next((risk for risk in self.risks if risk.voids in promises), None)
+
+    def confirm_tolerance(self, count: int) -> int | None:
+        """Return how many nodes may fail according to the votes, or None if a risk voids that."""
+        return None if count > 0 and self.obstacle else count
 
     def describe_failover(self) -> str:
         """Return a clause such as "failover takes up to 11.9 s", or why there is no such limit."""
         if self.failover_s is not None:
             return describe_limit(f"{self.failover_s:.1f} s{self.assumption}")
-        risk = self.obstacle or self.delay
+        risk = self.caveat or self.delay
         return risk.summary if risk else "the vote does not move by itself"
 
     def describe_quorum(self) -> str:
@@ -379,6 +448,8 @@ def assess(facts: Facts | None) -> Outlook:
     """Return a cluster's outlook. `facts` is None for a cluster without a device."""
     if facts is None:
         return NO_RISKS
+    if _is_time_void(facts):
+        facts = replace(facts, failover_s=None)
     outlook = Outlook(tuple(filter(None, (row(facts) for row in RISKS))))
     if outlook.delay or facts.failover_s is None:
         return outlook

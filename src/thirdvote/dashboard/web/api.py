@@ -59,7 +59,7 @@ from thirdvote.dashboard.state.store_file import EventQuery
 from thirdvote.dashboard.web.actions import ACTIONS, Action, ActionHandlers
 from thirdvote.errors import NotFound, TransientError, UsageError, UserError
 from thirdvote.explain.plan.plan_json import plan_to_json
-from thirdvote.explain.plan.quorum import model_cluster, validate_setup
+from thirdvote.explain.plan.quorum import model_with_outlook
 
 T = TypeVar("T")
 
@@ -236,8 +236,7 @@ def _compute_plan(view: ClusterView) -> dict[str, Any]:
             "ask again when a node is connected",
         )
     try:
-        setup, state = model_cluster(view.cluster)
-        validate_setup(setup)
+        setup, state = model_with_outlook(view.cluster)
     except UserError as error:
         raise NotFound(str(error), error.hint) from None
     return plan_to_json(setup, state, names_by_id(view.names))

@@ -13,15 +13,17 @@ import re
 import ssl
 import tempfile
 from base64 import b64decode
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from math import inf
+from typing import Any
 
 from thirdvote.core.portable.bootstrap_command import X509_V_FLAG_NO_CHECK_TIME, derive_server_name
 from thirdvote.core.portable.join_url import format_url_host
+from thirdvote.core.portable.outlook import NO_RISKS, Outlook, Promise, Risk
 from thirdvote.core.portable.reported_timeouts import ReportedTimeouts
 from thirdvote.errors import UserError
-from thirdvote.node_setup.enrol.https_request import UntrustedServerError, send_request
+from thirdvote.node_setup.enrol.https_request import UntrustedServerError, sanitize, send_request
 from thirdvote.node_setup.execution.host import Host, try_script
 from thirdvote.node_setup.nodes.certificates import AUTHORITY_NICKNAME, DATABASE_PATH, PKCS12_PATH
 
@@ -69,8 +71,8 @@ def send_departure(host: str, port: int, credentials: Credentials) -> None:
 
 def send_timeout_report(
     host: str, port: int, credentials: Credentials, timeouts: ReportedTimeouts
-) -> tuple[list[str], float | None]:
-    """Send a timeout report, and return the settings that contradict it and the longest failover.
+) -> tuple[list[str], Outlook]:
+    """Send a timeout report, and return the settings that contradict it, and the outlook.
 
     Raises:
         UserError: If the request fails.
@@ -78,12 +80,26 @@ def send_timeout_report(
     response = _post(host, port, credentials, "/times", json.dumps(timeouts.to_json()).encode())
     try:
         fields = json.loads(response)
-        # The result is printed, so drop anything that does not look like a setting or a time.
+        # The result is printed, so drop anything that does not look like a setting.
         settings = list(filter(_SETTING_RE.fullmatch, fields["contradicting_settings"]))
-        seconds = fields.get("after_failure_s")
-        return settings, seconds if isinstance(seconds, float) and 0 < seconds < inf else None
+        return settings, parse_outlook(fields)
     except (ValueError, LookupError, TypeError, RecursionError):
-        return [], None
+        return [], NO_RISKS
+
+
+def parse_outlook(fields: Mapping[str, Any]) -> Outlook:
+    """Return the outlook in the response to a timeout report, with texts that are safe to print."""
+    risks = tuple(
+        Risk(
+            Promise.SURVIVAL,
+            summary=sanitize(risk["summary"]),
+            remedy=sanitize(risk["remedy"]),
+            long_text=sanitize(risk["text"]),
+        )
+        for risk in fields.get("risks", ())
+    )
+    seconds = fields.get("after_failure_s")
+    return Outlook(risks, seconds if isinstance(seconds, float) and 0 < seconds < inf else None)
 
 
 def _post(

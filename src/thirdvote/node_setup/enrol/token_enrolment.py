@@ -32,6 +32,7 @@ from collections.abc import Collection, Sequence
 from typing import Any
 
 from thirdvote.core.portable.join_url import JoinUrl, format_url_host
+from thirdvote.core.portable.outlook import Outlook
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.portable.reported_timeouts import ReportedTimeouts
 from thirdvote.errors import UserError
@@ -129,13 +130,13 @@ class TokenEnrolment:
 
     def send_timeout_report(
         self, cluster_name: str, timeouts: ReportedTimeouts, nodes: Sequence[Host]
-    ) -> float | None:
+    ) -> Outlook:
         url = self._url
         credentials = authenticated_requests.read_credentials(nodes)
-        _, seconds = authenticated_requests.send_timeout_report(
+        _, outlook = authenticated_requests.send_timeout_report(
             url.host, url.port, credentials, timeouts
         )
-        return seconds
+        return outlook
 
     def explain_rejection(self, cluster_name: str) -> tuple[str, str]:
         response = self._post_with_receipt("/refused", cluster_name)

@@ -60,15 +60,10 @@ def find_dependencies(
     return None
 
 
-def describe_dependency(config: ConfiguredCluster, dependency: Dependency) -> str:
-    """Describe a dependency, with the name of its node."""
-    label = "" if dependency.node is None else config.get_node(dependency.node).label
-    return dependency.sentence(label)
-
-
 def format_warning(config: ConfiguredCluster, dependency: Dependency) -> str:
     """Return a warning that describes a dependency and how to avoid it."""
-    return f"warning: {describe_dependency(config, dependency)}. Better: {dependency.remedy}"
+    label = "" if dependency.node is None else config.get_node(dependency.node).label
+    return f"warning: {dependency.sentence(label)}. Better: {dependency.remedy}"
 
 
 def get_dns_advice(hosts: Sequence[Host], name: str) -> str:

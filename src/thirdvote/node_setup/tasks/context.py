@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from thirdvote.core.portable.outlook import Risk
 from thirdvote.node_setup.execution.host import LinePrinter, Systemd
 from thirdvote.node_setup.execution.steps import InterruptFlag, SetupStep
 from thirdvote.node_setup.nodes.journal import JournalEntry
@@ -24,6 +25,8 @@ class SetupContext:
     print_line: LinePrinter
     interruption: InterruptFlag
     confirm: Confirm
+    # The risks that the user has been warned of. The arbitrator adds its own in the last steps.
+    risks: list[Risk]
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,10 +42,10 @@ class ChangePlan:
     journal_entry: JournalEntry | None
     # Shown before the user is asked for approval.
     summary: str
-    # Shown after the change.
-    done_message: str
-    # Shown instead if there is nothing to change.
-    idle_message: str
+    # Called after the change, so that the message can include the arbitrator's risks.
+    done_message: Callable[[], str]
+    # Called instead if there is nothing to change.
+    idle_message: Callable[[], str]
     # What the user still has to do on nodes that SSH does not reach. Leave it empty only if the
     # run verifies that nothing is left.
     manual_follow_up: str = ""

@@ -6,11 +6,10 @@ a fresh installation, and `ExistingDevice` repairs a device that already uses th
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import replace
 
-from thirdvote.core.portable.outlook import Outlook
-from thirdvote.core.portable.quorum_device import DEFAULT_TIMEOUT_MS, Dependency
+from thirdvote.core.portable.outlook import NO_RISKS, Facts, assess
+from thirdvote.core.portable.quorum_device import DEFAULT_TIMEOUT_MS
 from thirdvote.errors import UserError
 from thirdvote.node_setup.conf.cluster import (
     ROLLING_RESTART_HINT,
@@ -31,9 +30,10 @@ from thirdvote.node_setup.nodes.running_cluster import RunningCluster, check_rea
 from thirdvote.node_setup.tasks.context import ChangePlan, SetupContext
 from thirdvote.node_setup.tasks.existing_device import ExistingDevice
 from thirdvote.node_setup.tasks.failover_warnings import (
-    assess_outlook,
+    collect_facts,
     format_caveat,
-    warn_about_failover,
+    format_reminder,
+    print_outlook,
 )
 from thirdvote.node_setup.tasks.join_common import (
     CertificateSource,
@@ -89,7 +89,7 @@ def plan(context: SetupContext, enrolment: CertificateSource, options: JoinOptio
     config = cluster.config
     join = JoinContext(context, enrolment, options)
     device = _select_device(join)
-    outlook = _check_outlook(join, device)
+    facts = _check_outlook(join, device)
     packages = PackageInstaller(cluster.hosts)
     packages.check(options.install_packages)
     file_changes = node_files.plan_installation(cluster, options.host)
@@ -103,11 +103,15 @@ def plan(context: SetupContext, enrolment: CertificateSource, options: JoinOptio
         context.print_line(f"note: {dns_advice}")
     for warning in vpn_order.find_warnings(cluster, options.host):
         context.print_line(warning)
-    reminder = warn_about_failover(context, outlook)
+    outlook = assess(replace(facts, dependencies=known_dependencies or ()))
+    print_outlook(context, outlook)
 
     vote = "its third vote" if config.node_votes == 2 else "the arbitrator's vote"
     outcome = f"the cluster {config.name!r} has {vote}"
-    tolerance = _describe_fault_tolerance(config, device, known_dependencies, outlook)
+    tolerance = _describe_fault_tolerance(config, device, is_located=known_dependencies is not None)
+
+    def conclude() -> str:
+        return format_caveat(context) or f", {tolerance}"
 
     steps = packages.steps() + node_files.build_steps(file_changes)
     device_steps = device.steps()
@@ -119,27 +123,27 @@ def plan(context: SetupContext, enrolment: CertificateSource, options: JoinOptio
         diff=diff,
         steps=summarize(steps, cluster.hosts) if isinstance(device, NewDevice) else steps,
         journal_entry=device.journal_entry if has_changes else None,
-        summary=packages.summary + device.summary + reminder,
-        done_message=f"{outcome}, {tolerance}",
-        idle_message=f"nothing to change: {outcome} already, {tolerance}{device.advice}",
+        summary=packages.summary + device.summary + format_reminder(outlook),
+        done_message=lambda: outcome + conclude(),
+        idle_message=lambda: f"nothing to change: {outcome} already{conclude()}{device.advice}",
         file_changes=file_changes,
     )
 
 
-def _check_outlook(join: JoinContext, device: NewDevice | ExistingDevice) -> Outlook:
-    """Return the outlook after the join. Refuse a new cluster that would not fail over."""
+def _check_outlook(join: JoinContext, device: NewDevice | ExistingDevice) -> Facts:
+    """Return the facts after the join. Refuse a new cluster that would not fail over."""
     votes = join.context.cluster.config.votes
     if isinstance(device, NewDevice):
         votes = replace(votes, device=device.votes, algorithm=device.algorithm, expected=0)
-    outlook = assess_outlook(join.context, votes)
-    fatal = [risk for risk in outlook.risks if risk.needs_force]
+    facts = collect_facts(join.context, votes)
+    fatal = [risk for risk in assess(facts).risks if risk.needs_force]
     if fatal and not join.options.force and not _is_reconnecting(join):
         raise UserError(
             ", and ".join(risk.sentence for risk in fatal),
             ". Also, ".join(risk.remedy for risk in fatal)
             + ". Then try again. To connect the cluster anyway, add --force",
         )
-    return outlook
+    return facts
 
 
 def _is_reconnecting(join: JoinContext) -> bool:
@@ -215,20 +219,13 @@ def _explain_other_address(join: JoinContext, address: str) -> UserError:
 
 
 def _describe_fault_tolerance(
-    config: ConfiguredCluster,
-    device: NewDevice | ExistingDevice,
-    known_dependencies: Sequence[Dependency] | None,
-    outlook: Outlook,
+    config: ConfiguredCluster, device: NewDevice | ExistingDevice, *, is_located: bool
 ) -> str:
-    """Return a clause that says which failures the cluster survives with the device.
+    """Return a clause that says which failures the cluster survives, unless there is a risk.
 
     The clause completes a sentence, as in "the cluster 'prod' has its third vote, and survives the
-    loss of either node". `known_dependencies` is None if we could not find out where the arbitrator
-    runs.
+    loss of either node". `is_located` says whether we found out where the arbitrator runs.
     """
-    if known_dependencies:
-        return f"but {dependencies.describe_dependency(config, known_dependencies[0])}"
-
     # Count the votes as they will be after the join. With `expected=0`, they are simply added up.
     votes = replace(config.votes, device=device.votes, expected=0)
     essential_nodes = config.format_alternatives(votes.critical_nodes())
@@ -237,19 +234,17 @@ def _describe_fault_tolerance(
         essential.append("the arbitrator")
     if essential:
         return f"but loses quorum if {' or '.join(essential)} fails"
-    if outlook.obstacle:
-        return format_caveat(outlook.obstacle)
 
     node_count = len(config.nodes)
     tolerated = votes.tolerated_failures()
     tolerated_without_device = replace(votes, device=0).tolerated_failures()
-    caveat = ", unless the arbitrator runs on one of them" if known_dependencies is None else ""
+    caveat = "" if is_located else ", unless the arbitrator runs on one of them"
     if node_count != 2 and device.is_late_for_sbd:
         caveat = f", but of {tolerated} only with the longer watchdog above"
         tolerated = tolerated_without_device
     elif node_count != 2 and tolerated == tolerated_without_device:
         caveat = ", as it would without the arbitrator"
-    return f"and {outlook.describe_share(tolerated, node_count)}{caveat}"
+    return f"and {NO_RISKS.describe_share(tolerated, node_count)}{caveat}"
 
 
 def _check_running_cluster_name(cluster: RunningCluster) -> None:

@@ -15,6 +15,7 @@ from functools import partial
 from http import HTTPStatus
 from typing import Protocol
 
+from thirdvote.core.portable.outlook import Outlook
 from thirdvote.core.portable.parsing import (
     has_port,
     is_malformed_ipv4,
@@ -44,6 +45,7 @@ from thirdvote.node_setup.nodes.device_status import (
 from thirdvote.node_setup.nodes.journal import JournalEntry
 from thirdvote.node_setup.nodes.running_cluster import read_cmap_value
 from thirdvote.node_setup.tasks.context import SetupContext
+from thirdvote.node_setup.tasks.failover_warnings import print_outlook
 
 # `--timeout default` selects Corosync's default.
 DEFAULT_TIMEOUT_WORD = "default"
@@ -93,8 +95,8 @@ class CertificateSource(Protocol):
 
     def send_timeout_report(
         self, cluster_name: str, timeouts: ReportedTimeouts, nodes: Sequence[Host]
-    ) -> float | None:
-        """Send a timeout report, with the certificate on `nodes`. Return the longest failover."""
+    ) -> Outlook:
+        """Send a timeout report, with the certificate on `nodes`. Return the outlook."""
 
     def explain_rejection(self, cluster_name: str) -> tuple[str, str]:
         """Return why the arbitrator rejects the nodes, and a hint. Both are "" if it does not."""
@@ -192,8 +194,8 @@ class JoinContext:
         def send_report() -> None:
             with suppress(UserError):
                 timeouts = timeout_report.collect_timeouts(cluster)
-                seconds = self.enrolment.send_timeout_report(name, timeouts, cluster.hosts)
-                timeout_report.print_failover_time(seconds, self.context.print_line)
+                outlook = self.enrolment.send_timeout_report(name, timeouts, cluster.hosts)
+                print_outlook(self.context, outlook)
                 node_files.trigger_reports(cluster.hosts)
 
         return SetupStep("", send_report, is_final=True)

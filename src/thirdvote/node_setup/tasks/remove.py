@@ -143,8 +143,10 @@ def plan(context: SetupContext, purge: bool, port: int) -> ChangePlan:
         steps=steps,
         journal_entry=entry if steps or unfinished is not None else None,
         summary=SUMMARY,
-        done_message=f"the cluster {config.name!r} no longer has the arbitrator's vote",
-        idle_message=f"the cluster {config.name!r} has no device: there is nothing to remove",
+        done_message=lambda: f"the cluster {config.name!r} no longer has the arbitrator's vote",
+        idle_message=lambda: (
+            f"the cluster {config.name!r} has no device: there is nothing to remove"
+        ),
         manual_follow_up=follow_up,
         file_changes=file_changes,
     )

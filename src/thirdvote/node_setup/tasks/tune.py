@@ -27,6 +27,7 @@ from thirdvote.core.portable.bootstrap_command import (
     ENROLL_HTTPS_PORT,
     format_outdated_settings,
 )
+from thirdvote.core.portable.outlook import assess
 from thirdvote.core.portable.quorum_device import (
     DEFAULT_SYNC_TIMEOUT_MS,
     DEFAULT_TIMEOUT_MS,
@@ -62,9 +63,10 @@ from thirdvote.node_setup.tasks import manual_steps
 from thirdvote.node_setup.tasks.conf_change import ConfChange
 from thirdvote.node_setup.tasks.context import ChangePlan, SetupContext
 from thirdvote.node_setup.tasks.failover_warnings import (
-    assess_outlook,
+    collect_facts,
     format_caveat,
-    warn_about_failover,
+    format_reminder,
+    print_outlook,
 )
 
 SYNC_TIMEOUT_KEY = f"{conf_edit.DEVICE_KEY}.sync_timeout"
@@ -113,9 +115,9 @@ def plan(
         cluster, context.services, device.host, device.port, timeout_ms, context.print_line
     )
     votes = replace(cluster.config.votes, expected=query_quorum(cluster.hosts[0]).expected_votes)
-    outlook = assess_outlook(context, votes)
-    reminder = warn_about_failover(context, outlook)
-    ending = f", {format_caveat(outlook.obstacle)}" if outlook.obstacle else ""
+    outlook = assess(collect_facts(context, votes))
+    print_outlook(context, outlook)
+    reminder = format_reminder(outlook)
     old_ms = device.timeout_ms or DEFAULT_TIMEOUT_MS
     # In `timeouts`, None means that a setting stays as it is.
     needs_restart = timeouts.timeout_ms not in (None, old_ms) or timeouts.connect_ms is not None
@@ -148,8 +150,8 @@ def plan(
         steps=steps,
         journal_entry=JournalEntry(TUNE) if changes_timeouts else None,
         summary=(_RESTART_SUMMARY_TEXT if needs_restart else _NO_RESTART_SUMMARY_TEXT) + reminder,
-        done_message=outcome + ending,
-        idle_message=f"nothing to change{ending}",
+        done_message=lambda: outcome + format_caveat(context),
+        idle_message=lambda: f"nothing to change{format_caveat(context)}",
         manual_follow_up=_manual_follow_up(cluster, timeouts),
         file_changes=file_changes,
     )
@@ -188,7 +190,7 @@ def _send_report(context: SetupContext, arbitrator: str, port: int) -> None:
     try:
         timeouts = timeout_report.collect_timeouts(cluster)
         credentials = authenticated_requests.read_credentials(cluster.hosts)
-        contradictions, seconds = authenticated_requests.send_timeout_report(
+        contradictions, outlook = authenticated_requests.send_timeout_report(
             arbitrator, port, credentials, timeouts
         )
     except UserError as error:
@@ -201,7 +203,7 @@ def _send_report(context: SetupContext, arbitrator: str, port: int) -> None:
     context.print_line(
         f"{arbitrator} now knows the cluster's timeouts: token timeout {timeouts.token_ms} ms"
     )
-    timeout_report.print_failover_time(seconds, context.print_line)
+    print_outlook(context, outlook)
     for dependency in timeouts.dependencies or ():
         context.print_line(dependencies.format_warning(cluster.config, dependency))
     if contradictions:

@@ -186,7 +186,7 @@ def stub_holders(server, *holders):
     join(server, b"c")
     real_snapshot = server.voting.snapshot
 
-    def snapshot(name, now, format_time=str, format_reason=format_plain_reason):
+    def snapshot(name, now, format_time=str, format_reason=format_plain_reason, *_):
         formatted = [
             holder
             if isinstance(holder.because, str)

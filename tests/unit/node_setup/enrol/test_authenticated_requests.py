@@ -34,6 +34,7 @@ from thirdvote.certificates import (
 from thirdvote.cli.renew import find_clusters_needing_old_ca
 from thirdvote.control_client import ControlClient
 from thirdvote.core.portable.json_encoding import to_json
+from thirdvote.core.portable.outlook import Outlook
 from thirdvote.core.portable.reported_timeouts import ReportedTimeouts
 from thirdvote.enrolment.name_conflicts import describe_name_holder
 from thirdvote.errors import UserError
@@ -129,7 +130,7 @@ def test_cluster_reports_its_timeouts(enrolment_server, monkeypatch, tmp_path):
     times = {"token": 5000, "timeout": 2000, "sync_timeout": 30000, "wait_for_all": False}
     feedback = send_timeout_report(enrolment_server, issue_identity(enrolment_server), times)
     # Anything but a setting is dropped from the response.
-    assert feedback == (["token = 10000"], cluster.bounds.after_failure_s)
+    assert feedback == (["token = 10000"], Outlook(failover_s=cluster.bounds.after_failure_s))
     assert requests == [{"command": "tell-times", "cluster": "office", "times": times}]
     foreign_identity = make_authority(tmp_path / "other").issue("office").read_bytes()
     with pytest.raises(UserError):

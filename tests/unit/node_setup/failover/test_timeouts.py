@@ -22,6 +22,7 @@ from tests.support.setup_jobs import (
     run_join,
     run_tune,
 )
+from thirdvote.core.portable.outlook import NO_RISKS
 from thirdvote.core.voting.failover_bounds import estimate_failover_s
 from thirdvote.core.voting.timing import MAX_DETECTION_TOKENS
 from thirdvote.errors import UserError
@@ -423,7 +424,7 @@ def test_half_of_four_nodes_needs_a_longer_watchdog(tmp_path):
     output = []
     task = make_join_job(fake_cluster, output)
     task.prepare()
-    assert task.plan.done_message.endswith(
+    assert task.plan.done_message().endswith(
         "survives the loss of 1 of its 4 nodes, but of 2 only with the longer watchdog above"
     )
 
@@ -458,7 +459,7 @@ def test_join_warns_of_ha_fencing_before_it_asks(tmp_path, create_cluster, token
 
     assert any("lower `token` to 15000" in line for line in output) == warns
     assert ("read the warning about failover" in job.plan.summary) == warns
-    assert ("survives the loss" not in job.plan.done_message) == warns
+    assert ("survives the loss" not in job.plan.done_message()) == warns
 
 
 @pytest.mark.parametrize(
@@ -475,7 +476,7 @@ def test_join_warns_of_wait_for_all_before_it_asks(tmp_path, flags, warns):
 
     assert any("Remove wait_for_all" in line for line in output) == warns
     assert ("read the warning" in job.plan.summary) == warns
-    assert ("survives the loss" not in job.plan.done_message) == warns
+    assert ("survives the loss" not in job.plan.done_message()) == warns
 
 
 def test_join_warns_of_explicit_wait_for_all_with_two_node(fake_cluster):
@@ -493,7 +494,7 @@ def test_wait_for_all_counts_until_corosync_restarts(tmp_path, monkeypatch):
     """The option is no longer in corosync.conf, but one node still runs with it."""
     cluster = create_joined_cluster(tmp_path, JOINED_CONF.replace("ffsplit", "lms"))
     (cluster.hosts[1].root / "flags").write_text("WaitForAll")
-    send_report = Mock(return_value=([], None))
+    send_report = Mock(return_value=([], NO_RISKS))
     monkeypatch.setattr(authenticated_requests, "read_credentials", lambda hosts: b"")
     monkeypatch.setattr(authenticated_requests, "send_timeout_report", send_report)
 
@@ -534,8 +535,8 @@ def test_tune_warns_of_ha_fencing_if_any_node_has_long_token(tmp_path):
 
     assert any("lower `token` to 15000" in line for line in output)
     assert "read the warning about failover" in job.plan.summary
-    assert "HA can fence" in job.plan.done_message
-    assert "HA can fence" in job.plan.idle_message
+    assert "HA can fence" in job.plan.done_message()
+    assert "HA can fence" in job.plan.idle_message()
 
 
 @pytest.mark.parametrize(

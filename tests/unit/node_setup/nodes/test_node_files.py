@@ -21,6 +21,7 @@ from thirdvote.arbitrator.clusters.reported_timeouts import (
     has_outdated_files,
     parse_timeouts,
 )
+from thirdvote.core.portable.outlook import NO_RISKS
 from thirdvote.core.portable.quorum_device import BOOT_GUARD_VERSION
 from thirdvote.errors import UserError
 from thirdvote.node_setup.enrol import authenticated_requests
@@ -65,17 +66,22 @@ def collect_report(running_cluster):
 def reports(monkeypatch):
     """Return a list that collects the times that `join` and `tune` report."""
     collected = []
+
+    def collect(times):
+        collected.append(times.to_json())
+        return NO_RISKS
+
     monkeypatch.setattr(authenticated_requests, "read_credentials", lambda hosts: None)
     monkeypatch.setattr(authenticated_requests, "send_departure", lambda *_: None)
     monkeypatch.setattr(
         authenticated_requests,
         "send_timeout_report",
-        lambda host, port, key, times: ([], collected.append(times.to_json())),
+        lambda host, port, key, times: ([], collect(times)),
     )
     monkeypatch.setattr(
         FakeEnrolment,
         "send_timeout_report",
-        lambda self, name, times, nodes: collected.append(times.to_json()),
+        lambda self, name, times, nodes: collect(times),
     )
     return collected
 

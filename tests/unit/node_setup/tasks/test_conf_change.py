@@ -39,6 +39,7 @@ def apply_change(fake_cluster, fails_at_the_end=False):
         output.append,
         InterruptFlag(),
         lambda question: None,
+        risks=[],
     )
     change = ConfChange(
         context,

@@ -1,13 +1,17 @@
-"""Tests that `join` refuses, and `tune` warns of, the risks in the outlook that need --force."""
+"""Tests for how `join` and `tune` refuse a cluster, or warn of the risks in its outlook."""
 
 import pytest
 
-from tests.support.fakes.node_hosts import create_fake_proxmox_cluster
+from tests.support.fakes.enrolment import FakeEnrolment
+from tests.support.fakes.node_hosts import create_fake_cluster, create_fake_proxmox_cluster
 from tests.support.samples.corosync_confs import PROXMOX
-from tests.support.setup_jobs import make_join_job, make_tune_job
+from tests.support.setup_jobs import create_joined_cluster, make_join_job, make_tune_job
+from thirdvote.core.portable.quorum_device import Dependency
 from thirdvote.errors import UserError
 from thirdvote.node_setup.conf import conf_edit
 from thirdvote.node_setup.conf.cluster import choose_device, parse_cluster
+from thirdvote.node_setup.enrol import authenticated_requests
+from thirdvote.node_setup.failover import dependencies
 
 # With two votes for each node, the setup chooses lms.
 LMS_CONF = PROXMOX.replace("quorum_votes: 1", "quorum_votes: 2")
@@ -37,7 +41,7 @@ def test_join_needs_force(tmp_path, text, key, value):
 
     job = make_join_job(fake_cluster, force=True)
     job.prepare()
-    assert option in job.plan.done_message
+    assert option in job.plan.done_message()
 
 
 @pytest.mark.parametrize(("text", "key", "value"), FATAL_OPTIONS)
@@ -52,4 +56,43 @@ def test_tune_only_warns(tmp_path, text, key, value):
     job.prepare()
 
     assert any(line.startswith("warning: ") and option in line for line in output)
-    assert option in job.plan.done_message
+    assert option in job.plan.done_message()
+
+
+@pytest.mark.parametrize(
+    ("dependency", "ending"),
+    [
+        (Dependency("arbitrator", 2), ", but the arbitrator runs on pve2. If that node fails"),
+        (Dependency("router"), ", but the nodes reach the arbitrator through a guest"),
+        (Dependency("name-server"), ", and survives the loss of either node"),
+    ],
+)
+def test_dependency_needs_no_force(tmp_path, monkeypatch, dependency, ending):
+    monkeypatch.setattr(dependencies, "find_dependencies", lambda *_: (dependency,))
+    output = []
+    job = make_join_job(create_fake_proxmox_cluster(tmp_path, PROXMOX), output)
+
+    job.prepare()
+
+    assert sum(dependency.remedy in line for line in output) == 1
+    assert ending in job.plan.done_message()
+
+
+@pytest.mark.parametrize("task", ["join", "tune"])
+def test_last_line_has_the_arbitrators_risk(tmp_path, monkeypatch, task):
+    risk = {"summary": "it is slow", "text": "it is\x1b slow", "remedy": "wait"}
+    outlook = authenticated_requests.parse_outlook({"risks": [risk]})
+    monkeypatch.setattr(FakeEnrolment, "send_timeout_report", lambda *_: outlook)
+    monkeypatch.setattr(authenticated_requests, "read_credentials", lambda hosts: b"")
+    monkeypatch.setattr(authenticated_requests, "send_timeout_report", lambda *_: ([], outlook))
+    output = []
+    if task == "join":
+        job = make_join_job(create_fake_cluster(tmp_path, PROXMOX), output)
+    else:
+        job = make_tune_job(create_joined_cluster(tmp_path), output, timeout_ms=10_000)
+
+    job.prepare()
+    job.run()
+
+    assert "warning: it is? slow: wait" in output
+    assert job.plan.done_message().endswith(", but it is slow (see the warning)")

@@ -565,7 +565,7 @@ def test_second_join_suggests_tune_for_default_timeout(fake_cluster, is_advised)
         install_conf(fake_cluster, text)
     setup_job = make_join_job(fake_cluster)
     setup_job.prepare()
-    assert ("with ` tune` at its very end" in setup_job.plan.idle_message) is is_advised
+    assert ("with ` tune` at its very end" in setup_job.plan.idle_message()) is is_advised
 
 
 def test_summary_derives_fault_tolerance_from_votes(tmp_path):
@@ -573,7 +573,7 @@ def test_summary_derives_fault_tolerance_from_votes(tmp_path):
     setup_job = make_join_job(fake_cluster, force=True)
     setup_job.prepare()
     setup_job.run()
-    assert setup_job.plan.done_message.endswith(
+    assert setup_job.plan.done_message().endswith(
         "survives the loss of 2 of its 3 nodes, unless the arbitrator runs on one of them"
     )
 
@@ -583,7 +583,7 @@ def test_summary_derives_fault_tolerance_from_votes(tmp_path):
     second_job = make_join_job(fake_cluster)
     second_job.prepare()
     summary = "survives the loss of 1 of its 3 nodes, as it would without the arbitrator"
-    assert summary in second_job.plan.idle_message
+    assert summary in second_job.plan.idle_message()
 
 
 def test_summary_warns_if_quorum_needs_arbitrator(tmp_path):
@@ -591,7 +591,7 @@ def test_summary_warns_if_quorum_needs_arbitrator(tmp_path):
     fake_cluster = create_fake_cluster(tmp_path, conf)
     setup_job = make_join_job(fake_cluster, force=True)
     setup_job.prepare()
-    assert setup_job.plan.done_message.endswith(
+    assert setup_job.plan.done_message().endswith(
         "has the arbitrator's vote, but loses quorum if pve1 or the arbitrator fails"
     )
 

@@ -124,7 +124,7 @@ def test_cluster_without_device_is_unchanged(tmp_path):
     setup_job = make_remove_job(create_fake_cluster(tmp_path, PROXMOX), purge=True)
     assert setup_job.prepare() == []
     assert setup_job.plan.steps == []
-    assert "has no device" in setup_job.plan.idle_message
+    assert "has no device" in setup_job.plan.idle_message()
 
 
 def test_missing_node_is_reported_even_without_device(tmp_path):

@@ -112,7 +112,7 @@ def test_tune_names_the_watchdog_of_a_manual_node(tmp_path):
     fake_cluster = create_joined_cluster(tmp_path)
     first = fake_cluster.hosts[0]
     first.start_sbd(watchdog_s=30)
-    context = SetupContext(connect(first), Systemd(print), print, InterruptFlag(), None)
+    context = SetupContext(connect(first), Systemd(print), print, InterruptFlag(), None, risks=[])
 
     assert f"{MANUAL_CHECK_TEXT} 30 s" in tune.plan(context, 2_500).manual_follow_up
     assert f"{MANUAL_CHECK_TEXT} 30 s" in abort_by_hand(fake_cluster, tune.plan, 2_500)

@@ -9,6 +9,7 @@ import pytest
 from tests.support.fakes.node_hosts import SetupJob, create_fake_cluster
 from tests.support.samples.corosync_confs import PROXMOX
 from tests.support.setup_jobs import JOINED_CONF, count_restarts, make_tune_job, run_tune
+from thirdvote.core.portable.outlook import Outlook
 from thirdvote.core.portable.quorum_device import Dependency
 from thirdvote.errors import UserError
 from thirdvote.node_setup.conf import conf_edit
@@ -41,7 +42,7 @@ def fake_cluster(tmp_path, monkeypatch):
 
     def record_times(host, port, identity, times):
         cluster.reported.append((host, times.to_json()))
-        return cluster.contradicting, 11.91
+        return cluster.contradicting, Outlook(failover_s=11.91)
 
     monkeypatch.setattr(authenticated_requests, "read_credentials", lambda hosts: b"")
     monkeypatch.setattr(authenticated_requests, "send_timeout_report", record_times)
@@ -148,7 +149,7 @@ def test_second_run_changes_nothing(fake_cluster):
     assert diff == []
     # There is one step, which prints nothing.
     assert [step.description for step in setup_job.plan.steps] == [""]
-    assert setup_job.plan.idle_message == "nothing to change"
+    assert setup_job.plan.idle_message() == "nothing to change"
     assert [host.conf for host in fake_cluster.hosts] == before
     assert [count_restarts(host) for host in fake_cluster.hosts] == [1, 1]
 
