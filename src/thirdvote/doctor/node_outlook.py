@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from thirdvote.core.portable.outlook import Facts
+from thirdvote.core.portable.quorum_device import ARBITRATOR, Dependency
 from thirdvote.doctor.observations import NodeFacts
 from thirdvote.errors import UserError
 from thirdvote.node_setup.conf import cluster as conf_cluster
@@ -20,12 +21,16 @@ def collect_facts(node: NodeFacts) -> Facts | None:
     quorum = node.quorum
     document = node.document or ConfigDocument("")
     try:
-        votes = conf_cluster.build_cluster(document).votes
+        cluster = conf_cluster.build_cluster(document)
     except UserError:
         if quorum is None:
             return None
         # An unusable file must not hide what the running Corosync shows.
         return Facts(count_current_votes(quorum, document), wait_for_all=quorum.has_wait_for_all)
+    # Any other dependency shows only in the network, which would take `status` too long to probe.
+    address = cluster.device.host if cluster.device else None
+    hosts = [entry.node_id for entry in cluster.nodes if address in entry.addresses]
+    votes = replace(cluster.votes, loses_arbitrator=hosts)
     if quorum is not None and quorum.expected_votes > max(quorum.total_votes, votes.total):
         votes = replace(votes, expected=quorum.expected_votes)
     is_in_effect = quorum is not None and quorum.has_wait_for_all
@@ -36,6 +41,8 @@ def collect_facts(node: NodeFacts) -> Facts | None:
         consensus_ms=document.number("totem.consensus"),
         may_have_ha=node.conf_path == PROXMOX_CONF_PATH,
         has_timer=node.has_timer,
+        dependencies=[Dependency(ARBITRATOR, node_id) for node_id in hosts],
+        node_names={entry.node_id: entry.label for entry in cluster.nodes},
         uses_heuristics=document.value(HEURISTICS_MODE_KEY) in ("on", "sync"),
         uses_leases=any(unit.name == NODE_DAEMON_UNIT and unit.is_active for unit in node.units),
     )

@@ -101,8 +101,8 @@ def build_status(node: NodeFacts) -> NodeStatus:
         reason, remedy = _diagnose(node, quorum, rows)
         if reason:
             details.append(("why", reason))
-    elif outlook.obstacle:
-        details.append(("advice", outlook.obstacle.remedy))
+    elif outlook.caveat:
+        details.append(("advice", outlook.caveat.remedy))
     details += _describe_daemon(node)
     headline = _headline(node, status, quorum, rows)
     return NodeStatus(status, headline, rows, tuple(details), remedy)
@@ -217,8 +217,8 @@ def _describe_votes(
     count = f"{quorum.total_votes} of {quorum.expected_votes}, {quorum.quorum} {verb} needed"
     if status in (VoteStatus.NOT_EVERYWHERE, VoteStatus.NO_QUORUM):
         return count
-    if outlook.obstacle:
-        return f"{count}, but {outlook.obstacle.summary}"
+    if outlook.caveat:
+        return f"{count}, but {outlook.caveat.summary}"
     losses = outlook.describe_losses(
         count_current_votes(quorum, node.document),
         lambda node_ids: _join_names((row for row in rows if row.node in node_ids), "or"),

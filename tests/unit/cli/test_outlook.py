@@ -39,6 +39,7 @@ from thirdvote.explain.plan.plan_json import plan_to_json
 from thirdvote.explain.readiness import assess_readiness
 from thirdvote.explain.risks import assess_outlook, collect_facts, is_behind_proxy
 from thirdvote.extras.mqtt.messages import build_cluster_state
+from thirdvote.node_setup.conf.cluster import parse_cluster
 from thirdvote.node_setup.enrol.authenticated_requests import parse_outlook
 from thirdvote.node_setup.nodes.running_cluster import PROXMOX_CONF_PATH
 from thirdvote.node_setup.tasks.failover_warnings import print_outlook
@@ -272,6 +273,18 @@ def test_node_names_the_option_instead_of_promising(section, line):
     assert option in votes
     assert not SURVIVAL_RE.search(votes)
     assert any(option in finding.what for finding in check_conf.check(node))
+
+
+def test_node_promises_nothing_if_it_has_the_arbitrator(capsys):
+    cluster = parse_cluster(CONF)
+    text = CONF.replace(f"host: {cluster.device.host}", f"host: {cluster.nodes[0].addresses[0]}")
+    node = make_node_facts(conf_text=text)
+    with patch.object(plan.collect_node, "collect_quick", return_value=node):
+        plan._show_existing(plan.from_host(None))
+
+    host, other = (entry.label for entry in cluster.nodes)
+    assert dict(build_status(node).details)["votes"].endswith(f"the vote depends on {host}")
+    assert f"survives the loss of {other}, but not of {host}" in capsys.readouterr().out
 
 
 def test_unusable_file_does_not_hide_wait_for_all():
