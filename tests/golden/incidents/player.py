@@ -472,6 +472,7 @@ class IncidentPlayer:
                 clock_reading.now,
                 clock_reading.format_iso,
                 clock_reading.make_reason_formatter(self._names.get(site.name).by_node),
+                is_ledger_failing=self._disk_error is not None,
             )
             if snapshot is not None:
                 snapshot = replace(snapshot, name=site.name)
