@@ -45,3 +45,11 @@ def test_unknown_heuristics_do_not_excuse_a_raised_token():
 def test_expected_votes_of_a_removed_node_are_ignored():
     reported = [(0, 1), (1, 1), (2, 1), (3, 1)]
     assert count_reported_votes([1, 2], "ffsplit", reported, expected=4).total == 3
+
+
+def test_only_an_obstacle_voids_a_tolerance():
+    votes = count_reported_votes([1, 2], "ffsplit", ())
+    blocked = assess(Facts(votes, wait_for_all=True))
+
+    assert [blocked.confirm_tolerance(count) for count in (-1, 0, 1)] == [-1, 0, None]
+    assert assess(Facts(votes, slow_nodes="pve1")).confirm_tolerance(1) == 1
