@@ -63,7 +63,8 @@ CHANGES = {
 def describe_outlook(name, outlook):
     """Yield what the screens would say, and the fields of each risk that have a value."""
     yield f"{name}: {outlook.describe_failover()}"
-    yield f"  {outlook.describe_quorum() or 'no time'}; {outlook.describe_recovery(is_singular=True)}"
+    recovery = outlook.describe_recovery(is_singular=True)
+    yield f"  {outlook.describe_quorum() or 'no time'}; {recovery}"
     for risk in outlook.risks:
         yield f"  voids {risk.voids.value}"
         fields = asdict(risk).items()
