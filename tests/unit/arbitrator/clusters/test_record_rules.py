@@ -11,7 +11,7 @@ from thirdvote.arbitrator.clusters.cluster_records import ClusterRecords, is_off
 from thirdvote.arbitrator.clusters.recorded_faults import NO_FAULTS, RecordedFaults
 from thirdvote.arbitrator.clusters.reported_timeouts import parse_node_report
 from thirdvote.core.model.cluster import Absent, DeadLink, OffLimit
-from thirdvote.core.model.event_details import EventDetails, OperatorAction
+from thirdvote.core.model.event_details import DisconnectKind, EventDetails, OperatorAction
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.node_names import SOURCE_ADMINISTRATOR, names_by_id
 from thirdvote.core.model.reasons import Reason, ReasonCode
@@ -152,6 +152,19 @@ def test_snapshot_shows_all_facts_of_its_cluster(server):
     assert snapshot.back_from_shutdown == (2,)
     assert [(node.node, node.reached_s) for node in snapshot.unconnected] == [(3, 7.0)]
 
+    records.forget(b"c")
+    assert records.annotate(cluster, b"c", 7.0).names == ()
+
+
+def test_limit_is_exceeded_after_the_shutdown(server):
+    records = server.records
+    records.set_may_be_off(b"c", 2, "root", allowed=True, for_s=60)
+    records.known.clock = lambda: 0.0
+    server.observe(EventKind.LEFT, "c", 2, disconnect_kind=DisconnectKind.STOPPED)
+    server.observe(EventKind.CHANGED, "c", 1, members=(1,), configured=(1, 2))
+    records.known.clock = lambda: 61.0
+    assert records.check_off_limits("c") == (OffLimit(node=2, for_s=60, exceeded=True),)
+
 
 def make_report(node, token_ms):
     fields = {"node": node, "ring": "1.1", "token": token_ms, "consensus": 6_000, "timeout": 2_000}
@@ -171,7 +184,9 @@ def test_each_change_has_one_event(server):
         lambda: records.on_node_report(b"c", make_report(2, 9_000)),
     ):
         change()
+        event_count = len(server.events)
         change()
+        assert len(server.events) == event_count
 
     def make_event(kind, text, node=None, action=None):
         return LogEvent(LogLevel.INFO, kind, text, "c", node, details=EventDetails(action=action))
