@@ -1,14 +1,14 @@
 """Tests that the outbox opens the data of earlier releases, and of later ones after a rollback."""
 
-import resource
 import sqlite3
 from contextlib import closing
 
 import pytest
 
+from tests.support.deliveries import build_item, fill_disk
 from thirdvote.api.shapes import ProblemKind
 from thirdvote.dashboard.notify.alerting.alerts import Alert
-from thirdvote.dashboard.notify.alerting.messages import MessageItem
+from thirdvote.dashboard.notify.alerting.messages import NotifyType, render
 from thirdvote.dashboard.notify.alerting.rules import AlertState
 from thirdvote.dashboard.notify.queue.outbox import UNREADABLE_TEXT, Outbox
 from thirdvote.dashboard.notify.targets.parsing import Target
@@ -17,7 +17,7 @@ SPLIT = Alert(ProblemKind.SPLIT, "office")
 # The migration deletes this alert.
 REMINDER = Alert(ProblemKind.SPLIT, "office", 1)
 NOTIFIED = AlertState(5.0, (5.0,), notified_at=6.0)
-TARGET = Target("a target", "json://h/one")
+TARGET = Target("a target", "json://h/one", clusters=("*",))
 
 
 @pytest.fixture
@@ -46,12 +46,8 @@ def test_alerts_are_migrated_only_once(outbox):
 
 def test_unmigrated_alerts_are_loaded_from_a_full_disk(outbox):
     save_unmigrated(outbox, SPLIT)
-    soft_limit, hard_limit = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (0, hard_limit))
-    try:
+    with fill_disk():
         states = outbox.load()
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, (soft_limit, hard_limit))
     assert states == {SPLIT: NOTIFIED}
 
 
@@ -80,16 +76,13 @@ def test_alert_of_an_unknown_kind_is_skipped_and_kept(outbox, table):
 )
 def test_message_of_a_later_version_blocks_nothing(outbox, sql, first_title):
     for titles in ("ab", "c"):
-        items = [
-            MessageItem(cluster=title, is_urgent=False, is_well=False, title=title)
-            for title in titles
-        ]
-        outbox.save({}, 0.0, items, [TARGET])
+        outbox.save({}, 0.0, [build_item(title) for title in titles], [TARGET])
     execute(outbox, sql)
 
     received = []
     for message in outbox.get_due_messages(TARGET, 0.0):
         received += [item.title for item in message.items]
+        assert render(message.items, "").tone is NotifyType.WARNING
         outbox.record_attempt(TARGET, message, None, 0.0)
     assert received == [first_title or UNREADABLE_TEXT, "b", "c"]
     assert outbox.next_attempt_at() is None
