@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
+import re
 import sqlite3
 import time
 from contextlib import closing
 from dataclasses import replace
 from itertools import product
 from random import Random
-from threading import Event
+from threading import Event, Thread
 from types import SimpleNamespace
 
 import pytest
 
 from tests.support.deliveries import build_item, fill_disk, record_attempt, record_failure
+from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from thirdvote.api.shapes import Hazard, Notified, ProblemKind
+from thirdvote.common.children.dashboard_settings import TARGETS_FILE
 from thirdvote.core.settings import Settings
 from thirdvote.dashboard.notify.alerting.alerts import (
     DELIVERY_ALERT,
@@ -267,8 +269,9 @@ async def test_late_save_leaves_only_the_earlier_messages(outbox, monkeypatch):
         is_given_up.wait()
 
     async def give_up(function):
-        threads.append(asyncio.create_task(asyncio.to_thread(function)))
-        await asyncio.to_thread(is_written.wait, 5.0)
+        threads.append(Thread(target=function, daemon=True))
+        threads[0].start()
+        is_written.wait(WAIT_TIMEOUT_S)
         raise UserError("the disk hangs")
 
     monkeypatch.setattr(outbox, "save", save_and_hang)
@@ -278,7 +281,7 @@ async def test_late_save_leaves_only_the_earlier_messages(outbox, monkeypatch):
             await outbox.save_unless_hung({}, 2.0, [build_item("b")], TARGETS)
     finally:
         is_given_up.set()
-    await asyncio.gather(*threads)
+    threads[0].join(WAIT_TIMEOUT_S)
     assert list_titles(outbox, ONE) == ["a"]
 
 
@@ -306,6 +309,21 @@ def test_states_are_found_by_the_settings_or_the_stored_names(outbox, tmp_path):
     assert not any(path.stat().st_mode & 0o077 for path in tmp_path.iterdir())
 
 
+def test_unusable_files_are_explained(outbox, tmp_path, monkeypatch):
+    (tmp_path / TARGETS_FILE).mkdir()
+    (tmp_path / "file").touch()
+    monkeypatch.setattr(outbox_module, "TMPFS_DIRECTORY", str(tmp_path / "file"))
+    calls = {
+        "cannot be written.*check the disk": lambda: outbox.save_target_names(TARGETS),
+        "cannot be read .*is a directory.*restart the arbitrator": outbox.get_all_states,
+        "nothing can be kept.*free up space": lambda: open_fallback_outbox(tmp_path, create=True),
+    }
+    for pattern, call in calls.items():
+        with pytest.raises(UserError) as caught:
+            call()
+        assert re.search(pattern, caught.value.with_hint, re.IGNORECASE)
+
+
 def test_each_data_directory_has_a_private_fallback(tmp_path, monkeypatch):
     memory = tmp_path / "memory"
     data = tmp_path / "data"
@@ -322,3 +340,9 @@ def test_each_data_directory_has_a_private_fallback(tmp_path, monkeypatch):
 
     monkeypatch.setattr(os, "geteuid", lambda: 4711)
     assert open_fallback_outbox(data) is None
+
+
+def test_fallback_works_without_a_tmpfs(tmp_path, monkeypatch):
+    monkeypatch.setattr(outbox_module, "TMPFS_DIRECTORY", str(tmp_path / "missing"))
+    monkeypatch.setattr(outbox_module, "gettempdir", lambda: str(tmp_path))
+    assert open_fallback_outbox(tmp_path, create=True).path.parent.parent == tmp_path
