@@ -198,7 +198,7 @@ def _wait_for_all(facts: Facts) -> Risk | None:
         "`wait_for_all` can prevent failover",
         'follow "Remove wait_for_all" in docs/faster-failover.md',
         help_path="faster-failover#remove-wait_for_all",
-        needs_force=facts.votes.algorithm == LMS,
+        needs_force=facts.votes.algorithm in (LMS, "2nodelms"),
     )
 
 

@@ -9,7 +9,7 @@ from tests.support.setup_jobs import create_joined_cluster, make_join_job, make_
 from thirdvote.core.portable.quorum_device import Dependency
 from thirdvote.errors import UserError
 from thirdvote.node_setup.conf import conf_edit
-from thirdvote.node_setup.conf.cluster import choose_device, parse_cluster
+from thirdvote.node_setup.conf.cluster import DeviceChoice, choose_device, parse_cluster
 from thirdvote.node_setup.enrol import authenticated_requests
 from thirdvote.node_setup.failover import dependencies
 
@@ -96,3 +96,12 @@ def test_last_line_has_the_arbitrators_risk(tmp_path, monkeypatch, task):
 
     assert "warning: it is? slow: wait" in output
     assert job.plan.done_message().endswith(", but it is slow (see the warning)")
+
+
+def test_replacing_a_2nodelms_device_needs_force_too(tmp_path):
+    device = DeviceChoice("2nodelms", 1, writes_votes=True, warning=None)
+    text = conf_edit.with_device(PROXMOX, "192.0.2.77", device)
+    fake_cluster, option = create_fake_cluster_with(tmp_path, text, "quorum.wait_for_all", 1)
+
+    with pytest.raises(UserError, match=option):
+        make_join_job(fake_cluster, replace_device=True).prepare()
