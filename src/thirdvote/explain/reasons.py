@@ -12,7 +12,7 @@ from dataclasses import replace
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.node_names import NodeNames, format_nodes
 from thirdvote.core.model.offers import RECONNECT, Offer
-from thirdvote.core.model.reasons import REENROLL_HINT, Reason, ReasonCode, TimeFormatter
+from thirdvote.core.model.reasons import REENROLL_HINT, Reason, TimeFormatter
 from thirdvote.core.portable.grammar import has_or_have, is_or_are
 
 
@@ -37,31 +37,11 @@ def format_reason(reason: Reason, names: NodeNames, format_time: TimeFormatter) 
     )
 
 
-# The reasons whose hint advises to reconnect the cluster.
-_RECONNECT_REASONS = frozenset(
-    {
-        ReasonCode.NO_CERTIFICATE,
-        ReasonCode.CERTIFICATE_EXPIRED,
-        ReasonCode.CERTIFICATE_NOT_YET_VALID,
-        ReasonCode.CERTIFICATE_NOT_ACCEPTED,
-        ReasonCode.CERTIFICATE_REVOKED,
-        ReasonCode.CERTIFICATE_OUTDATED,
-        ReasonCode.CERTIFICATE_OF_ANOTHER,
-        ReasonCode.CERTIFICATE_WITH_NAMES,
-        ReasonCode.SERVER_NOT_TRUSTED,
-        ReasonCode.TLS_REQUIRED,
-        ReasonCode.LEFT_WITHOUT_TLS,
-    }
-)
-
-
 def find_offer(reason: Reason) -> Offer | None:
     """Return the offer that belongs to the result of `find_remedy`, if it has one."""
-    if reason.code in _RECONNECT_REASONS:
+    if REENROLL_HINT in find_remedy(reason):
         return Offer(action=RECONNECT, instruction=REENROLL_HINT)
-    if reason.code.hint:
-        return None
-    return next((find_offer(part) for part in reason.parts if find_remedy(part)), None)
+    return None
 
 
 def find_remedy(reason: Reason) -> str:
