@@ -116,11 +116,11 @@ def test_missing_socket_suggests_serve(tmp_path):
 )
 def test_installed_service_suggests_its_start_command(tmp_path, monkeypatch, has_systemd, command):
     monkeypatch.setattr(
-        control_client, "_SYSTEMD_RUNTIME_PATH", str(tmp_path) if has_systemd else "/no-such-folder"
+        control_client, "SYSTEMD_RUNTIME_DIR", str(tmp_path) if has_systemd else "/no-such-folder"
     )
     path = tmp_path / "none"
     monkeypatch.setattr(control_client, "SERVICE_SOCKET_PATH", str(path))
-    monkeypatch.setattr(control_client, "_SERVICE_UNIT_PATHS", (str(tmp_path),))
+    monkeypatch.setattr(control_client, "UNIT_FILE_PATHS", (str(tmp_path),))
 
     with pytest.raises(UserError, match="no arbitrator is running here") as caught:
         request_status(path)
