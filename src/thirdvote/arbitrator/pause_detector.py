@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable
 
+from thirdvote.common.system.wall_clock import since_boot
 from thirdvote.core.model.event_details import EventDetails
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.types import LogLevel
@@ -29,7 +29,7 @@ class PauseDetector:
         self._last_ran_at = 0.0
 
     def start(self) -> None:
-        self._last_ran_at = _read_clock()
+        self._last_ran_at = since_boot()
         self._tick()
 
     def stop(self) -> None:
@@ -42,7 +42,7 @@ class PauseDetector:
         """Publish the event now if a pause has just ended, so that it precedes its consequences."""
         if self._timer is None:
             return
-        now = _read_clock()
+        now = since_boot()
         silent_s = now - self._last_ran_at
         self._last_ran_at = now
         if silent_s >= MIN_PAUSE_S:
@@ -56,8 +56,3 @@ class PauseDetector:
     def _tick(self) -> None:
         self._timer = self._loop.call_later(TICK_INTERVAL_S, self._tick)
         self.report_pause()
-
-
-def _read_clock() -> float:
-    # This clock cannot be set. Unlike the event loop's, it also runs while the host is suspended.
-    return time.clock_gettime(time.CLOCK_BOOTTIME)

@@ -32,6 +32,7 @@ from thirdvote.api.shapes import (
     Status,
 )
 from thirdvote.common.system.formatting import format_iso
+from thirdvote.common.system.wall_clock import since_boot
 from thirdvote.core.model.events import EventKind
 from thirdvote.core.model.reasons import ReasonCode
 from thirdvote.explain import LEDGER_FAILING_TEXT
@@ -45,11 +46,6 @@ from thirdvote.explain.status_response import StatusResponse
 # The status is polled every 5 s, and this allows for one slow response. It cannot be much longer:
 # if a group's leader hangs, another arbitrator may start voting after 5 s.
 STATUS_TTL_S = 8.0
-
-
-def since_boot() -> float:
-    """Return the time of a monotonic clock that keeps running while the host is suspended."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 def is_grant(event: Event) -> bool:

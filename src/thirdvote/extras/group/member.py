@@ -25,6 +25,7 @@ from typing import Any, NamedTuple, TypeVar, assert_never
 from thirdvote.common.system.formatting import format_iso
 from thirdvote.common.system.tasks import run_in_thread, spawn_task, wait_with_timeout
 from thirdvote.common.system.tracebacks import report_exception
+from thirdvote.common.system.wall_clock import since_boot
 from thirdvote.core.settings import GROUP_STATE_FILE, LEDGER_FILE, Settings
 from thirdvote.core.settings.etcd_url import parse_etcd_url
 from thirdvote.core.voting.failover_bounds import recovery_period_s
@@ -78,11 +79,6 @@ DUPLICATE_ID_TEXT = (
 )
 
 
-def boot_time() -> float:
-    """Return a monotonic time that keeps counting while the host is suspended."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
-
-
 @dataclass(frozen=True, slots=True)
 class LeaderChange:
     """How this arbitrator became the leader, for logs and the status."""
@@ -95,7 +91,7 @@ class LeaderChange:
 
 
 class _ObservedTerm(NamedTuple):
-    """Another arbitrator's term, and when, by `boot_time`, we began to time it."""
+    """Another arbitrator's term, and when, by `since_boot`, we began to time it."""
 
     term: int
     since: float
@@ -167,7 +163,7 @@ class GroupMember:
         # 0 until it leads.
         self.term = 0
         self.since = ""
-        # The time, by `boot_time`, until which it may send to nodes if it leads.
+        # The time, by `since_boot`, until which it may send to nodes if it leads.
         self.may_send_until = -inf
         self.leader_change = LeaderChange()
         # Why it stopped leading or taking part. Empty until then.
@@ -220,7 +216,7 @@ class GroupMember:
         This only checks the confirmation. It is already true while an elected arbitrator waits for
         its predecessor, so voting must not start before `term` is set.
         """
-        return boot_time() < self.may_send_until
+        return since_boot() < self.may_send_until
 
     @property
     def leaderless_s(self) -> float:
@@ -422,10 +418,10 @@ class GroupMember:
                 self._client.run(reopen)
 
     async def _run_election(self) -> None:
-        machine = LeaderElection(boot_time(), self._url.hold_s)
+        machine = LeaderElection(since_boot(), self._url.hold_s)
         while machine.state is not LeadershipState.OVER:
             event = await self._next_event(machine.deadline())
-            effects = machine.step(event, boot_time())
+            effects = machine.step(event, since_boot())
             self.may_send_until = machine.may_send_until
             is_elected = machine.state in (LeadershipState.ELECTED, LeadershipState.LEADING)
             if is_elected != self.is_elected:
@@ -442,7 +438,7 @@ class GroupMember:
     async def _next_event(self, deadline: float | None) -> Input:
         try:
             async with asyncio.timeout(
-                None if deadline is None else max(0.0, deadline - boot_time())
+                None if deadline is None else max(0.0, deadline - since_boot())
             ):
                 return await self._events.get()
         except TimeoutError:
@@ -486,8 +482,8 @@ class GroupMember:
         if is_complete or not leader.leads:
             self._observed_term = None
         elif self._observed_term is None or self._observed_term.term != leader.term:
-            self._observed_term = _ObservedTerm(leader.term, boot_time())
-        elif boot_time() >= self._observed_term.since + recovery_period_s(self._settings):
+            self._observed_term = _ObservedTerm(leader.term, since_boot())
+        elif since_boot() >= self._observed_term.since + recovery_period_s(self._settings):
             self._highest_revision.reset(self._client.revision)
             with suppress(OSError):
                 set_aside(local_ledger)
@@ -516,7 +512,7 @@ class GroupMember:
 
     def _set_error(self, error: UserError | None) -> None:
         if error is not None:
-            self._outage.record_failure(boot_time())
+            self._outage.record_failure(since_boot())
         if str(error) != str(self.etcd_error):
             self.etcd_error = error
             self.on_change()
@@ -560,7 +556,7 @@ class GroupMember:
             )
         campaign = etcd_operations.campaign(self._candidate, self._closed_term, self._closer_id)
         result = self._run_operation(campaign)
-        self._outage.record_success(boot_time())
+        self._outage.record_success(since_boot())
         if not isinstance(result, ElectionResult):
             assert result.leader is not None
             self._update_trust_in_etcd(result.leader)
@@ -568,7 +564,7 @@ class GroupMember:
                 number, result.leader, result.confirmation_revision, result.hold_s
             )
 
-        outage_s = self._outage.recent_duration_s(boot_time(), self._url.hold_s)
+        outage_s = self._outage.recent_duration_s(since_boot(), self._url.hold_s)
         slow_reason = str(self.publisher.etcd_members.slow_disk_error or "")
         self.since = self._candidate.since
         self.leader_change = explain_leader_change(
@@ -617,8 +613,8 @@ class GroupMember:
         if not should_defer:
             self._leaderless_since = inf
             return False
-        self._leaderless_since = min(self._leaderless_since, boot_time())
-        return boot_time() < self._leaderless_since + CANDIDACY_BACKOFF_S
+        self._leaderless_since = min(self._leaderless_since, since_boot())
+        return since_boot() < self._leaderless_since + CANDIDACY_BACKOFF_S
 
 
 def explain_leader_change(

@@ -81,7 +81,7 @@ async def test_leader_is_not_blamed_for_etcd_outage(arbitrator, monkeypatch, out
         ElectionSnapshot(previous),
         ElectionResult(term=7, is_clean_handover=False),
     ]
-    monkeypatch.setattr(member, "boot_time", lambda: now)
+    monkeypatch.setattr(member, "since_boot", lambda: now)
     fake_etcd(arbitrator, Mock(side_effect=responses))
 
     # Each response is followed by a pause.
@@ -108,7 +108,7 @@ async def test_merely_elected_member_is_not_last_leader(arbitrator):
 async def test_rebuilt_etcd_is_trusted_after_old_votes_expire(arbitrator, tmp_path, monkeypatch):
     """Otherwise this arbitrator would discard the records when it leads, months later."""
     now = 100.0
-    monkeypatch.setattr(member, "boot_time", lambda: now)
+    monkeypatch.setattr(member, "since_boot", lambda: now)
     arbitrator._highest_revision.record(1_562)
     (tmp_path / LEDGER_FILE).write_text("votes that it gave alone")
     responses = [
@@ -149,7 +149,7 @@ async def test_unfit_member_delays_its_campaign(arbitrator, monkeypatch):
     store = Store()
     elapsed_s = 0.0
     arbitrator.files.error = UserError("no space left on device")
-    monkeypatch.setattr(member, "boot_time", lambda: elapsed_s)
+    monkeypatch.setattr(member, "since_boot", lambda: elapsed_s)
     fake_etcd(arbitrator, lambda operation, limit_s: run_operation(store, operation))
 
     assert isinstance(await send_request(arbitrator, Campaign(1)), RequestFailed)
