@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 from thirdvote.common.system import systemd
 from thirdvote.core.portable.parsing import join_host_port
 from thirdvote.core.portable.quorum_device import TCP_MSS_BYTES, VOTE_PORT
+from thirdvote.core.settings import Settings
 from thirdvote.errors import TransientError, UserError, describe_error
 
 if TYPE_CHECKING:
@@ -71,6 +72,14 @@ def socket_from_fd(descriptor: int) -> socket.socket:
     listener.set_inheritable(False)
     listener.setblocking(False)
     return listener
+
+
+def open_vote_port(settings: Settings) -> socket.socket:
+    """Return the socket on which the arbitrator listens for nodes."""
+    backlog = settings.limits.listen_backlog
+    return inherit_or_listen(
+        settings.listen_host, settings.listen_port, settings.listen_family, backlog
+    )
 
 
 def inherit_or_listen(host: str | None, port: int, ip_version: int, backlog: int) -> socket.socket:
