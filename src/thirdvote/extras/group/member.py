@@ -560,9 +560,7 @@ class GroupMember:
         if not isinstance(result, ElectionResult):
             assert result.leader is not None
             self._update_trust_in_etcd(result.leader)
-            return election.ElectionLost(
-                number, result.leader, result.confirmation_revision, result.hold_s
-            )
+            return etcd_operations.to_election_input(number, result)
 
         outage_s = self._outage.recent_duration_s(since_boot(), self._url.hold_s)
         slow_reason = str(self.publisher.etcd_members.slow_disk_error or "")
@@ -570,13 +568,7 @@ class GroupMember:
         self.leader_change = explain_leader_change(
             result, self._previous_leader(), self._candidate, outage_s, slow_reason
         )
-        return election.Elected(
-            number,
-            result.term,
-            result.is_clean_handover,
-            result.hold_s,
-            result.confirmation_revision,
-        )
+        return etcd_operations.to_election_input(number, result)
 
     def _confirm(self, request: RenewLease) -> Input:
         self._candidate = replace(self._candidate, since=self.since)
