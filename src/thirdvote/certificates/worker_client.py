@@ -89,7 +89,8 @@ def record_uses(data_dir: Path, control_socket: Path) -> None:
 
     The child queries the arbitrator, which must therefore keep serving its control socket.
     """
-    _call_worker("thirdvote.certificates.worker:record_uses", data_dir, control_socket)
+    function = "thirdvote.certificates.arbitrator_client:fetch_and_record_certificates"
+    _call_worker(function, data_dir, control_socket)
 
 
 def revoke(data_dir: Path, control_socket: Path, request: Mapping[str, Any]) -> dict[str, Any]:

@@ -47,7 +47,7 @@ from thirdvote.arbitrator.clusters.rejected_peers import (
     RejectionTracker,
     summarize_unauthenticated,
 )
-from thirdvote.arbitrator.control.commands import ClockReading
+from thirdvote.arbitrator.control.codec import ClockReading
 from thirdvote.arbitrator.ledger.file import LedgerError, LedgerFile
 from thirdvote.arbitrator.ledger.link import ledger_status_event
 from thirdvote.certificates import expiry, inventory, server_certificates

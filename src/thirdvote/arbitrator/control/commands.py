@@ -85,8 +85,6 @@ from thirdvote.types import ClusterName, LogLevel, NodeId, escape_cluster_name, 
 if TYPE_CHECKING:
     from thirdvote.explain.status_response import StatusResponse
 
-__all__ = ["ClockReading", "ControlServer", "encode_json", "parse_history_query"]
-
 # How many offline clusters or events are encoded before yielding to the event loop.
 ITEMS_PER_BATCH = 32
 

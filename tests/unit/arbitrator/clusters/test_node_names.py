@@ -14,7 +14,7 @@ from thirdvote.arbitrator.clusters.node_names import (
     format_name_changes,
     to_log_event,
 )
-from thirdvote.arbitrator.control.commands import ClockReading
+from thirdvote.arbitrator.control.codec import ClockReading
 from thirdvote.common.system.log import FORMATTERS
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.node_names import (
