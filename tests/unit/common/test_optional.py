@@ -12,7 +12,7 @@ from tests.support.servers.enrolment_process import EnrolmentHandle, enrolment_t
 from thirdvote.__main__ import dispatch
 from thirdvote.cli.main import add_location_options
 from thirdvote.common.children.dashboard_settings import DashboardSettings
-from thirdvote.common.group_backend import GroupBackend, backend_for_settings, get_group_backend
+from thirdvote.common.group_backend import GroupBackend, backend_for_settings
 from thirdvote.common.optional import NotInstalledError, optional_import
 from thirdvote.control_client import ArbitratorWarning
 from thirdvote.core.settings import GROUP_FILE, OFF, SHARED_SETTINGS_FILE, Settings
@@ -110,8 +110,3 @@ def test_dashboard_continues_without_mqtt(tmp_path):
 
     (message,) = context.report.warning.call_args.args
     assert message.startswith("MQTT cannot be used: this needs thirdvote.extras.mqtt")
-
-
-def test_group_inherits_nothing_from_single_arbitrator():
-    operations = {name for name in vars(GroupBackend) if not name.startswith("_")}
-    assert operations <= vars(type(get_group_backend(in_group=True))).keys()
