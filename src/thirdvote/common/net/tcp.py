@@ -75,18 +75,14 @@ def socket_from_fd(descriptor: int) -> socket.socket:
 
 
 def open_vote_port(settings: Settings) -> socket.socket:
-    """Return the socket on which the arbitrator listens for nodes."""
-    backlog = settings.limits.listen_backlog
-    return inherit_or_listen(
-        settings.listen_host, settings.listen_port, settings.listen_family, backlog
-    )
-
-
-def inherit_or_listen(host: str | None, port: int, ip_version: int, backlog: int) -> socket.socket:
     """Reuse the socket that systemd kept open during a restart, or fall back to `listen_tcp`.
 
     A reused socket's backlog still holds the nodes that connected during the restart.
     """
+    host = settings.listen_host
+    port = settings.listen_port
+    ip_version = settings.listen_family
+    backlog = settings.limits.listen_backlog
     passed = list(systemd.iter_passed_sockets())
     if not passed:
         return listen_tcp(host, port, ip_version, backlog)

@@ -30,10 +30,10 @@ from thirdvote.arbitrator.network.scheduler import (
     Scheduler,
 )
 from thirdvote.common.net import tcp
-from thirdvote.common.net.tcp import Acceptor, inherit_or_listen, listen_tcp
+from thirdvote.common.net.tcp import Acceptor, listen_tcp, open_vote_port
 from thirdvote.common.system import systemd
 from thirdvote.core.model.reasons import Reason, ReasonCode
-from thirdvote.core.settings import Limits
+from thirdvote.core.settings import Limits, Settings
 from thirdvote.errors import TransientError, UserError
 
 TIMEOUT_S = 20
@@ -182,8 +182,9 @@ def pass_descriptor(monkeypatch, descriptor, pid):
 
 
 def listen_after_restart(host="127.0.0.1", ip_version=ANY_IP, port=0):
-    """Call `inherit_or_listen`, and return the inode and the port of the socket."""
-    with inherit_or_listen(host, port, ip_version=ip_version, backlog=10) as listening:
+    """Call `open_vote_port`, and return the inode and the port of the socket."""
+    settings = Settings(listen_host=host, listen_port=port, listen_family=ip_version)
+    with open_vote_port(settings) as listening:
         assert "LISTEN_FDS" not in os.environ  # A child process must not inherit it.
         assert listening.get_inheritable() is False
         assert listening.getblocking() is False
