@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
 from tests.support.fakes.world import format_plain_reason
+from tests.support.servers.unsaved_server import create_unsaved_server
 from thirdvote.arbitrator.network.listener import Listener
 from thirdvote.arbitrator.server import Server
 from thirdvote.common.net.tcp import listen_tcp
@@ -42,7 +43,9 @@ async def run_arbitrator(context=None):
     loop = asyncio.get_running_loop()
     lines: list[str] = []
     log = EventLog(lines.append, FORMATTERS["text"], LogLevel.DEBUG, settings.limits)
-    arbitrator = Server(loop, VotingStateMachine(settings), settings, context, log, 100)
+    arbitrator = create_unsaved_server(
+        loop, VotingStateMachine(settings), settings, context, log, 100
+    )
     sock = listen_tcp("127.0.0.1", 0, 4, 100)
     listener = Listener(loop, sock, arbitrator.on_accept, arbitrator.on_resources_exhausted)
     listener.start()

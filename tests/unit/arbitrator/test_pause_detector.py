@@ -6,8 +6,8 @@ import time
 import pytest
 
 from tests.support.loop_clock import advance_loop_clock, settle
+from tests.support.servers.unsaved_server import create_unsaved_server
 from thirdvote.arbitrator.pause_detector import MIN_PAUSE_S, TICK_INTERVAL_S
-from thirdvote.arbitrator.server import Server
 from thirdvote.common.system.log import FORMATTERS, EventLog
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.settings import Settings
@@ -29,7 +29,9 @@ def start_server(**options):
     settings = Settings()
     log = EventLog(print, FORMATTERS["text"], LogLevel.INFO, settings.limits)
     voting = VotingStateMachine(settings)
-    server = Server(asyncio.get_running_loop(), voting, settings, None, log, 10, **options)
+    server = create_unsaved_server(
+        asyncio.get_running_loop(), voting, settings, None, log, 10, **options
+    )
     events: list[LogEvent] = []
     server.events.subscribe(events.append, LogLevel.INFO)
     server.watch_for_pauses()

@@ -18,12 +18,12 @@ import pytest
 
 from tests.support.loop_clock import advance_loop_clock, wait_until
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
+from tests.support.servers.unsaved_server import create_unsaved_server
 from thirdvote.arbitrator import memory_trimmer
 from thirdvote.arbitrator.deadline_timer import STALL_THRESHOLD_S
 from thirdvote.arbitrator.network.connection import READ_BUDGET_BYTES, Connection
 from thirdvote.arbitrator.network.listener import Listener
 from thirdvote.arbitrator.network.scheduler import CpuBudget
-from thirdvote.arbitrator.server import Server
 from thirdvote.common.net.tcp import listen_tcp
 from thirdvote.common.system import tracebacks
 from thirdvote.common.system.log import FORMATTERS, REPEAT_INTERVAL_S, EventLog
@@ -127,7 +127,9 @@ async def run_server(limits=None, level=LogLevel.INFO, max_connections=10):
     log_lines = []
     settings = Settings(limits=limits or Limits())
     log = EventLog(log_lines.append, FORMATTERS["text"], level, settings.limits)
-    server = Server(loop, cast(VotingStateMachine, voting), settings, None, log, max_connections)
+    server = create_unsaved_server(
+        loop, cast(VotingStateMachine, voting), settings, None, log, max_connections
+    )
     listening = listen_tcp("127.0.0.1", port=0, ip_version=4, backlog=10)
     listener = Listener(
         loop, listening, on_accept=server.on_accept, on_exhausted=server.on_resources_exhausted
