@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 
 from thirdvote.certificates.worker_client import ServerCredentials
@@ -72,9 +72,6 @@ class KnownClusters:
         # Live records take precedence over the history, and both over the empty placeholders.
         self._records = OrderedDict(recently_used | dict(history) | self._records)
         self._node_count = sum(len(record.nodes) for record in self._records.values())
-
-    def __iter__(self) -> Iterator[tuple[str, LastKnownCluster]]:
-        return iter(self._records.items())
 
     def get(self, cluster: str | None) -> LastKnownCluster:
         """Return a cluster's record, or an empty one if the cluster is unknown."""

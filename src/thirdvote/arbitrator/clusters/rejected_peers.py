@@ -166,8 +166,10 @@ class RejectionTracker:
 
     def list_unauthenticated(self, now: float) -> list[RejectedPeer]:
         """Drop expired entries, and return the unauthenticated peers, most recent last."""
-        _drop_expired(self._unauthenticated_by_host, now)
-        return list(self._unauthenticated_by_host.values())
+        peers = self._unauthenticated_by_host
+        while peers and _has_expired(next(iter(peers.values())), now):
+            peers.popitem(last=False)
+        return list(peers.values())
 
     def proves_reachability(self, now: float) -> bool:
         """Return whether a listed peer was rejected for a reason other than our clock.
@@ -308,11 +310,6 @@ def _count_rejection(
         peers[key] = RejectedPeer(event, channel, first_at=now, last_at=now, count=1)
     else:
         peers[key] = replace(previous, event=event, last_at=now, count=previous.count + 1)
-
-
-def _drop_expired(peers: OrderedDict[KeyT, RejectedPeer], now: float) -> None:
-    while peers and _has_expired(next(iter(peers.values())), now):
-        peers.popitem(last=False)
 
 
 def _has_expired(peer: RejectedPeer, now: float) -> bool:

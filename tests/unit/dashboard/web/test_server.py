@@ -48,7 +48,7 @@ def test_port_in_use_is_logged_and_not_fatal(tmp_path):
         assert arbitrator.status()["dashboard"]["restarts"] == 0
 
 
-async def test_service_is_restarted_after_a_bug(tmp_path):
+async def test_service_is_restarted_after_a_bug(tmp_path, monkeypatch):
     bugs = [KeyError("x"), KeyError("x")]
 
     async def service():
@@ -57,7 +57,8 @@ async def test_service_is_restarted_after_a_bug(tmp_path):
                 raise bugs.pop()
 
     dashboard = create_dashboard(tmp_path)
-    await run_with_restart(service, dashboard.context.report, 0.0)
+    monkeypatch.setattr("thirdvote.dashboard.__main__.CRASH_RESTART_DELAY_S", 0.0)
+    await run_with_restart(service, dashboard.context.report)
 
     assert len(dashboard.events) == 2
     for entry in dashboard.events:
@@ -65,7 +66,7 @@ async def test_service_is_restarted_after_a_bug(tmp_path):
         assert message == "a fault of the program, please report it: KeyError: 'x'"
 
 
-async def test_user_error_is_not_reported_as_bug(tmp_path):
+async def test_user_error_is_not_reported_as_bug(tmp_path, monkeypatch):
     errors = [UserError("the file has no URL", "write one")]
 
     async def service():
@@ -74,7 +75,8 @@ async def test_user_error_is_not_reported_as_bug(tmp_path):
                 raise errors.pop()
 
     dashboard = create_dashboard(tmp_path)
-    await run_with_restart(service, dashboard.context.report, 0.0)
+    monkeypatch.setattr("thirdvote.dashboard.__main__.CRASH_RESTART_DELAY_S", 0.0)
+    await run_with_restart(service, dashboard.context.report)
     assert [entry["text"] for entry in dashboard.events] == [
         "the file has no URL (hint: write one)"
     ]
