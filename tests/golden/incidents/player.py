@@ -289,11 +289,12 @@ class IncidentPlayer:
         # All sites represent the same arbitrator, so only the first one counts.
         if self._current_site is not self._sites[0]:
             return
-        known_clusters = self._records.known
-        for _, record in known_clusters:
+        known = self._records.known
+        known_clusters = {name: known.get(name) for name in known.list_recent()}
+        for record in known_clusters.values():
             record.on_arbitrator_restart()
         self._records.known = KnownClusters(self.wall_time_s)
-        self._records.known.restore(dict(known_clusters), 0.0)
+        self._records.known.restore(known_clusters, 0.0)
         self._rejections = RejectionTracker(self._records.known, self._records.is_removed)
         fake_server = SimpleNamespace(records=self._records, now=self.wall_time_s)
         self._offline_clusters = OfflineClusters(fake_server, None)
