@@ -56,9 +56,9 @@ from thirdvote.common.history.history_file import HistoryQuery
 from thirdvote.common.net.unix_socket import (
     CommandHandler,
     Request,
-    SocketLimits,
     UnixConnection,
     UnixServer,
+    control_socket_limits,
     encode_error,
     serve_json,
 )
@@ -168,13 +168,9 @@ class ControlServer(UnixServer):
             "subscribe": self._handle_subscribe,
         }
 
-        def get_limits() -> SocketLimits:
-            limits = server.limits
-            return SocketLimits(limits.control_clients, limits.control_line, limits.control_idle_s)
-
         super().__init__(
             partial(serve_json, commands=commands),
-            get_limits,
+            lambda: control_socket_limits(server.limits),
             encode_error(_TOO_MANY_CLIENTS),
             server.on_resources_exhausted,
         )
