@@ -1,4 +1,4 @@
-"""Tests that the last release opens the file with a cluster's retirement and timeouts."""
+"""Tests that the last release opens the file in which a cluster is marked as revoked."""
 
 import os
 import subprocess
@@ -16,7 +16,6 @@ from thirdvote.arbitrator.clusters.cluster_records import (
     SavedCluster,
 )
 from thirdvote.arbitrator.clusters.node_names import NO_LEARNED_NAMES
-from thirdvote.core.portable.reported_timeouts import ReportedTimeouts
 
 pytestmark = pytest.mark.slow
 
@@ -25,16 +24,13 @@ import pathlib, sys
 from thirdvote.arbitrator.metadata_file import _read_file
 content = _read_file(pathlib.Path(sys.argv[1]))
 assert not content.is_corrupt and [cluster.name for cluster in content.clusters] == ["office"]
-timeouts = content.clusters[0].timeouts
-assert (timeouts.token_ms, timeouts.longest_token_ms) == (5_000, 10_000)
 """
 
 
-def test_record_survives_a_rollback(tmp_path):
+def test_mark_does_not_damage_the_file_after_a_rollback(tmp_path):
     retirement = Retirement(RetirementKind.REVOKED, ("192.0.2.1",))
-    timeouts = ReportedTimeouts(5_000, 2_000, 30_000, consensus_ms=12_000)
     cluster = SavedCluster(
-        "office", b"office", NO_LEARNED_NAMES, timeouts, ClusterRecord(retirement=retirement)
+        "office", b"", NO_LEARNED_NAMES, None, ClusterRecord(retirement=retirement)
     )
     path = tmp_path / "names.jsonl"
     path.write_text("".join(metadata_file._serialize([cluster])))

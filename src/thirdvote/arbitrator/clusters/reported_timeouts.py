@@ -128,7 +128,6 @@ def parse_timeouts(fields: Any, *, is_saved: bool = False) -> ReportedTimeouts:
         fields = {key: value for key, value in fields.items() if key not in ignored}
     try:
         timeouts = from_json(ReportedTimeouts, fields, name="times")
-        # Version 0.11.0 saved the real token here if it had raised "token" to cover "consensus".
         token_ms = from_json(int, fields.get("plain_token", timeouts.token_ms), "times.plain_token")
         has_guard = fields.get("boot_guard") is not None and from_json(
             bool, fields["boot_guard"], "times.boot_guard"
@@ -178,7 +177,12 @@ def timeouts_to_json(timeouts: ReportedTimeouts) -> dict[str, Any]:
     """Return the JSON object to save, without the values that change with every report."""
     saved = replace(
         timeouts,
+        # In the stored format, `token` includes the effect of `consensus`.
+        token_ms=timeouts.longest_token_ms,
         nodes=tuple(replace(values, ring_sequence=None) for values in timeouts.nodes),
         last_node_report_at=timeouts.last_node_report_at if timeouts.has_ha is False else 0.0,
     )
-    return saved.to_json()
+    fields = saved.to_json()
+    if timeouts.token_ms != saved.token_ms:
+        fields["plain_token"] = timeouts.token_ms
+    return fields

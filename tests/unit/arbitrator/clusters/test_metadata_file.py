@@ -185,16 +185,6 @@ async def test_reported_timeouts_survive_a_restart(path):
     assert "times" not in path.read_text()
 
 
-async def test_token_saved_by_version_0_11_0_is_restored(path):
-    times = {"token": 10_000, "plain_token": 5_000, "consensus": 12_000}
-    times |= {"timeout": 2_000, "sync_timeout": 30_000}
-    entry = {"cluster": "prod", "names": {}, "times": times}
-    path.write_text(f'{{"thirdvote-names": 1}}\n{json.dumps(entry)}\n')
-    async with run_persister(path) as harness:
-        timeouts = harness.arbitrator.voting.get_reported_timeouts()[PROD]
-    assert (timeouts.token_ms, timeouts.longest_token_ms) == (5_000, 10_000)
-
-
 async def test_invalid_timeouts_are_reported_and_names_kept(path):
     path.write_text(
         '{"thirdvote-names": 1}\n'

@@ -263,7 +263,8 @@ async def test_reports_survive_a_restart(tmp_path, harness, client):
     await client.report_timeouts(SETUP)
     await report(client, consensus=12_000)
     await persister.stop()
-    assert json.loads(path.read_text().splitlines()[1])["times"]["token"] == 5_000
+    # The stored `token` covers `consensus`.
+    assert json.loads(path.read_text().splitlines()[1])["times"]["token"] == 10_000
 
     (tmp_path / "second").mkdir()
     async with run_control_server(tmp_path / "second") as second:
