@@ -131,7 +131,7 @@ def assert_texts_use_names(world):
     """Check the snapshots, and the events since the last call."""
     for name in world.state_machine.get_cluster_names():
         snapshot = world.state_machine.snapshot(name, world.now, format_reason=format_with_names)
-        annotated = REGISTRY.annotate_cluster(snapshot)
+        annotated = replace(snapshot, names=REGISTRY.get(snapshot.name).current)
         assert texts_with_ids(to_json(annotated)) == []
     for event in world.events:
         if event.kind is not EventKind.REFUSED:  # A rejected node's ID is unverified.

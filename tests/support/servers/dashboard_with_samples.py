@@ -84,7 +84,7 @@ def _add_node_names(cluster):
     node_ids = {peer.node for node in cluster.nodes for peer in node.config_list}
     registry = NodeNameRegistry(Settings())
     registry.update(cluster.name, SOURCE_CLUSTER, {node: NODE_NAMES[node] for node in node_ids})
-    return registry.annotate_cluster(replace(cluster, ha_guests="possible"))
+    return replace(cluster, ha_guests="possible", names=registry.get(cluster.name).current)
 
 
 def make_sample_clusters(now):
