@@ -80,6 +80,7 @@ def parse_node_report(fields: Any, received_at: float) -> NodeReport:
         "ring": RingId(NodeId(int(ring[1], 16)), int(ring[2], 16)),
         "files": _assess_files(from_json(dict, fields.get("files"), name="report.files")),
         "received_at": received_at,
+        "has_ha": None,
     }
     report = from_json(NodeReport, fields | converted, name="report")
     _check_timeouts(report)

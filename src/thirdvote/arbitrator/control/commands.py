@@ -551,7 +551,7 @@ class ControlServer(UnixServer):
     async def _handle_node_report(self, request: Request, client: UnixConnection) -> None:
         cluster = resolve_cluster_name(self._server.voting, request.get("cluster"))
         report = parse_node_report(request.get("report"), time.time())
-        self._records.on_node_report(cluster, report)
+        self._records.on_node_report(cluster, report, request["report"].get("guests"))
         self.fault_watcher.check_links(cluster)
         await client.send_json({"ok": True})
 
