@@ -13,7 +13,7 @@ from thirdvote.core.model.cluster import Guest, GuestCheck
 from thirdvote.core.portable import guest_states
 from thirdvote.core.voting.node_reports import NodeReport
 
-# With IDs of any length, the words of this many guests fit into the 16,000 characters of a report.
+# With IDs of any length, the words of this many guests fit into `MAX_RESULT_LENGTH`.
 MAX_GUESTS = 500
 
 _ENTRY_RE = re.compile(r"(?P<kind>vm|ct):(?P<vmid>[1-9][0-9]{0,8})=(?P<state>[a-z]{1,16})")

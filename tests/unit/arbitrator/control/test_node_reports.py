@@ -6,7 +6,16 @@ from hashlib import sha256
 
 import pytest
 
-from tests.unit.arbitrator.control.helpers import TIMES, encode_join, left_event, run_control_server
+from tests.unit.arbitrator.control.helpers import TIMES, left_event, run_control_server
+from tests.unit.arbitrator.control.reports import (
+    DEBIAN_FILES,
+    FILES,
+    GUARD_PATH,
+    SETUP,
+    connect,
+    report,
+    select,
+)
 from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Cluster
 from thirdvote.arbitrator.clusters.metadata_file import MetadataPersister
@@ -14,58 +23,11 @@ from thirdvote.core.model.cluster import REPORT_GRACE_S
 from thirdvote.core.protocol.codec import encode
 from thirdvote.core.protocol.messages import NodeList
 from thirdvote.core.protocol.options import NodeListType
-from thirdvote.core.voting.interface import Connected, Received
+from thirdvote.core.voting.interface import Received
 from thirdvote.core.voting.node_reports import MAX_REPORT_AGE_S
 from thirdvote.explain.links import find_silent_nodes
 from thirdvote.node_setup.nodes import node_files
 from thirdvote.types import NodeInfo, RingId
-
-
-def select(files):
-    return {file.path: sha256(file.content).hexdigest() for file in files}
-
-
-FILES = select(node_files.ALL_FILES)
-DEBIAN_FILES = select(node_files.UPGRADE_HOOK + node_files.REPORT_FILES)
-GUARD_PATH = node_files.BOOT_GUARDS[1].path
-SETUP = TIMES | {
-    "timeout": 10_000,
-    "config_version": 4,
-    "votes": [[0, 1], [1, 1], [2, 1]],
-    "boot_guard": True,
-    "boot_guard_version": 2,
-    "timer": True,
-    "has_ha": False,
-}
-REPORT = {
-    "node": 1,
-    "ring": "1.1",
-    "config_version": 4,
-    "token": 5_000,
-    "consensus": 6_000,
-    "timeout": 10_000,
-    "sync_timeout": 30_000,
-    "wait_for_all": False,
-    "votes": 1,
-    "expected_votes": 3,
-    "links": [0, 1],
-    "links_down": [[1, 2]],
-    "watchdog": False,
-    "files": FILES,
-}
-
-
-def connect(server, nodes=(1, 2), version=4):
-    """Connect node 1, in ring 1.1."""
-    server.feed(Connected(1_000, "192.0.2.1:1"))
-    config = NodeList(
-        3, NodeListType.INITIAL_CONFIG, nodes=tuple(map(NodeInfo, nodes)), config_version=version
-    )
-    server.feed(Received(1_000, encode_join(b"c") + encode(config)))
-
-
-async def report(client, cluster="c", **changes):
-    return await client.call(command="node-report", cluster=cluster, report=REPORT | changes)
 
 
 async def get_cluster(client):
