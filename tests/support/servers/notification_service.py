@@ -57,7 +57,7 @@ class Inbox:
 
     async def start(self, **settings):
         """Start the service, or restart it with the state that it has saved."""
-        dashboard = create_dashboard(self.directory, notify="json://127.0.0.1", **settings)
+        dashboard = create_dashboard(self.directory, **{"notify": "json://127.0.0.1"} | settings)
         self.context = dashboard.context
         self.context.live_state.clusters.clear()
         self.service = service.NotificationService(self.context, lambda: self.now)

@@ -27,14 +27,14 @@ from thirdvote.api.shapes import (
 from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.core.settings import EXPIRY_WARNING_DAYS
 from thirdvote.dashboard.names import truncate
-from thirdvote.explain import ProblemText
+from thirdvote.explain import ProblemText, guests
 from thirdvote.explain.arbitrator_health import ArbitratorProblem, find_group_problems
 from thirdvote.explain.cluster_health import is_failing_over, list_nodes_by_id
 from thirdvote.explain.cluster_state import find_shut_down_nodes
 from thirdvote.explain.findings import FindingKind
 from thirdvote.explain.history.incidents import LOSSES, Incident, IncidentKind
 from thirdvote.explain.leader import describe_leader
-from thirdvote.explain.links import find_dead_links
+from thirdvote.explain.links import find_dead_links, is_link_repaired
 from thirdvote.explain.pmxcfs_divergence import find_awaited_holders, must_shut_down_first
 from thirdvote.explain.rejections import ENROLMENT, describe_rejection, drop_dismissed
 
@@ -74,7 +74,13 @@ class LinkKind(StrEnum):
     DOWN = "link-down"
 
 
-Kind = ProblemKind | NotificationKind | Hazard | AdviceKind | LinkKind
+class GuestKind(StrEnum):
+    """The alert about an HA guest that cannot fail over. It is no outage, so it is sent apart."""
+
+    OBSTACLE = "guest-obstacle"
+
+
+Kind = ProblemKind | NotificationKind | Hazard | AdviceKind | LinkKind | GuestKind
 
 # The subject of all alerts whose kind is a `NotificationKind`.
 ARBITRATOR_SUBJECT = ""
@@ -120,10 +126,11 @@ class Alert:
 
     kind: Kind
     cluster: str = ""
-    # Depending on the kind: a node ID, a link, one of `REMINDER_DAYS`, or a leader's term.
+    # Depending on the kind: the ID of a node or a guest, a link, one of `REMINDER_DAYS`, or a
+    # leader's term.
     number: int = 0
     # Depending on the kind: which of the arbitrator's certificates, which problem of the group, the
-    # host that finds no leader, or `STOPPED`.
+    # host that finds no leader, a guest's kind, or `STOPPED`.
     about: str = ""
 
     @property
@@ -134,11 +141,17 @@ class Alert:
     @property
     def topic(self) -> str:
         """What a message about this alert covers. The next one on that topic replaces it."""
+        if self.kind is GuestKind.OBSTACLE:
+            return build_guest_topic(self.cluster)
         if not isinstance(self.kind, NotificationKind | LinkKind):
             return f"state {self.cluster}"
         # All reminders of one certificate have the same text.
         number = 0 if self.kind is NotificationKind.CERTIFICATE else self.number
         return f"{self.kind} {number} {self.cluster} {self.about}"
+
+
+def build_guest_topic(cluster: str) -> str:
+    return f"guests {cluster}"
 
 
 # The `ArbitratorProblem.key` and the alert for a target that keeps failing.
@@ -175,7 +188,20 @@ def find_cluster_alerts(view: ClusterView) -> frozenset[Alert]:
         alerts.update(
             Alert(LinkKind.DOWN, view.name, link) for link in find_dead_links(view.cluster)
         )
+    # Without a current result, the delay begins again, so that it always spans two checks.
+    if guests.is_result_current(view):
+        alerts.update(
+            Alert(GuestKind.OBSTACLE, view.name, guest.vmid, guest.kind)
+            for guest in guests.list_obstructed(view.cluster)
+        )
     return frozenset(alerts)
+
+
+def awaits_proof_of_repair(alert: Alert, view: ClusterView) -> bool:
+    """Return whether only a node's report can end this alert, and none has done so yet."""
+    if alert.kind is LinkKind.DOWN:
+        return view.cluster is None or not is_link_repaired(view.cluster, alert.number)
+    return alert.kind is GuestKind.OBSTACLE and not guests.is_cleared(view.cluster, alert.number)
 
 
 def _is_caused_by_shutdown(problem: ClusterProblem, view: ClusterView) -> bool:

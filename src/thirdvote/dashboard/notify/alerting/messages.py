@@ -120,6 +120,10 @@ class MessageItem:
         """Whether the item reports an urgent alert, rather than the end of one."""
         return self.is_urgent and not self.is_better and not self.is_well
 
+    @property
+    def is_about_guests(self) -> bool:
+        return self.topic == alerts.build_guest_topic(self.cluster)
+
 
 @dataclass(frozen=True, slots=True)
 class RenderedMessage:
@@ -215,7 +219,7 @@ def _build_link_items(
         title = f"{truncate(view.name, MAX_NAME_LENGTH)}: {news}"
         # Nodes report a dead link only after several samples.
         period = _describe_period(state, format_time, doubt=" or earlier")
-        lines = _fit_lines(title, [period], advice, optional=())
+        lines = fit_lines(title, [period], advice, optional=())
         yield MessageItem(
             cluster=view.name,
             is_urgent=False,
@@ -299,7 +303,7 @@ def _build_cluster_item(
         is_urgent=is_emergency or any(map(is_urgent, states)),
         is_well=is_healthy,
         title=title,
-        lines=_fit_lines(title, [*news, situation, explanation], [*advice, wait], optional),
+        lines=fit_lines(title, [*news, situation, explanation], [*advice, wait], optional),
         is_better=not is_emergency,
         has_warning=bool(warning),
         topic=next(iter(states)).topic,
@@ -373,7 +377,7 @@ def build_past_item(
         is_urgent=False,
         is_well=False,
         title=title,
-        lines=_fit_lines(title, news, advice=[wait], optional=[*effects, wait]),
+        lines=fit_lines(title, news, advice=[wait], optional=[*effects, wait]),
         has_warning=bool(warning),
     )
 
@@ -400,7 +404,7 @@ def _summarize(name: str, view: ClusterView) -> tuple[str, str, str]:
     return f"{name} is" if is_down else f"{name}:", headline, condition.explanation
 
 
-def _fit_lines(
+def fit_lines(
     title: str, news: Sequence[str], advice: Sequence[str], optional: Sequence[str]
 ) -> tuple[str, ...]:
     """Return a line of news and one of advice. If need be, drop `optional` clauses, last first."""
@@ -462,7 +466,7 @@ def build_arbitrator_item(
         is_urgent=is_urgent(alert),
         is_well=is_good_news,
         title=problem.sentence,
-        lines=_fit_lines(problem.sentence, [*reasons, period], [advice], optional),
+        lines=fit_lines(problem.sentence, [*reasons, period], [advice], optional),
         topic=alert.topic,
     )
 
@@ -539,10 +543,11 @@ def split_into_messages(items: Sequence[MessageItem]) -> list[list[MessageItem]]
     """Give each item its own message, unless there are many. Warnings always get one, first."""
     messages = [[item] for item in items if item.has_warning]
     others = [item for item in items if not item.has_warning]
-    # Routine news must not displace the advice about an emergency.
+    # Routine news must not displace the advice about an emergency, nor an obstacle an outage.
     emergencies = [item for item in others if item.is_emergency]
-    routine = [item for item in others if not item.is_emergency]
-    for group in (emergencies, routine):
+    obstacles = [item for item in others if item.is_about_guests]
+    routine = [item for item in others if not (item.is_emergency or item.is_about_guests)]
+    for group in (emergencies, routine, obstacles):
         messages += [group] if len(group) > MAX_DETAILED_ITEMS else [[item] for item in group]
     return messages
 

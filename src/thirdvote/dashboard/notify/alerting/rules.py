@@ -27,7 +27,7 @@ This module does no I/O. The caller passes in the time, and calls again at `next
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from math import inf
 
@@ -39,6 +39,7 @@ from thirdvote.dashboard.notify.alerting.alerts import (
     WARNINGS,
     AdviceKind,
     Alert,
+    GuestKind,
     Kind,
     LinkKind,
     NotificationKind,
@@ -69,6 +70,9 @@ GROUPING_WINDOW_S = 15.0
 # two nodes that are switched on together. A wait for a watchdog is longer, and so is notified.
 WARNING_DELAY_S = 30.0
 
+# The nodes check their guests every hour, so two checks must have found the obstacle.
+OBSTACLE_DELAY_S = 90 * 60.0
+
 # How long an alert must last before it is notified. Other kinds use the setting `notify-delay`.
 DELAYS_S: Mapping[StrEnum, float] = {
     ProblemKind.QUORUM: URGENT_DELAY_S,
@@ -81,6 +85,7 @@ DELAYS_S: Mapping[StrEnum, float] = {
     Hazard.GUEST_RUNS_TWICE: -GROUPING_WINDOW_S,  # This cancels out the batch delay.
     Hazard.STALE_NODE: WARNING_DELAY_S,
     AdviceKind.SAFE_ORDER: WARNING_DELAY_S,
+    GuestKind.OBSTACLE: OBSTACLE_DELAY_S,
 }
 
 # Guests are in danger, or a cluster has no quorum or would lose it at the next failure.
@@ -113,7 +118,7 @@ class AlertState:
     - Any other gap adds an occurrence. `since` moves there too, unless the alert still counts as
       notified, so that it remains the time that the recipients know.
 
-    A clean shutdown or a routine wait for the vote keeps only its latest occurrence.
+    A clean shutdown, a routine wait for the vote and an obstacle keep only their latest occurrence.
     """
 
     # The time that a message gives as the beginning of the problem.
@@ -167,6 +172,8 @@ class AlertChanges:
     needs_guest_check: bool = False
     # Whether a link is down, or was when the nodes last reported it.
     has_dead_link: bool = False
+    # The obstacles are only here. If one has begun or ended, this also has those that last.
+    guests: Mapping[Alert, AlertState] = field(default_factory=dict)
 
 
 class AlertRules:
@@ -256,7 +263,7 @@ class AlertRules:
             begins = state is None or not state.is_active
             is_routine_wait = alert.kind is ProblemKind.QUORUM and may_recover and begins
             state = _mark_active(state, now, min_gap_s)
-            if is_routine_wait or alert.about == STOPPED:
+            if is_routine_wait or alert.about == STOPPED or alert.kind is GuestKind.OBSTACLE:
                 # Reboots do not add up to a flapping alert.
                 state = replace(state, occurrences=(max(state.since, state.occurrences[-1]),))
             self._set_state(alert, state)
@@ -299,7 +306,9 @@ class AlertRules:
                 if alert.topic in topics and state.is_active and alert not in self._unconfirmed
             }
             if lasting:
-                yield AlertChanges(subject, lasting, {}, self.needs_guest_check(subject))
+                guests = _pop_obstacles(lasting)
+                needs_guest_check = self.needs_guest_check(subject)
+                yield AlertChanges(subject, lasting, {}, needs_guest_check, guests=guests)
 
     def is_recovery_pending(self, cluster: str) -> bool:
         """Return whether a problem in the cluster's state has ended, and a message will say so."""
@@ -307,7 +316,7 @@ class AlertRules:
         return any(isinstance(alert.kind, ProblemKind) for alert in open_alerts)
 
     def withdraw(self, alert: Alert) -> None:
-        """Drop an alert whose message has reached nobody."""
+        """Drop an alert without notifying its end."""
         self._set_state(alert, None)
 
     def forget(self, subject: str) -> None:
@@ -404,7 +413,10 @@ class AlertRules:
 
     def _find_unreported(self, states: Mapping[Alert, AlertState]) -> dict[Alert, AlertState]:
         """Return the alerts of one subject whose beginning or end has not been notified."""
-        has_problem = any(state.is_active for state in states.values())
+        has_problem = any(
+            state.is_active and alert.kind is not GuestKind.OBSTACLE
+            for alert, state in states.items()
+        )
         return {
             alert: state
             for alert, state in states.items()
@@ -436,7 +448,7 @@ class AlertRules:
             other_times = [
                 due_at[alert]
                 for alert in states.keys() - ended
-                if alert.cluster in self._recovering
+                if alert.cluster in self._recovering and alert.kind is not GuestKind.OBSTACLE
             ]
             last_end = max(due_at[alert] for alert in ended)
             due_at |= dict.fromkeys(ended, max(last_end, min(other_times, default=0.0)))
@@ -493,7 +505,10 @@ class AlertRules:
                 resolved[alert] = state
                 self._set_state(alert, replace(state, notified_at=0.0))
         has_dead_link = any(key.kind is LinkKind.DOWN and states[key].is_active for key in states)
-        return AlertChanges(subject, active, resolved, needs_guest_check, has_dead_link)
+        guests = _pop_obstacles(active) | _pop_obstacles(resolved)
+        if guests:
+            guests = _pop_obstacles(self.get_open_alerts(subject)) | guests
+        return AlertChanges(subject, active, resolved, needs_guest_check, has_dead_link, guests)
 
     def needs_guest_check(self, subject: str) -> bool:
         alert = Alert(Hazard.GUEST_RUNS_TWICE, subject)
@@ -524,6 +539,10 @@ class AlertRules:
 def is_urgent(alert: Alert) -> bool:
     have_all_vanished = alert.kind is ProblemKind.CLUSTER and alert.about != STOPPED
     return have_all_vanished or alert.kind in URGENT_KINDS
+
+
+def _pop_obstacles(states: dict[Alert, AlertState]) -> dict[Alert, AlertState]:
+    return {alert: states.pop(alert) for alert in list(states) if alert.kind is GuestKind.OBSTACLE}
 
 
 def _may_be_fenced(
