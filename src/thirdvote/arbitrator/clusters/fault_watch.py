@@ -1,4 +1,4 @@
-"""Check for dead links and overdue nodes, after each report and as time passes."""
+"""Check for dead links, overdue nodes and obstacles, after each report and as time passes."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from thirdvote.arbitrator.clusters.offline_clusters import OfflineClusters
 from thirdvote.arbitrator.clusters.recorded_faults import (
     RecordedFaults,
     update_links,
+    update_obstacles,
     update_overdue_nodes,
 )
 from thirdvote.common.system.rate_limit import RateLimiter
@@ -23,8 +24,9 @@ CHECK_INTERVAL_S = 2.0
 
 # A node reports a link's change at most every three minutes. If a cluster's links change much
 # faster, only their latest state is recorded, so that they cannot flood the log or the history.
-LINK_CHANGE_BURST = 10
-LINK_CHANGE_INTERVAL_S = 20.0
+# The same limit applies separately to its obstacles.
+CHANGE_BURST = 10
+CHANGE_INTERVAL_S = 20.0
 
 
 class FaultWatcher:
@@ -36,7 +38,9 @@ class FaultWatcher:
         self._records = server.records
         # The clusters whose links can change without another report.
         self._unsettled: set[ClusterName] = set()
-        self._limiter = RateLimiter(LINK_CHANGE_BURST, 1 / LINK_CHANGE_INTERVAL_S)
+        # The clusters whose last guest check is not recorded yet, because of the limit.
+        self._postponed: set[ClusterName] = set()
+        self._limiter = RateLimiter(CHANGE_BURST, 1 / CHANGE_INTERVAL_S)
         self._has_tried_history = False
 
     async def run(self) -> None:
@@ -52,6 +56,9 @@ class FaultWatcher:
         """Check each cluster in a turn of its own, so that no vote waits."""
         for name in tuple(self._unsettled):
             self.check_links(name)
+            await asyncio.sleep(0)
+        for name in tuple(self._postponed):
+            self.check_guests(name)
             await asyncio.sleep(0)
         # Until it reconnects, a node that returned while the arbitrator was down seems to be off.
         if self._offline_clusters.is_in_grace_period():
@@ -80,12 +87,25 @@ class FaultWatcher:
         cluster = replace(cluster, names=self._records.names.get(label).current)
         previous = self._records.get(label).faults
         faults, events = update_links(previous, cluster, self._records.known.clock())
-        if faults != previous and self._limiter.try_acquire(name, server.now()):
+        if faults != previous and self._limiter.try_acquire((name, "links"), server.now()):
             self._record(label, faults, events)
         if self._records.get(label).faults.dead_links or any(
             report.down for report in cluster.links
         ):
             self._unsettled.add(name)
+
+    def check_guests(self, name: ClusterName) -> None:
+        """Record the changes of a cluster's obstacles, or postpone that if there are too many."""
+        label = format_cluster_name(name)
+        record = self._records.get(label)
+        self._postponed.discard(name)
+        faults, events = update_obstacles(record.faults, label, record.guest_results)
+        if not events:
+            return
+        if self._limiter.try_acquire((name, "guests"), self._server.now()):
+            self._record(label, faults, events)
+        else:
+            self._postponed.add(name)
 
     def _record(self, label: str, faults: RecordedFaults, events: Iterable[LogEvent]) -> None:
         self._records.set_faults(label, faults)

@@ -1,4 +1,4 @@
-"""Turn dead links and nodes that stay off for too long into events, once for each change.
+"""Turn dead links, overdue nodes and the obstacles of guests into events, once for each change.
 
 `metadata_file.py` saves what has been recorded, so that neither a restart nor a group's new leader
 repeats an event or forgets a dead link, even without a history. Nothing here affects the vote.
@@ -6,20 +6,27 @@ repeats an event or forgets a dead link, even without a history. Nothing here af
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 
-from thirdvote.core.model.cluster import Cluster, DeadLink, OffLimit
+from thirdvote.arbitrator.clusters.guest_results import GuestResults
+from thirdvote.core.model.cluster import Cluster, DeadLink, Guest, GuestCheck, OffLimit
 from thirdvote.core.model.event_details import EventDetails
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.node_names import format_node, join_words, names_by_id
+from thirdvote.core.portable import guest_states
 from thirdvote.explain import link_state
 from thirdvote.explain.cluster_state import LastKnownCluster
+from thirdvote.explain.guests import describe_obstacles, format_guests
 from thirdvote.explain.may_be_off import format_limit
 from thirdvote.types import LogLevel, NodeId
 
 # After a restart, the time of a shutdown comes from the history, and differs by less than this.
 SAME_SHUTDOWN_S = 1.0
+
+_REPAIRED_TEXT = "the guest check no longer finds an obstacle for {}"
+_EXEMPT_TEXT = "the guest check found that HA is no longer meant to fail over {}"
+_UNCHECKED_TEXT = "the hourly guest check no longer runs, so the obstacle for {} may remain"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +44,7 @@ class RecordedFaults:
 
     dead_links: tuple[DeadLink, ...] = ()
     overdue_nodes: tuple[OverdueNode, ...] = ()
+    obstructed_guests: tuple[Guest, ...] = ()
 
 
 NO_FAULTS = RecordedFaults()
@@ -118,3 +126,45 @@ def _is_news(overdue: OverdueNode, recorded: OverdueNode | None) -> bool:
         return True
     # Raising the limit ends the alert, and exceeding the new one causes another.
     return overdue.for_s > recorded.for_s
+
+
+def update_obstacles(
+    faults: RecordedFaults, name: str, results: GuestResults
+) -> tuple[RecordedFaults, list[LogEvent]]:
+    """Return the faults after the last guest check, and an event for each kind of change."""
+    if results.check in (GuestCheck.OFF, GuestCheck.UNAVAILABLE):
+        kind = EventKind.GUEST_UNCHECKED
+        events = _describe_ended(name, kind, _UNCHECKED_TEXT, faults.obstructed_guests)
+        return replace(faults, obstructed_guests=()), events
+    if results.guests is None:
+        return faults, []
+
+    recorded = {guest.vmid: guest for guest in faults.obstructed_guests}
+    obstructed = []
+    repaired = []
+    for guest in results.guests:
+        if guest.state in guest_states.OBSTACLES:
+            obstructed.append(guest)
+        elif guest.vmid in recorded and guest.state == guest_states.UNKNOWN:
+            obstructed.append(recorded[guest.vmid])
+        elif guest.vmid in recorded and guest.state != guest_states.EXEMPT:
+            repaired.append(guest)
+    # The others are exempt, or have left HA.
+    exempt_ids = recorded.keys() - {guest.vmid for guest in (*obstructed, *repaired)}
+    exempt = [recorded[vmid] for vmid in sorted(exempt_ids)]
+
+    events = _describe_ended(name, EventKind.GUEST_CLEARED, _REPAIRED_TEXT, repaired)
+    events += _describe_ended(name, EventKind.GUEST_CLEARED, _EXEMPT_TEXT, exempt)
+    found = (guest for guest in obstructed if guest != recorded.get(guest.vmid))
+    for sentence in describe_obstacles(found):
+        text = f"the guest check found that in a failover, {sentence}"
+        events.append(LogEvent(LogLevel.WARNING, EventKind.GUEST_OBSTACLE, text, name))
+    return replace(faults, obstructed_guests=tuple(obstructed)), events
+
+
+def _describe_ended(
+    name: str, kind: EventKind, template: str, guests: Collection[Guest]
+) -> list[LogEvent]:
+    if not guests:
+        return []
+    return [LogEvent(LogLevel.INFO, kind, template.format(format_guests(guests)), name)]

@@ -553,6 +553,7 @@ class ControlServer(UnixServer):
         report = parse_node_report(request.get("report"), time.time())
         self._records.on_node_report(cluster, report, request["report"].get("guests"))
         self.fault_watcher.check_links(cluster)
+        self.fault_watcher.check_guests(cluster)
         await client.send_json({"ok": True})
 
     async def _handle_forget_cluster(self, request: Request, client: UnixConnection) -> None:

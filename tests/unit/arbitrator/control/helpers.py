@@ -14,6 +14,7 @@ from tests.support.servers.arbitrator import InProcessArbitrator, run_arbitrator
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from thirdvote.api.shapes import Holder
 from thirdvote.arbitrator.certificate_watch import CertificateManager, LoadedCertificates
+from thirdvote.arbitrator.clusters.fault_watch import FaultWatcher
 from thirdvote.arbitrator.control.commands import ControlServer
 from thirdvote.arbitrator.history import History
 from thirdvote.common.net.unix_socket import listen_unix
@@ -103,6 +104,7 @@ class Harness:
     in_process: InProcessArbitrator
     path: Path
     shutdowns: list[int]
+    fault_watcher: FaultWatcher
 
     @property
     def server(self):
@@ -142,7 +144,7 @@ async def run_control_server(directory, limits=None, history=None, context=None,
         path = directory / "s"
         control_server.start(listen_unix(path, mode=0o600, backlog=10))
         try:
-            yield Harness(in_process, path, shutdowns)
+            yield Harness(in_process, path, shutdowns, control_server.fault_watcher)
         finally:
             await control_server.stop()
 

@@ -10,8 +10,8 @@ from tests.support.samples.clusters import build_degraded_cluster, build_reporti
 from tests.support.samples.histories import EventScript
 from tests.unit.arbitrator.control.helpers import run_control_server
 from thirdvote.arbitrator.clusters.fault_watch import (
-    LINK_CHANGE_BURST,
-    LINK_CHANGE_INTERVAL_S,
+    CHANGE_BURST,
+    CHANGE_INTERVAL_S,
     FaultWatcher,
 )
 from thirdvote.arbitrator.clusters.metadata_file import MetadataPersister
@@ -117,9 +117,9 @@ async def test_flapping_link_is_limited_and_ends_true(harness):
     watcher, events = watch(server)
     for cluster in [DEAD, REPAIRED] * 50 + [DEAD]:
         check(watcher, server, cluster)
-    assert len(events) == LINK_CHANGE_BURST
+    assert len(events) == CHANGE_BURST
 
-    advance(server, LINK_CHANGE_INTERVAL_S)
+    advance(server, CHANGE_INTERVAL_S)
     await watcher.check_all()
     assert [event.event for event in events[-2:]] == ["link-back", "link-down"]
 
