@@ -27,6 +27,10 @@ class EventScript:
         self.events.append(event)
         return self
 
+    def add_guest_event(self, at, text, kind="guest-obstacle"):
+        self.events.append(LogEvent(LogLevel.INFO, kind, text, "office", at=at))
+        return self
+
     def _form_ring(self, at, members, quorate=True):
         for node in members:
             self.add(at, "changed", node, members=tuple(members), configured=BOTH)

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from thirdvote.core.model import event_details
 from thirdvote.core.model.event_details import OperatorAction
-from thirdvote.core.model.events import EventKind
+from thirdvote.core.model.events import GUEST_EVENTS, EventKind
 from thirdvote.explain.history.record import NODE_EVENTS, RECORD_EVENTS
 
 # Half a year of nightly shutdowns, or two hours of a bad cable. Replaying them takes 0.12 s.
@@ -54,6 +54,12 @@ SELECT min(id), event FROM events WHERE cluster IS ? AND id > ?
 AND event IN ('link-down', 'link-back', 'link-removed') AND json_valid(fact)
 GROUP BY json_extract(fact, '$.link')
 """
+
+# The plus sign makes SQLite use `INDEX_SQL`, instead of reading all of the cluster's events.
+_GUEST_EVENTS_SQL = f"""
+SELECT id FROM events WHERE cluster = ? AND time <= ?
+AND event IN ({", ".join(f"'{kind}'" for kind in sorted(GUEST_EVENTS))}) ORDER BY +id DESC LIMIT ?
+"""  # noqa: S608
 
 _NODES_SQL = """
 SELECT DISTINCT node FROM events WHERE id IN (SELECT value FROM json_each(?)) AND node IS NOT NULL
@@ -99,6 +105,11 @@ class ExcerptReader:
             return Excerpt(ids, from_id, inf)
         ids.update(self._find_link_endings(later[-1].id))
         return Excerpt(ids, from_id, later[-1].at)
+
+    def select_guest_events(self, until: float) -> list[int]:
+        """Return the IDs of the newest `GUEST_EVENTS`, which must not displace those of outages."""
+        rows = self._database.execute(_GUEST_EVENTS_SQL, (self._cluster, until, MAX_EVENTS))
+        return [event_id for (event_id,) in rows]
 
     def _find_link_endings(self, after_id: int) -> list[int]:
         """Return the IDs of the events that end the outages of the links still dead at an event."""

@@ -9,10 +9,12 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cached_property
+from itertools import islice
 from math import inf
 from typing import NamedTuple
 
 from thirdvote.api.shapes import ClusterView, Health
+from thirdvote.core.model.events import LogEvent
 from thirdvote.core.model.node_names import (
     NodeNames,
     format_count,
@@ -47,6 +49,9 @@ DAY_BARS = 7
 
 # The nodes are unknown for up to this long while the arbitrator's host reboots.
 MAX_RESTART_S = 600.0
+
+# A result that changes with every check must not fill the page. The event log has the others.
+MAX_LISTED_GUEST_EVENTS = 50
 
 
 class Period(NamedTuple):
@@ -128,6 +133,18 @@ class ClusterHistory:
     def gaps(self) -> list[HistoryGap]:
         gaps = reversed(self.timeline.gaps)
         return [gap for gap in gaps if self._period.overlaps(gap.since, gap.until)]
+
+    @cached_property
+    def guest_events(self) -> list[LogEvent]:
+        events = reversed(self.timeline.guest_events)
+        selected = (event for event in events if self._period.overlaps(event.at, event.at))
+        return list(islice(selected, MAX_LISTED_GUEST_EVENTS))
+
+    @property
+    def guest_events_title(self) -> str:
+        count = len(self.guest_events)
+        prefix = "the last " if count == MAX_LISTED_GUEST_EVENTS else ""
+        return f"Obstacles to guest failover: {prefix}{format_count(count, 'change')}"
 
     @property
     def is_recorded(self) -> bool:

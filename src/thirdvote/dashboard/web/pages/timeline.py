@@ -20,6 +20,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from thirdvote.api.shapes import DeadLink
+from thirdvote.core.model.events import LogEvent
 from thirdvote.dashboard.state.store_file import DAY_S, HistoryGap, StoredHistory
 from thirdvote.explain.cluster_state import OutageCause
 from thirdvote.explain.history.dead_links import list_link_outages
@@ -138,6 +139,7 @@ class Timeline:
     shutdowns: Sequence[TimelineEntry]
     waits: Sequence[TimelineEntry]
     gaps: Sequence[HistoryGap]
+    guest_events: Sequence[LogEvent]
     # By node ID. The key None is the arbitrator.
     lanes: Mapping[int | None, Lane]
     last_seen: Mapping[int, LastSeen]
@@ -173,6 +175,7 @@ def build_timeline(
             to_clock_times(record, item) for item in entries if item.kind is IncidentKind.WAITED
         ],
         gaps=sorted([*stored.gaps, *crashes], key=lambda gap: gap.until),
+        guest_events=stored.guest_events,
         lanes=lanes,
         last_seen=record.last_seen,
     )
