@@ -181,7 +181,7 @@ def test_each_change_has_one_event(server):
         lambda: records.set_node_names(b"c", SOURCE_ADMINISTRATOR, {2: "attic"}, "anna"),
         lambda: records.on_config_reported(b"c", {1: "pve1"}, 4),
         lambda: records.set_reported_timeouts(b"c", TIMEOUTS),
-        lambda: records.on_node_report(b"c", make_report(2, 9_000)),
+        lambda: records.on_node_report(b"c", make_report(2, 9_000), None),
     ):
         change()
         event_count = len(server.events)
@@ -206,7 +206,7 @@ def test_each_change_has_one_event(server):
 
 def test_report_of_an_unknown_node_is_explained(server):
     with pytest.raises(UserError, match="node 3 is not known") as error:
-        server.records.on_node_report(b"c", make_report(3, 9_000))
+        server.records.on_node_report(b"c", make_report(3, 9_000), None)
     assert "report again" in error.value.hint
 
 
