@@ -5,7 +5,8 @@ import asyncio
 import pytest
 
 from tests.support.admin_browser import AdminBrowser
-from tests.support.servers.dashboard import STATUS, create_dashboard
+from tests.support.samples.clusters import build_checked_cluster
+from tests.support.servers.dashboard import NOW, STATUS, create_dashboard
 from thirdvote.api.shapes import RevokedCertificate, Window
 from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.dashboard.context import Principal
@@ -92,6 +93,13 @@ def test_forgetting_an_arbitrator_refreshes_the_status(admin, responses):
     assert "The arbitrator is no longer listed" in page
     assert admin.dashboard.context.live_state.status.connections == 42
     assert admin.dashboard.events[-1]["text"].endswith("'arbiter-c' from the list: done")
+
+
+def test_forget_names_the_short_command_if_nodes_have_it(admin):
+    assert "thirdvote-cluster" not in submit(admin, "/act/forget", cluster="office")
+
+    admin.dashboard.context.live_state.set_clusters([build_checked_cluster("vm:100=ok")], NOW)
+    assert "thirdvote-cluster remove" in submit(admin, "/act/forget", cluster="office")
 
 
 def test_failed_action_shows_its_error_once(admin):
