@@ -32,6 +32,7 @@ from thirdvote.doctor.observations import (
 from thirdvote.doctor.remedies import hint_to_remedy
 from thirdvote.explain.cluster_health import assess_cluster
 from thirdvote.explain.findings import Finding, FindingKind
+from thirdvote.explain.guests import summarize_obstacles
 from thirdvote.explain.pmxcfs_divergence import REJOINED_TEXT, remind_of_replication
 from thirdvote.explain.problems import (
     ADVICE_SEVERITY,
@@ -137,7 +138,11 @@ def _check_condition(view: ClusterView) -> Iterator[Finding]:
 def _check_connected_cluster(cluster: Cluster) -> Iterator[Finding]:
     where = _cluster_location(cluster.name)
     names = names_by_id(cluster.names)
-    yield from _check_condition(build_view(cluster))
+    view = build_view(cluster)
+    yield from _check_condition(view)
+    if obstacles := summarize_obstacles(view):
+        remedy = hint_to_remedy(obstacles.hint)
+        yield Finding(FindingKind.GUEST_OBSTACLE, where, obstacles.sentence, remedy=remedy)
     if remind_of_replication(cluster):
         yield Finding(FindingKind.REPLICATION_DISABLED, where, REJOINED_TEXT, remedy=STATUS_REMEDY)
     for finding in check_dependencies(where, cluster.dependencies or (), names):
