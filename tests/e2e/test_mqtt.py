@@ -15,11 +15,17 @@ import pytest
 
 from tests.support.fakes.node_pair import connect_fake_pairs
 from tests.support.loop_clock import wait_until
-from tests.support.samples.clusters import build_cluster, build_degraded_cluster, build_node_names
+from tests.support.samples.clusters import (
+    build_checked_cluster,
+    build_cluster,
+    build_degraded_cluster,
+    build_node_names,
+)
 from tests.support.samples.tls_material import make_authority
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S, ArbitratorProcess
 from tests.support.servers.dashboard import NOW, STATUS, create_dashboard
 from tests.support.servers.mosquitto import run_mosquitto
+from thirdvote.api.shapes import Absent, GuestCheck
 from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.extras.mqtt import publisher
 from thirdvote.extras.mqtt.publisher import MqttPublisher
@@ -173,6 +179,32 @@ async def test_forgotten_cluster_is_unpublished_even_after_restart(broker, tmp_p
     async with run_publisher(restarted):
         await wait_for_clusters(broker, {"office"})
         restarted.context.live_state.set_clusters([build_degraded_cluster()], NOW)
+
+
+async def test_guests_sensor_keeps_no_old_number(broker, tmp_path):
+    async def wait_for_sensor(value):
+        """Wait for the sensor's retained value, and return the devices that announce it."""
+        await wait_for_states(
+            broker, lambda states: states.get("office", {}).get("guests", "") == value
+        )
+        retained = await wait_for_retained(broker, bool)
+        return [topic.split("/")[3] for topic in retained if topic.endswith("_guests/config")]
+
+    obstructed = build_checked_cluster("vm:100=disk ct:101=old vm:102=ok")
+    dashboard = create_mqtt_dashboard(tmp_path, broker, build_cluster(name="attic"), obstructed)
+    live_state = dashboard.context.live_state
+    async with run_publisher(dashboard):
+        assert await wait_for_sensor(2) == ["office_guests"]
+
+        live_state.set_cluster("office", None, NOW, Absent(name="office", nodes=(1, 2)))
+        assert await wait_for_sensor(None) == ["office_guests"]
+
+        live_state.set_cluster("office", build_checked_cluster("vm:100=ok"), NOW)
+        assert await wait_for_sensor(0) == ["office_guests"]
+
+        unavailable = replace(obstructed, guest_check=GuestCheck.UNAVAILABLE, guests=None)
+        live_state.set_cluster("office", unavailable, NOW)
+        assert await wait_for_sensor(None) == []
 
 
 async def test_new_connection_replaces_stale_one(broker, tmp_path, monkeypatch):
