@@ -168,10 +168,23 @@ def make_crowd(count):
     return files
 
 
-def run_check(files, *, pve1=(), pve2=(), without=(), resources=None):
-    """Return the report for recorded facts.
+def run_check(files, **facts):
+    """Return the report for recorded facts. `_run` lists their names."""
+    return _run(GuestCheck(files), **facts)
+
+
+def find_states(files, **facts):
+    """Return the word for each HA resource."""
+    check = GuestCheck(files)
+    _run(check, **facts)
+    return check.states
+
+
+def _run(check, *, pve1=(), pve2=(), without=(), resources=None):
+    """Run a check with recorded facts, and return its report.
 
     Args:
+        check: The parsed files.
         pve1: More lines of that node's probe.
         pve2: More lines of that node's probe. A path is executable unless a line ends with it.
         without: Lines that its probe leaves out. A path there is never answered.
@@ -192,4 +205,4 @@ def run_check(files, *, pve1=(), pve2=(), without=(), resources=None):
         }
 
     status = guest_facts.read_resources(host, time.monotonic())
-    return GuestCheck(files).run(NODES, status, probe, NOW)
+    return check.run(NODES, status, probe, NOW)

@@ -44,6 +44,10 @@ class Guest:
         return is_true(self.settings.get("protection"))
 
     @property
+    def is_template(self) -> bool:
+        return is_true(self.settings.get("template"))
+
+    @property
     def name(self) -> str:
         return self.settings.get("name" if self.is_vm else "hostname", "")
 

@@ -25,6 +25,7 @@ from thirdvote.node_setup.guests.guest_config import Section
 
 CLEAR = "no obstacle found: 100 web"
 UNEXPECTED = "not checked: its configuration has an unexpected value"
+NO_CPUS = "not checked: pve2 does not report its CPUs. Run `systemctl status pvestatd` there"
 UNKNOWN_SETTING = "not checked: this check does not know one of its HA settings"
 UNKNOWN_RULE = "not checked: this check does not know the HA rule r"
 FORBIDDEN = "stays down: the HA rule r keeps it off pve2. Change or disable the rule"
@@ -58,6 +59,7 @@ SET_FAILBACK = FAILS_BACK.format("set vm:100 --failback 0")
 ENABLE_JOB = "Enable its replication, once you have saved any disks that you need"
 
 DISK = "scsi1: tank:vm-100-disk-1,size=8G"
+HAS_RUN = 'jobs {"100":{"local/pve2":{"fail_count":0}}}'
 FRESH = replica("vm-100-disk-1", 600)
 HOOK = "/var/lib/vz/snippets/hook.sh"
 ISO = "ide2: local:iso/a.iso,media=cdrom"
@@ -210,6 +212,9 @@ VM_CASES = [
     ("args: -x", "", "not checked: this check does not know its setting args"),
     ("vga: virtio-gl", "", "not checked: this check does not know its setting vga"),
     ("cores: many", "", UNEXPECTED),
+    ("lock: migrate", "", "not checked: it is locked (migrate)"),
+    ("template: 1", "", "stopped in HA, so not checked: 100 web (template)"),
+    (ISO, NO_ISO.replace("missing", "unreadable"), "not checked: pve2 cannot read its ISO image"),
     (f"args: -x\n{ISO}", NO_ISO, lacks("its ISO image", "Eject it")),
 ]
 CT_CASES = [
@@ -307,7 +312,7 @@ HA_CASES = [
     ([], {"state": "error"}, f"stays down: its HA state is error. {STUCK}"),
     ([], {"state": "freeze"}, f"stays down: its HA state is freeze. {STUCK}"),
     ([], {"state": "recovery"}, "not checked: its HA state is recovery"),
-    ([], {"state": "migrate"}, CLEAR),
+    ([], {"state": "migrate"}, "not checked: its HA state is migrate"),
     ([], {"pve2": "fence"}, UNKNOWN_HA),
     ([], {"pve2": "maintenance"}, "! all HA guests stay down: pve2 is in maintenance mode. "
      "When it has been back, with HA running, for five minutes, "
@@ -356,7 +361,7 @@ def test_zfs_disk_is_judged_by_its_replica(disk, job, datasets, verdict):
     files["replication.cfg"] = section("local: 1000-0", "target pve2")
     if job is not None:
         files["replication.cfg"] += section("local: 100-0", "target pve2", *job)
-    assert describe(files, pve2=datasets) == verdict
+    assert describe(files, pve1=[HAS_RUN], pve2=datasets) == verdict
 
 
 @pytest.mark.parametrize(
@@ -785,7 +790,7 @@ def test_local_disks_share_one_remedy():
 )
 def test_job_gets_no_disk_that_is_outside_zfs(line, steps):
     files = make_files(vm=f"{DISK}\n{line}") | {"replication.cfg": "local: 100-0\n\ttarget pve2"}
-    assert describe(files) == f"{LOCAL} {steps}, and run its replication job"
+    assert describe(files, pve1=[HAS_RUN]) == f"{LOCAL} {steps}, and run its replication job"
 
 
 @pytest.mark.parametrize(
@@ -846,7 +851,9 @@ def test_damaged_file_is_named_in_an_error(path, text):
 @pytest.mark.parametrize("value", [None, "many", [], float("nan"), float("inf")])
 def test_nonsense_about_a_node_clears_no_vm(key, value):
     resources = [{**resource, key: value} for resource in make_resources()]
-    verdict = UNEXPECTED if key == "maxcpu" else "not checked: pve2 does not report its memory"
+    verdict = "not checked: pve2 does not report its memory"
+    if key == "maxcpu":
+        verdict = UNEXPECTED if value else NO_CPUS
     assert describe(make_files(), resources=resources) == verdict
 
 

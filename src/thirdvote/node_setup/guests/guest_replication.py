@@ -1,0 +1,57 @@
+"""Tell a replication that has stopped from one that is only slow, rare, or between two retries."""
+
+from __future__ import annotations
+
+import re
+
+from thirdvote.core.portable.guest_states import NOTE, OLD, UNKNOWN
+from thirdvote.node_setup.guests.guest_config import Section
+from thirdvote.node_setup.guests.guest_facts import NodeProbe
+
+# An older replica is reported, even if its job is due that rarely.
+OLD_REPLICA_S = 26 * 3600
+# A daily job in the hour that summer time skips leaves a gap of 47 hours.
+OLD_DAILY_REPLICA_S = 48 * 3600
+# Proxmox VE retries a job every 30 minutes, and only while its target is on. This takes a day.
+MAX_FAILURES = 48
+# A job that has run for longer hangs, or a crash has left its state behind.
+MAX_TRANSFER_S = 7 * 86400
+
+# The oldest replica that a working job leaves, by its schedule. Any other schedule names days.
+_MAX_AGES_S = (
+    (r"minutely|hourly|(\*(/\d+)?:[\d*/:,. ]*)|[\d*/,. ]*", OLD_REPLICA_S),
+    (r"daily|[\d*/:,. ]*", OLD_DAILY_REPLICA_S),
+)
+
+
+class Replication:
+    """The jobs of the guest that owns a disk. `source` is the probe of the node that runs them."""
+
+    def __init__(self, vmid: int, jobs: list[Section], source: NodeProbe, now: float) -> None:
+        self._schedules = [
+            re.sub(r"\s*utc$", "", job.get("schedule").lower())
+            for job in jobs
+            if not job.get("remove_job") and not job.is_on("disable")
+        ]
+        self._failures = source.replication_failures.get(str(vmid))
+        self._has_stopped = not self._schedules or (self._failures or 0) >= MAX_FAILURES
+        # A node runs one job at a time, so this guest's job may be waiting for another's.
+        self._is_node_busy = now - source.replicating_since < MAX_TRANSFER_S
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether a missing replica may be on its way."""
+        return not self._has_stopped and (self._is_node_busy or self._failures is None)
+
+    def judge_age(self, age_s: float) -> str:
+        """Return the word for a replica of this age, if the report mentions it."""
+        if self._has_stopped:
+            return OLD if age_s > OLD_REPLICA_S or not self._schedules else NOTE
+        is_overdue = any(
+            age_s > max_age_s and re.fullmatch(pattern, schedule)
+            for schedule in self._schedules
+            for pattern, max_age_s in _MAX_AGES_S
+        )
+        if not is_overdue:
+            return NOTE
+        return UNKNOWN if self._is_node_busy else OLD

@@ -1,0 +1,220 @@
+"""Tests for the word that the guest check gives each HA guest, with recorded facts."""
+
+import json
+
+import pytest
+
+from tests.support.samples.guests import (
+    NOW,
+    VM_CONF,
+    VM_PATH,
+    find_states,
+    make_files,
+    make_resources,
+    manager_status,
+    replica,
+    section,
+)
+
+HOUR_S = 3600
+LOCAL_DISK = "scsi1: thin:vm-100-disk-1"
+ZFS_DISK = "scsi1: tank:vm-100-disk-1"
+ISO = "ide2: local:iso/a.iso,media=cdrom"
+ISO_PATH = "/var/lib/vz/template/iso/a.iso"
+RUNNING = {"pid": 4711, "last_try": NOW - 3 * HOUR_S}
+PINNED = ("node-affinity: r", "strict 1", "nodes pve1")
+
+
+def judge(files, **facts):
+    return find_states(files, **facts)["vm:100"]
+
+
+def judge_replica(datasets, job=(), state=None, other_state=None, disk=ZFS_DISK):
+    """Return the word for these settings of the guest's job, and these states of two jobs."""
+    files = make_files(vm=disk)
+    if job is not None:
+        files["replication.cfg"] = section("local: 100-0", "target pve2", *job)
+    states = {"100": state, "101": other_state}
+    jobs = {vmid: {"local/pve2": entry} for vmid, entry in states.items() if entry}
+    return judge(files, pve1=[f"jobs {json.dumps(jobs)}"], pve2=datasets)
+
+
+def aged(hours):
+    return [replica("vm-100-disk-1", hours * HOUR_S + 60)]
+
+
+@pytest.mark.parametrize(
+    ("lines", "fact", "state"),
+    [
+        ("", "", "ok"),
+        (LOCAL_DISK, "", "disk"),
+        ("scsi1: fast:vm-100-disk-1", "", "disk"),
+        ("scsi1: san:vm-100-disk-2", "", "disk"),
+        ("scsi1: smb:100/a.raw", "missing /mnt/pve/smb/images/100/a.raw", "disk"),
+        ("scsi1: /dev/sdb", "missing /dev/sdb", "disk"),
+        (f"{ISO}\n{LOCAL_DISK}", f"missing {ISO_PATH}", "disk"),
+        (ISO, f"missing {ISO_PATH}", "iso"),
+        ("ide2: ssd:iso/a.iso,media=cdrom", "", "iso"),
+        ("ide2: /dev/sr0,media=cdrom", "missing /dev/sr0", "other"),
+        ("hookscript: ssd:snippets/a.sh", "", "other"),
+        ("", "missing /sys/class/net/vmbr0", "other"),
+        ("scsi1: asleep:100/a.raw", "", "unknown"),
+        (ISO, f"unreadable {ISO_PATH}", "unknown"),
+        ("cores: many", "", "unknown"),
+        (f"cores: many\n{LOCAL_DISK}", "", "disk"),
+        ("memory: 16384", "", "note"),
+        ("args: -x", "", "note"),
+        ("scsi1: own-ceph:a", "", "note"),
+        ("lock: backup", "", "ok"),
+        ("lock: snapshot", "", "note"),
+        ("lock: migrate\nscsi1: local:100/a.raw", "", "unknown"),
+        (f"lock: backup\n{LOCAL_DISK}", "", "disk"),
+        (f"lock: snapshot\n{LOCAL_DISK}", "", "disk"),
+        (f"template: 1\n{LOCAL_DISK}", "", "exempt"),
+    ],
+)
+def test_guest_gets_the_first_word_that_applies(lines, fact, state):
+    assert judge(make_files(vm=lines), pve2=[fact]) == state
+
+
+@pytest.mark.parametrize("omitted", ["zfs .", "lvm .", "/dev/kvm", "active pve-ha-lrm"])
+def test_part_that_does_not_answer_is_unknown(omitted):
+    files = make_files(vm=f"{ZFS_DISK}\nscsi2: san:vm-100-disk-1")
+    files["replication.cfg"] = section("local: 100-0")
+    assert judge(files, pve2=aged(0), without=[omitted]) == "unknown"
+
+
+@pytest.mark.parametrize(
+    ("lines", "state"),
+    [("sockets: 9", "unknown"), (LOCAL_DISK, "disk"), ("cpu: x86-64-v2-AES", "other")],
+)
+def test_missing_pvestatd_data_hides_no_certain_obstacle(lines, state):
+    resources = [entry for entry in make_resources() if not entry["id"].startswith("node/")]
+    without = ["flag aes"] if state == "other" else []
+    assert judge(make_files(vm=lines), resources=resources, without=without) == state
+
+
+@pytest.mark.parametrize(
+    ("status", "state"),
+    [
+        ({"state": "error"}, "ha"),
+        ({"state": "freeze"}, "ha"),
+        ({"pve2": "maintenance"}, "ha"),
+        ({"disarm": {"mode": "ignore"}}, "ha"),
+        ({"state": "migrate"}, "unknown"),
+        ({"state": "recovery"}, "unknown"),
+        ({"pve2": "fence"}, "unknown"),
+    ],
+)
+def test_state_of_ha_decides_the_word(status, state):
+    assert judge(make_files() | {"ha/manager_status": manager_status(**status)}) == state
+
+
+def test_stopped_ha_service_is_an_obstacle():
+    assert judge(make_files(), pve2=["inactive pve-ha-lrm"]) == "ha"
+
+
+@pytest.mark.parametrize(
+    ("settings", "rules"),
+    [
+        (["state stopped"], []),
+        (["state disabled"], []),
+        (["state ignored"], []),
+        (["group only"], []),
+        ([], [(*PINNED, "resources vm:100")]),
+        ([], [("resource-affinity: a", "affinity negative", "resources vm:100,vm:101")]),
+        (
+            [],
+            [
+                (*PINNED, "resources vm:101"),
+                ("resource-affinity: t", "affinity positive", "resources vm:100,vm:101"),
+            ],
+        ),
+    ],
+)
+def test_stopped_or_pinned_guest_is_always_exempt(settings, rules):
+    files = make_files(vm=LOCAL_DISK) | {
+        "ha/resources.cfg": section("vm: 100", *settings) + section("vm: 101"),
+        "ha/groups.cfg": section("group: only", "nodes pve1", "restricted 1"),
+        "ha/rules.cfg": "".join(section(*rule) for rule in rules),
+        "ha/manager_status": manager_status(pve2="maintenance"),
+    }
+    assert judge(files) == "exempt"
+
+
+def test_only_ha_resources_get_a_word():
+    files = make_files() | {"nodes/pve1/qemu-server/101.conf": VM_CONF + LOCAL_DISK}
+    assert find_states(files) == {"vm:100": "ok"}
+
+
+@pytest.mark.parametrize(("listed", "state"), [([], "note"), ([{"id": "qemu/100"}], "unknown")])
+def test_resource_without_its_file_gives_no_alert(listed, state):
+    files = make_files()
+    del files[VM_PATH]
+    assert judge(files, resources=[*make_resources(), *listed]) == state
+
+
+# fmt: off
+RARE_SCHEDULES = [
+    "sun 01:00", "SAT", "mon..fri */1:00", "weekly", "monthly", "semi-annually", "*-1/2 03:00",
+    "*-*-1,15", "2020-01-01",
+]
+# Each row has the job's schedule and failures, the replica's age in hours, and the word.
+AGE_CASES = [
+    ("*/15", 0, 0, "ok"),
+    ("*/15", 1, 20, "note"),
+    ("*/15", 48, 20, "note"),
+    ("*/15", 96, 48, "old"),
+    *((schedule, 0, 26, "old") for schedule in ("*/15", "hourly", "*/2:00", "*:0/30 UTC")),
+    *((schedule, 0, 47, "note") for schedule in ("2:30", "daily", "02:00 UTC")),
+    *((schedule, 0, 48, "old") for schedule in ("2:30", "daily", "02:00 UTC")),
+    ("2:30", 1, 36, "note"),
+    ("2:30", 48, 47, "old"),
+    *((schedule, 0, 700, "note") for schedule in RARE_SCHEDULES),
+    ("sun 01:00", 2, 180, "note"),
+    ("sun 01:00", 96, 216, "old"),
+]
+# fmt: on
+
+
+@pytest.mark.parametrize(("schedule", "failures", "hours", "state"), AGE_CASES)
+def test_replica_is_old_only_if_its_job_is_overdue(schedule, failures, hours, state):
+    assert judge_replica(aged(hours), [f"schedule {schedule}"], {"fail_count": failures}) == state
+
+
+def test_job_without_a_schedule_is_frequent():
+    assert judge_replica(aged(26)) == "old"
+
+
+@pytest.mark.parametrize("job", [None, ["disable"], ["remove_job full"]])
+def test_guest_without_an_enabled_job_is_an_obstacle(job):
+    assert judge_replica(aged(0), job, other_state=RUNNING) == "old"
+    assert judge_replica([], job, other_state=RUNNING) == "disk"
+
+
+def test_disk_that_its_job_skips_is_an_obstacle():
+    disk = f"{ZFS_DISK},replicate=0"
+    assert judge_replica(aged(0), state=RUNNING, disk=disk) == "old"
+    assert judge_replica([], state=RUNNING, disk=disk) == "disk"
+
+
+@pytest.mark.parametrize(
+    ("datasets", "obstacle"),
+    [([], "disk"), (["zfs rpool/data/vm-100-disk-1"], "old"), (aged(60), "old")],
+)
+def test_transfer_that_runs_or_waits_is_unknown(datasets, obstacle):
+    failed = {"fail_count": 1}
+    assert judge_replica(datasets, state=failed) == obstacle
+    assert judge_replica(datasets, state=failed | RUNNING) == "unknown"
+    assert judge_replica(datasets, state=failed, other_state=RUNNING) == "unknown"
+    assert judge_replica(datasets, state=RUNNING | {"fail_count": 48}) == obstacle
+    assert judge_replica(datasets, state=RUNNING | {"last_try": NOW - 8 * 86400}) == obstacle
+
+
+def test_job_before_its_first_run_is_unknown():
+    assert judge_replica([]) == "unknown"
+
+
+def test_borrowed_disk_is_judged_by_its_owners_job():
+    files = make_files(vm="scsi1: tank:vm-7-disk-0") | {"replication.cfg": section("local: 7-0")}
+    assert judge(files, pve2=[replica("vm-7-disk-0", 600)]) == "note"
