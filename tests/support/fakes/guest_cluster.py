@@ -12,6 +12,7 @@ from unittest.mock import patch
 from tests.support.samples.corosync_confs import PROXMOX
 from tests.support.samples.guests import make_resources, replica
 from thirdvote.node_setup.guests import guest_facts
+from thirdvote.node_setup.nodes import node_files
 
 # A program that hangs. The check must end it, so this limit only guards against a bug.
 HANG_SCRIPT = "exec sleep 60"
@@ -45,6 +46,8 @@ class FakeGuestCluster:
 
     def __init__(self, root, files):
         self.root = root
+        # Both nodes have this directory, once a test has created it.
+        self.report_directory = root / "report"
         self.search_path = f"{root}/bin:{os.environ['PATH']}"
         self.write({"corosync.conf": PROXMOX, **files})
         (root / "bin").mkdir()
@@ -71,6 +74,8 @@ class FakeGuestCluster:
     def relocate(self, code):
         """Point the scripts in `code` at this cluster's /etc/pve and devices."""
         code = code.replace("cd /etc/pve ", f"cd {self.root}/pve ")
+        code = code.replace("/run/thirdvote-report", str(self.report_directory))
+        code = code.replace("$1.lock", "$1$NODE.lock")
         for bus in ("usb", "pci"):
             code = code.replace(f"in /sys/bus/{bus}/devices/*", f"in {self.root}/{bus}/*")
         return code
@@ -82,6 +87,7 @@ class FakeGuestCluster:
         scripts = {name: self.relocate(getattr(guest_facts, name)) for name in names}
         with (
             patch.multiple(guest_facts, **scripts),
+            patch.object(node_files, "REPORT_DIRECTORY", str(self.report_directory)),
             patch.dict(os.environ, PATH=self.search_path),
             patch("os.geteuid", return_value=0),
         ):

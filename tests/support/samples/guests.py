@@ -193,10 +193,10 @@ def _run(check, *, pve1=(), pve2=(), without=(), resources=None):
     output = json.dumps(make_resources() if resources is None else resources).encode()
     host = SimpleNamespace(name="pve1", run=lambda *_, **__: CommandResult(0, output, ""))
 
-    def probe(paths):
+    def probe(requests):
         answered = {line.partition(" ")[2] for line in pve2} | set(without)
         lines = [line for line in HEALTHY_PROBE if line not in without]
-        lines += [f"executable {path}" for path in paths["pve2"] - answered]
+        lines += [f"executable {path}" for path in requests["pve2"].paths - answered]
         return {
             "pve1": guest_facts.parse_probe(
                 "\n".join([*HEALTHY_PROBE, "address 10.0.0.1", "address fd00::1", *pve1])
