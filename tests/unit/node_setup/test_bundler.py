@@ -14,8 +14,7 @@ import pytest
 from tests.support.interpreters import OLDEST_PYTHON, find_interpreters
 from thirdvote.core.portable.bootstrap_command import TOKEN_ENV_VAR
 from thirdvote.core.portable.join_url import Token
-from thirdvote.enrolment import bundler
-from thirdvote.node_setup import standalone
+from thirdvote.node_setup import bundler, standalone
 from thirdvote.node_setup.enrol.token_enrolment import ArbitratorUnreachableError
 from thirdvote.node_setup.execution.host import SBIN_PATH
 from thirdvote.node_setup.nodes import node_files
