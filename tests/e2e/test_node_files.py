@@ -9,9 +9,9 @@ from tests.e2e.lab.proxmox import UNITS_NEEDING_QUORUM, proxmox_lab
 from tests.support.doc_commands import read_marked_blocks
 from tests.support.openssh_client import needs_openssh
 from thirdvote.node_setup.nodes.node_files import (
-    ALL_FILES,
     BOOT_GUARDS,
     GUARD_FILES,
+    PROXMOX_FILES,
     REPORT_TIMER,
     TAKE_OVER,
     UPGRADE_HOOK,
@@ -28,7 +28,7 @@ def invocation_ids(lab):
 
 def assert_installed(lab):
     for node in lab.nodes:
-        for file in ALL_FILES:
+        for file in PROXMOX_FILES:
             assert node.run("cat", file.path) == file.content.decode()
             assert node.run("stat", "-c", "%a %U", file.path).strip() == f"{file.mode:o} root"
         assert node.property("ActiveState", REPORT_TIMER.name) == "active"
@@ -61,7 +61,7 @@ def test_files_are_installed_updated_and_removed(real_nodes, tmp_path):
 
         # A dry run lists the files. Joining announces them, and then installs them.
         listing = lab.paste("--dry-run")
-        assert all(f"{file.path} on pve1, pve2" in listing for file in ALL_FILES)
+        assert all(f"{file.path} on pve1, pve2" in listing for file in PROXMOX_FILES)
         output = lab.paste()
         assert output.index("helper files will be installed") < output.index("pve1: set up the")
         assert_installed(lab)

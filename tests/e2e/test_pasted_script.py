@@ -65,7 +65,7 @@ def test_nothing_changes_without_explicit_yes(lab, answers):
     with Terminal(node, PATH=node.environment()["PATH"]) as terminal:
         _, output = terminal.run(command, ("Type y or n: ", answers))
 
-    assert "nothing was changed. To do it later, paste the command again" in output
+    assert "nothing was changed. To do it later, run the command again" in output
     assert_votes(lab, device=0)
     assert is_clean(lab)
 

@@ -320,6 +320,7 @@ def _check_guard_files(node: NodeFacts) -> Iterator[Finding]:
     # Imported late, because `thirdvote status` does not run this check and must start fast.
     from thirdvote.node_setup.nodes.node_files import (
         BOOT_GUARDS,
+        CLUSTER_COMMAND,
         REPORT_FILES,
         TAKE_OVER,
         UPGRADE_HOOK,
@@ -346,6 +347,8 @@ def _check_guard_files(node: NodeFacts) -> Iterator[Finding]:
         message = "the node lacks the timer that reports changed timeouts and dead links"
     elif node.outdated_guard_files:
         message = "a helper file is outdated, or has been changed"
+    elif CLUSTER_COMMAND.path in node.missing_guard_files:
+        message = "thirdvote-cluster is missing, which the hourly check of the guests needs"
     else:
         return
     evidence = [f"{path} does not exist" for path in node.missing_guard_files]

@@ -98,7 +98,9 @@ def collect(host: RemoteHost, is_this_host: bool) -> NodeFacts:
     outlasts_guests = "pve-ha-lrm.service" in ordering
     changes = node_files.find_outdated(host, node_files.select_files(host, is_proxmox=is_proxmox))
     missing_files = [change.file.path for change in changes if change.before is None]
-    outdated_files = [change.file.path for change in changes if change.before is not None]
+    # The command differs in every release, but an older one also works.
+    compared = [change for change in changes if change.file != node_files.CLUSTER_COMMAND]
+    outdated_files = [change.file.path for change in compared if change.before is not None]
 
     node = replace(
         node,

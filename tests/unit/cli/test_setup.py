@@ -6,6 +6,7 @@ The changes that these commands make on the nodes are tested in tests/unit/node_
 import os
 import pty
 import signal
+import subprocess
 import sys
 from functools import partial
 from pathlib import Path
@@ -288,6 +289,17 @@ def test_tune_by_hand_prints_commands(capsys):
     assert "reports the cluster's token timeout to the arbitrator" in out
     assert "thirdvote tune --by-hand --timeout 5000" in out
     assert out.index("with Pacemaker's SBD, use only that command") < out.index("ms=2000")
+
+
+@pytest.mark.slow
+def test_tune_by_hand_shows_how_to_create_the_command(capsys, tmp_path):
+    run_thirdvote("tune", "--by-hand")
+    lines = capsys.readouterr().out.splitlines()
+    (build,) = (line for line in lines if line.endswith("> thirdvote-cluster"))
+
+    subprocess.run(["sh", "-c", build], cwd=tmp_path, check=True)
+
+    assert (tmp_path / "thirdvote-cluster").read_bytes() == node_files.CLUSTER_COMMAND.content
 
 
 def test_signal_interrupts_a_command(monkeypatch):

@@ -23,7 +23,13 @@ from thirdvote.doctor.probe import (
 )
 from thirdvote.errors import UserError
 from thirdvote.node_setup.execution.host import EXIT_TIMEOUT
-from thirdvote.node_setup.nodes.node_files import ALL_FILES, REPORT_FILES, TAKE_OVER, UPGRADE_HOOK
+from thirdvote.node_setup.nodes.node_files import (
+    ALL_FILES,
+    CLUSTER_COMMAND,
+    REPORT_FILES,
+    TAKE_OVER,
+    UPGRADE_HOOK,
+)
 
 SYSTEMCTL_OUTPUT = """\
 Id=corosync.service
@@ -268,7 +274,10 @@ def test_collects_missing_and_outdated_guard_files(tmp_path):
 
     convert_to_proxmox(host)
     (host.root / "sbin").mkdir()
-    (host.root / "sbin" / TAKE_OVER.name).write_text("old")
+    assert CLUSTER_COMMAND.path in collect(host, is_this_host=True).missing_guard_files
+
+    for file in (TAKE_OVER, CLUSTER_COMMAND):
+        (host.root / "sbin" / file.name).write_text("old")
     node = collect(host, is_this_host=True)
     assert node.missing_guard_files == tuple(file.path for file in ALL_FILES if file != TAKE_OVER)
     assert node.outdated_guard_files == (TAKE_OVER.path,)

@@ -263,3 +263,36 @@ def test_unreachable_arbitrator_shows_alternatives(monkeypatch, capsys):
 
     assert exit_code == 1
     assert "other ways to connect: `pvecm qdevice setup`" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("version", find_interpreters())
+@pytest.mark.parametrize("url", [URL, ""], ids=["pasted", "installed"])
+def test_program_builds_the_same_command(version, url):
+    """Otherwise, `tune` would replace the command whenever it is started in another way."""
+    print_command = (
+        "from thirdvote.node_setup.nodes.node_files import CLUSTER_COMMAND; "
+        "sys.stdout.buffer.write(CLUSTER_COMMAND.content)"
+    )
+    # The copy comes from the embedded preamble, which this leaves alone.
+    run_main = "sys.exit(standalone.main(url, sys.argv[1:]))"
+    program = bundler.build_script(url).replace(run_main, print_command, 1)
+
+    result = run_script(program, python=find_interpreters()[version], env={"LC_ALL": "C"})
+
+    assert result.stderr == ""
+    assert result.stdout.splitlines() == bundler.build_command().decode().splitlines()
+
+
+@pytest.mark.slow
+def test_command_imports_only_the_standard_library(tmp_path):
+    for name in ("argparse", "sitecustomize", "thirdvote"):
+        (tmp_path / f"{name}.py").write_text("raise SystemExit('imported')")
+    command = tmp_path / "thirdvote-cluster"
+    command.write_bytes(bundler.build_command())
+    command.chmod(0o755)
+    variables = {"PYTHONPATH": str(tmp_path), "PYTHONHOME": str(tmp_path)}
+
+    output = subprocess.check_output([command], env=variables, cwd=tmp_path, text=True)
+
+    assert output == standalone.COMMAND_HELP

@@ -107,7 +107,7 @@ def test_declining_is_not_reported_as_an_error(runner, capsys):
     assert standalone.main(URL, []) == standalone.EXIT_FAILURE
 
     stdout, stderr = capsys.readouterr()
-    assert stdout.endswith("nothing was changed. To do it later, paste the command again\n")
+    assert stdout.endswith("nothing was changed. To do it later, run the command again\n")
     assert stderr == ""
 
 
@@ -138,3 +138,42 @@ def test_option_of_another_task_gets_a_warning(arguments, capsys):
     assert standalone.main(URL, arguments) == standalone.EXIT_OK
 
     assert f"warning: {arguments[1]}" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("arguments", [[], ["--help"]])
+def test_command_has_a_help_without_join(runner, capsys, arguments):
+    assert standalone.main("", arguments) == standalone.EXIT_OK
+
+    stdout = capsys.readouterr().out
+    assert stdout.startswith("usage: thirdvote-cluster tune|check|remove")
+    assert "join" not in stdout
+    assert "PASTED" not in stdout
+    runner.run_task.assert_not_called()
+
+
+@pytest.mark.parametrize("arguments", [["join"], ["--yes"]])
+def test_command_cannot_join(runner, capsys, arguments):
+    assert standalone.main("", arguments) == standalone.EXIT_USAGE
+    assert "`thirdvote enroll open`" in capsys.readouterr().err
+    runner.run_task.assert_not_called()
+
+
+def test_command_uses_the_default_port(runner):
+    standalone.main("", ["tune"])
+    standalone.main("", ["remove"])
+
+    runner.tune_task.assert_called_once_with(None, 5443)
+    runner.remove_task.assert_called_once_with(purge=True, port=5443)
+
+
+@pytest.mark.parametrize("url", ["", URL])
+def test_only_the_command_says_that_it_does_not_update(url, capsys):
+    standalone.main(url, ["tune"])
+    assert ("After an update of the arbitrator" in capsys.readouterr().out) == (not url)
+
+
+def test_bug_in_the_hourly_check_logs_two_lines(monkeypatch, capsys):
+    monkeypatch.setattr(standalone, "check_guests", Mock(side_effect=ValueError))
+
+    assert standalone.main("", ["check"]) == standalone.EXIT_INTERNAL_ERROR
+    assert len(capsys.readouterr().err.splitlines()) == 2

@@ -18,7 +18,7 @@ from thirdvote.node_setup.execution.steps import Interrupted, InterruptFlag
 TTY_PATH = "/dev/tty"
 
 NONINTERACTIVE_HINT = (
-    "to run it without confirmation, paste the command again with ` --yes` at its very end"
+    "to skip the confirmation, run the command again with ` --yes` at its very end"
 )
 
 # ANSI style codes.

@@ -25,6 +25,7 @@ from functools import partial
 from thirdvote.core.portable.bootstrap_command import (
     CONNECT_HINT,
     ENROLL_HTTPS_PORT,
+    TUNE_HINT,
     format_outdated_settings,
 )
 from thirdvote.core.portable.outlook import assess
@@ -196,7 +197,8 @@ def _send_report(context: SetupContext, arbitrator: str, port: int) -> None:
     except UserError as error:
         context.print_line(
             f"note: the cluster's timeouts could not be reported to {arbitrator}: {error}. "
-            "If thirdvote runs there, it assumes the defaults"
+            "If thirdvote runs there, it assumes the defaults. "
+            f"If its HTTPS port is not {port}, {TUNE_HINT}"
         )
         return
     node_files.trigger_reports(cluster.hosts)

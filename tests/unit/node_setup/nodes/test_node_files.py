@@ -28,8 +28,9 @@ from thirdvote.node_setup.enrol import authenticated_requests
 from thirdvote.node_setup.failover import timeout_report
 from thirdvote.node_setup.nodes import certificates, node_files
 from thirdvote.node_setup.nodes.node_files import (
-    ALL_FILES,
     BOOT_GUARDS,
+    CLUSTER_COMMAND,
+    PROXMOX_FILES,
     REPORT_FILES,
     REPORT_SCRIPT,
     SHUTDOWN_ORDER,
@@ -46,6 +47,7 @@ BOOT_GUARD = BOOT_GUARDS[0]
 
 # The content and mode of each file on a node that is up to date.
 UP_TO_DATE = {
+    CLUSTER_COMMAND: (CLUSTER_COMMAND.content, 0o755),
     SHUTDOWN_ORDER: (SHUTDOWN_ORDER.content, 0o644),
     **{guard: (guard.content, 0o644) for guard in BOOT_GUARDS},
     TAKE_OVER: (TAKE_OVER.content, 0o755),
@@ -117,7 +119,7 @@ def without_ssh(cluster):
 
 def read_installed(host):
     """Return the content and mode of each file that exists on `host`."""
-    paths = {file: host.path(file.path) for file in ALL_FILES}
+    paths = {file: host.path(file.path) for file in PROXMOX_FILES}
     return {
         file: (path.read_bytes(), path.stat().st_mode & 0o777)
         for file, path in paths.items()
@@ -165,13 +167,13 @@ def test_join_lists_installs_and_reports_the_files(cluster, reports):
 
     steps = [step.description for step in plan.steps]
     daemon_start = steps.index("n1: start corosync-qdevice, now and at each boot")
-    assert steps[:daemon_start].count("n2: write 10 helper files") == 1
-    assert not any(file.path in line for file in ALL_FILES for line in output)
+    assert steps[:daemon_start].count("n2: write 11 helper files") == 1
+    assert not any(file.path in line for file in PROXMOX_FILES for line in output)
     assert node_files.describe_changes(plan.file_changes, in_detail=False) == [
         "helper files will be installed, which restarts nothing; --dry-run lists them"
     ]
     listing = node_files.describe_changes(plan.file_changes, in_detail=True)
-    for file in ALL_FILES:
+    for file in PROXMOX_FILES:
         assert f"  {file.path} on n1, n2" in listing
         assert f"    {file.purpose}" in listing
 
@@ -185,6 +187,19 @@ def test_join_lists_installs_and_reports_the_files(cluster, reports):
 
 
 @pytest.mark.slow
+def test_older_command_is_replaced_but_causes_no_to_do(cluster):
+    run_join(cluster)
+    second = cluster.hosts[1]
+    second.path(CLUSTER_COMMAND.path).write_text("old")
+    assert collect_report(cluster.running_cluster)["files_checksum"] == FILES_CHECKSUM
+
+    plan, _ = run_tune(cluster)
+
+    assert [change.file for change in plan.file_changes] == [CLUSTER_COMMAND]
+    assert read_installed(second) == UP_TO_DATE
+
+
+@pytest.mark.slow
 def test_remove_keeps_only_foreign_drop_ins(cluster):
     run_join(cluster)
     first, second = cluster.hosts
@@ -192,7 +207,7 @@ def test_remove_keeps_only_foreign_drop_ins(cluster):
     foreign.write_text("[Unit]\n")
     plan, output = run_task(cluster.running_cluster, remove.plan, *REMOVE_ARGUMENTS)
 
-    assert "n1: delete 10 helper files" in output
+    assert "n1: delete 11 helper files" in output
     listing = node_files.describe_changes(plan.file_changes, in_detail=True)
     assert "will be deleted" in listing[0]
     assert f"  {TAKE_OVER.path} on n1, n2" in listing
@@ -306,7 +321,7 @@ def test_commands_for_a_node_without_ssh_work(cluster, task, arguments, expected
         commands = [
             line
             for line in output
-            if any(file.name in line for file in ALL_FILES) and line.endswith("&&")
+            if any(file.name in line for file in PROXMOX_FILES) and line.endswith("&&")
         ]
         assert second.run("sh", "-c", "\n".join([*commands, "true"])).status == 0
         raise UserError("cancelled")
