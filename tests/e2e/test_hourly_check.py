@@ -120,6 +120,8 @@ def count_hanging(node):
 def test_check_is_quiet_fails_safely_and_can_be_removed(lab):
     first, second = lab.nodes
     commands = read_marked_blocks()
+    tune = commands["cluster-tune"]
+    remove = commands["cluster-remove"]
 
     # The setup's check has been reported. Later checks send and log nothing.
     assert get_result(lab) == HEALTHY, first.run_unchecked(CLUSTER_COMMAND.path, "check")
@@ -163,14 +165,14 @@ def test_check_is_quiet_fails_safely_and_can_be_removed(lab):
         node.shell(commands["turn-off-guest-check"].removeprefix("node1# "))
     first.run("rm", CLUSTER_COMMAND.path)
     timeout = second.run("corosync-cmapctl", "-g", "quorum.device.timeout").split()[-1]
-    second.shell(f"{ROOT_PATH} {commands['cluster-tune']} --yes --timeout {timeout}")
+    second.shell(f"{ROOT_PATH} {tune} --yes --timeout {timeout}")
     assert read_file(first, CLUSTER_COMMAND.path) == CLUSTER_COMMAND.content.decode()
     assert "nothing to change" in first.run("thirdvote", "tune", "--timeout", timeout)
     assert run_hourly_check(first) == []
     assert get_result(lab) == ("off", [])
 
     lab.arbitrator.stop_server()
-    assert "could not be informed" in first.shell(f"{ROOT_PATH} {commands['cluster-remove']} --yes")
+    assert "could not be informed" in first.shell(f"{ROOT_PATH} {remove} --yes")
     for node in lab.nodes:
         paths = [REPORT_DIRECTORY, *(file.path for file in PROXMOX_FILES)]
         assert [path for path in paths if has_file(node, path)] == []
