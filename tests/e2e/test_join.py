@@ -13,7 +13,6 @@ import pytest
 from tests.e2e.lab.corosync_conf import config_version, with_version, write_and_reload
 from tests.e2e.lab.joining import joining_lab
 from tests.e2e.lab.joining_checks import assert_removal_recorded, assert_votes
-from tests.support.doc_commands import read_doc_commands
 from thirdvote.core.portable.quorum_device import format_failover_time
 from thirdvote.node_setup.conf.conf_edit import TWO_NODE_MARKER_COMMENT
 
@@ -51,10 +50,8 @@ def read_systemctl_calls(node):
     return (node.logs / "systemctl.log").read_text()
 
 
-def test_manuals_check_explains_that_it_needs_proxmox(lab):
-    (command,) = read_doc_commands("check-guests")
-
-    status, output = lab.on(lab.nodes[0], *command.removeprefix("thirdvote ").split())
+def test_check_explains_that_it_needs_proxmox(lab):
+    status, output = lab.on(lab.nodes[0], "check")
 
     assert status == 1
     assert "needs a Proxmox VE cluster" in output
