@@ -1,4 +1,4 @@
-"""Compare the processor time of the guest check for 300 guests with that for 30.
+"""Compare the wall and processor time of the guest check for 300 guests with that for 30.
 
 The task runs its real shell scripts, but `pvesh`, `zfs` and `ssh` are stand-ins.
 """
@@ -8,6 +8,7 @@ from __future__ import annotations
 import resource
 import sys
 import tempfile
+import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -29,14 +30,22 @@ def read_cpu_s() -> float:
 
 
 def compare(name: str, jobs: list[Callable[[], object]]) -> float:
-    """Print the cost of a job for each of `COUNTS`, and return the ratio."""
-    costs_s: list[list[float]] = [[] for _ in jobs]
+    """Print the cost of a job for each of `COUNTS`, and return the ratio of the CPU times."""
+    wall_times_s: list[list[float]] = [[] for _ in jobs]
+    cpu_times_s: list[list[float]] = [[] for _ in jobs]
     for _ in range(ROUNDS):
-        for job, samples in zip(jobs, costs_s, strict=True):
+        for index, job in enumerate(jobs):
+            started_at = time.monotonic()
             before_s = read_cpu_s()
             job()
-            samples.append(read_cpu_s() - before_s)
-    few_s, many_s = map(min, costs_s)
+            cpu_times_s[index].append(read_cpu_s() - before_s)
+            wall_times_s[index].append(time.monotonic() - started_at)
+    print_ratio(f"{name}, wall time", wall_times_s)
+    return print_ratio(f"{name}, CPU time", cpu_times_s)
+
+
+def print_ratio(name: str, times_s: list[list[float]]) -> float:
+    few_s, many_s = map(min, times_s)
     print(f"{name}: {few_s * 1000:.1f} ms and {many_s * 1000:.1f} ms, ratio {many_s / few_s:.1f}")
     return many_s / few_s
 
@@ -46,6 +55,11 @@ def run_task(cluster: FakeGuestCluster) -> None:
         check_guests(["ssh"], lambda _: None)
 
 
+def make_unpinned_crowd(count: int) -> dict[str, str]:
+    """Return files without HA rules, because the task looks for nothing of a pinned guest."""
+    return make_crowd(count) | {"ha/rules.cfg": ""}
+
+
 def analyse(files: dict[str, str]) -> None:
     format_report(run_check(files))
 
@@ -53,7 +67,12 @@ def analyse(files: dict[str, str]) -> None:
 def main() -> int:
     crowds = [make_crowd(count) for count in COUNTS]
     with tempfile.TemporaryDirectory() as directory:
-        clusters = [FakeGuestCluster(Path(directory, str(len(files))), files) for files in crowds]
+        clusters = [
+            FakeGuestCluster(Path(directory, str(count)), make_unpinned_crowd(count))
+            for count in COUNTS
+        ]
+        for cluster in clusters:
+            cluster.report_directory.mkdir()  # The task then takes its locks, and saves its result.
         ratio = compare("the whole task", [partial(run_task, cluster) for cluster in clusters])
     compare("the analysis alone", [partial(analyse, files) for files in crowds])
     return int(ratio > MAX_RATIO)
