@@ -8,6 +8,7 @@ import pytest
 
 from tests.support.samples.guests import (
     CT_CONF,
+    NOW,
     VM_CONF,
     VM_PATH,
     make_crowd,
@@ -253,6 +254,8 @@ REPLICA_CASES = [
     (f"{DISK}\nscsi2: tank:b", [], [replica("vm-100-disk-1", 7200), replica("b", 600)],
      f"{CLEAR} (data 2 h old)"),
     (DISK, [], [replica("vm-100-disk-1", 27 * 3600)], f"loses 27 h of data. {RUN_JOB}"),
+    (DISK, ["schedule weekly"], [replica("vm-100-disk-1", 3 * 86400)], "loses 3 days of data. "
+     "If that is too much, give its replication job a more frequent schedule"),
     (DISK, ["disable"], [FRESH], f"loses 11 min of data. {ENABLE_JOB}"),
     (DISK, None, [replica("vm-100-disk-1", 3 * 86400)],
      "loses 3 days of data. Add a replication job"),
@@ -377,6 +380,13 @@ def test_zfs_disk_is_judged_by_its_replica(disk, job, datasets, verdict):
 def test_failing_job_is_reported_before_its_replica_is_old(state, verdict):
     files = make_files(vm=DISK) | {"replication.cfg": section("local: 100-0")}
     assert describe(files, pve1=[f"jobs {state}"], pve2=[FRESH]).startswith(verdict)
+
+
+def test_old_replica_is_not_blamed_on_a_running_job():
+    files = make_files(vm=DISK) | {"replication.cfg": section("local: 100-0")}
+    state = json.dumps({"100": {"local/pve2": {"pid": 7, "last_try": NOW}}})
+    verdict = describe(files, pve1=[f"jobs {state}"], pve2=[replica("vm-100-disk-1", 3 * 86400)])
+    assert verdict.endswith("Check again when the node's running replication has finished")
 
 
 def make_homed_files(settings, rule, **guest):
