@@ -197,12 +197,28 @@ def _run(check, *, pve1=(), pve2=(), without=(), resources=None):
         answered = {line.partition(" ")[2] for line in pve2} | set(without)
         lines = [line for line in HEALTHY_PROBE if line not in without]
         lines += [f"executable {path}" for path in requests["pve2"].paths - answered]
+        own_lines = [*HEALTHY_PROBE, "address 10.0.0.1", "address fd00::1", *pve1]
         return {
-            "pve1": guest_facts.parse_probe(
-                "\n".join([*HEALTHY_PROBE, "address 10.0.0.1", "address fd00::1", *pve1])
-            ),
-            "pve2": guest_facts.parse_probe("\n".join([*lines, *pve2])),
+            "pve1": _fake_probe(own_lines, requests["pve1"]),
+            "pve2": _fake_probe([*lines, *pve2], requests["pve2"]),
         }
 
     status = guest_facts.read_resources(host, time.monotonic())
     return check.run(NODES, status, probe, NOW)
+
+
+def _fake_probe(lines, request):
+    """Return only the facts that the real probe would print for this request."""
+
+    def is_requested(line):
+        kind, _, text = line.partition(" ")
+        if kind == "zfs" and text.startswith((".", "!")):
+            return bool(request.pools)
+        if kind == "zfs":
+            return any(f"{text}/".startswith(f"{pool}/") for pool in request.pools)
+        if kind == "lvm":  # `lvs` lists all volume groups, if it runs.
+            return bool(request.volume_groups)
+        is_path = kind in ("linked", "empty", "executable", "present", "missing", "unreadable")
+        return not is_path or text in request.paths
+
+    return guest_facts.parse_probe("\n".join(filter(is_requested, "\n".join(lines).split("\n"))))

@@ -965,3 +965,19 @@ def test_crlf_changes_no_verdict():
     files = {path: text.replace("\n", "\r\n") for path, text in make_files().items()}
     assert files[VM_PATH] != VM_CONF
     assert describe(files) == CLEAR
+
+
+@pytest.mark.parametrize(("node", "state"), [("pve2", "started"), ("pve1", "stopped")])
+def test_borrower_without_ha_is_warned(node, state):
+    files = make_files(vm=DISK) | {
+        f"nodes/{node}/qemu-server/101.conf": DISK,
+        "ha/resources.cfg": section("vm: 100", f"state {state}"),
+    }
+    report = run_check(files, pve1=[FRESH], pve2=[FRESH])
+    assert "101 may lose new data" in "".join(report[f"If {node} fails:"])
+
+
+def test_borrowed_pool_is_listed_only_where_it_exists():
+    files = make_files() | {"nodes/pve1/qemu-server/101.conf": "scsi0: fast:vm-100-disk-0"}
+    report = run_check(files, pve2=["zfs fast/vm-100-disk-0@__replicate_100-0_5__"])
+    assert not keep_findings(report)
