@@ -15,7 +15,9 @@ OLD_DAILY_REPLICA_S = 48 * 3600
 # Proxmox VE retries a job every 30 minutes, and only while its target is on. This takes a day.
 MAX_FAILURES = 48
 # A job that has run for longer hangs, or a crash has left its state behind.
-MAX_TRANSFER_S = 7 * 86400
+MAX_TRANSFER_S = 48 * 3600
+# A disk without a replica must be copied in full, which can take days.
+MAX_FIRST_TRANSFER_S = 7 * 86400
 
 # The oldest replica that a working job leaves, by its schedule. Any other schedule names days.
 _MAX_AGES_S = (
@@ -36,12 +38,13 @@ class Replication:
         self._failures = source.replication_failures.get(str(vmid))
         self._has_stopped = not self._schedules or (self._failures or 0) >= MAX_FAILURES
         # A node runs one job at a time, so this guest's job may be waiting for another's.
-        self._is_node_busy = now - source.replicating_since < MAX_TRANSFER_S
+        self._transfer_s = now - source.replicating_since
 
     @property
     def is_pending(self) -> bool:
         """Whether a missing replica may be on its way."""
-        return not self._has_stopped and (self._is_node_busy or self._failures is None)
+        is_node_busy = self._transfer_s < MAX_FIRST_TRANSFER_S
+        return not self._has_stopped and (is_node_busy or self._failures is None)
 
     def judge_age(self, age_s: float) -> str:
         """Return the word for a replica of this age, if the report mentions it."""
@@ -54,4 +57,4 @@ class Replication:
         )
         if not is_overdue:
             return NOTE
-        return UNKNOWN if self._is_node_busy else OLD
+        return UNKNOWN if self._transfer_s < MAX_TRANSFER_S else OLD

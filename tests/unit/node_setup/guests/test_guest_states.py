@@ -218,3 +218,11 @@ def test_job_before_its_first_run_is_unknown():
 def test_borrowed_disk_is_judged_by_its_owners_job():
     files = make_files(vm="scsi1: tank:vm-7-disk-0") | {"replication.cfg": section("local: 7-0")}
     assert judge(files, pve2=[replica("vm-7-disk-0", 600)]) == "note"
+
+
+@pytest.mark.parametrize(("hours", "state"), [(47, "unknown"), (49, "old")])
+def test_only_a_first_transfer_may_take_a_week(hours, state):
+    running = RUNNING | {"last_try": NOW - hours * HOUR_S}
+    assert judge_replica(aged(60), state=running) == state
+    assert judge_replica(aged(60), other_state=running) == state
+    assert judge_replica([], state=running) == "unknown"
