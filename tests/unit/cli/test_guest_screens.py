@@ -194,3 +194,8 @@ def test_clusters_and_doctor_name_the_obstacle(capsys):
     findings = check_clusters.check(make_arbitrator_facts(clusters=(OBSTRUCTED,)))
     obstacles = [finding for finding in findings if finding.what == OBSTACLE_TEXT]
     assert worst_severity(obstacles) is Severity.NOTE
+
+
+def test_unknown_guest_may_only_be_busy():
+    note = find_row(build_checked_cluster("vm:2=unknown")).note
+    assert note.startswith("no result for VM 2: a migration or replication may be running, or")
