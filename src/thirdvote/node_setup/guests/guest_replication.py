@@ -12,6 +12,8 @@ from thirdvote.node_setup.guests.guest_facts import NodeProbe
 OLD_REPLICA_S = 26 * 3600
 # A daily job in the hour that summer time skips leaves a gap of 47 hours.
 OLD_DAILY_REPLICA_S = 48 * 3600
+# A job that runs at least weekly gets two more days, as its nodes may be off when it is due.
+OLD_WEEKLY_REPLICA_S = 9 * 86400
 # Proxmox VE retries a job every 30 minutes, and only while its target is on. This takes a day.
 MAX_FAILURES = 48
 # A job that has run for longer hangs, or a crash has left its state behind.
@@ -19,10 +21,12 @@ MAX_TRANSFER_S = 48 * 3600
 # A disk without a replica must be copied in full, which can take days.
 MAX_FIRST_TRANSFER_S = 7 * 86400
 
-# The oldest replica that a working job leaves, by its schedule. Any other schedule names days.
+_WEEKDAY_PATTERN = r"(mon|tues?|wed(nes)?|thu(rs)?|fri|sat(ur)?|sun)(day)?"
+# The oldest replica that a working job leaves, by its schedule. Any other schedule names dates.
 _MAX_AGES_S = (
     (r"minutely|hourly|(\*(/\d+)?:[\d*/:,. ]*)|[\d*/,. ]*", OLD_REPLICA_S),
     (r"daily|[\d*/:,. ]*", OLD_DAILY_REPLICA_S),
+    (rf"weekly|({_WEEKDAY_PATTERN}[,.]*)+( [\d*/:,. ]*)?", OLD_WEEKLY_REPLICA_S),
 )
 
 

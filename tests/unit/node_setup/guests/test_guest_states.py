@@ -155,9 +155,9 @@ def test_resource_without_its_file_gives_no_alert(listed, state):
 
 
 # fmt: off
+WEEKLY_SCHEDULES = ["sun 01:00", "SAT", "mon..fri */15", "tue,thursday 8..17:0/15 UTC", "weekly"]
 RARE_SCHEDULES = [
-    "sun 01:00", "SAT", "mon..fri */1:00", "weekly", "monthly", "semi-annually", "*-1/2 03:00",
-    "*-*-1,15", "2020-01-01",
+    "monthly", "semi-annually", "*-1/2 03:00", "*-*-1,15", "2020-01-01", "sat *-1..7 15:00",
 ]
 # Each row has the job's schedule and failures, the replica's age in hours, and the word.
 AGE_CASES = [
@@ -171,6 +171,8 @@ AGE_CASES = [
     ("2:30", 1, 36, "note"),
     ("2:30", 48, 47, "old"),
     *((schedule, 0, 700, "note") for schedule in RARE_SCHEDULES),
+    *((schedule, 0, 215, "note") for schedule in WEEKLY_SCHEDULES),
+    *((schedule, 0, 216, "old") for schedule in WEEKLY_SCHEDULES),
     ("sun 01:00", 2, 180, "note"),
     ("sun 01:00", 96, 216, "old"),
 ]
