@@ -981,3 +981,21 @@ def test_borrowed_pool_is_listed_only_where_it_exists():
     files = make_files() | {"nodes/pve1/qemu-server/101.conf": "scsi0: fast:vm-100-disk-0"}
     report = run_check(files, pve2=["zfs fast/vm-100-disk-0@__replicate_100-0_5__"])
     assert not keep_findings(report)
+
+
+def test_ignored_guest_still_shows_its_local_disk():
+    ignored = {"ha/resources.cfg": section("vm: 100", "state ignored")}
+    lines = run_check(make_files(vm="scsi1: thin:vm-100-disk-1") | ignored)["If pve1 fails:"]
+    assert "HA ignores it" in lines[0]
+    assert LOCAL in "".join(lines[1:])
+
+
+def test_ignored_guest_lacks_no_disk_in_an_unlisted_pool():
+    files = make_files(vm="scsi1: fast:vm-100-disk-1") | {
+        "storage.cfg": section("zfspool: tank", "pool rpool/data") + section("zfspool: fast"),
+        "nodes/pve1/qemu-server/101.conf": "scsi0: tank:vm-101-disk-0",
+        "ha/resources.cfg": section("vm: 100", "state ignored") + section("vm: 101"),
+    }
+    resources = [entry | {"status": "available"} for entry in make_resources()]
+    lines = run_check(files, resources=resources)["If pve1 fails:"]
+    assert sum("100 web" in line for line in lines) == 1
