@@ -16,6 +16,9 @@ from thirdvote.core.voting.node_reports import NodeReport
 # With IDs of any length, the words of this many guests fit into `MAX_RESULT_LENGTH`.
 MAX_GUESTS = 500
 
+# Stands for a report without the field `guests`. None is JSON's null, which is a wrong type.
+NO_FIELD = object()
+
 _ENTRY_RE = re.compile(r"(?P<kind>vm|ct):(?P<vmid>[1-9][0-9]{0,8})=(?P<state>[a-z]{1,16})")
 
 
@@ -43,7 +46,7 @@ def update_results(
     results = replace(results, watchdog_nodes=watchdog_nodes)
     if report.node != min(configured, default=None):
         return results
-    if field is None or len(configured) != 2:
+    if field is NO_FIELD or len(configured) != 2:
         return replace(results, check=GuestCheck.UNAVAILABLE, guests=None)
     if field == guest_states.OFF:
         return replace(results, check=GuestCheck.OFF, guests=None)
@@ -76,7 +79,8 @@ def infer_ha(previous: GuestResults, current: GuestResults, stored: bool | None)
     if current.check is GuestCheck.DONE and current.guests:
         return True
     # A result that is repeated, as after a restart, may be older than the first HA resource.
-    may_be_repeated = previous.found_no_ha or (previous.check is None and stored)
+    is_first_result = previous.check in (None, GuestCheck.UNAVAILABLE)
+    may_be_repeated = previous.found_no_ha or (is_first_result and stored)
     if current.found_no_ha and not may_be_repeated and not current.watchdog_nodes:
         return False
     return None

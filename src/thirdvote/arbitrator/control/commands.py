@@ -29,6 +29,7 @@ from thirdvote.arbitrator.certificate_watch import CertificateManager
 from thirdvote.arbitrator.cluster_batches import batch_clusters
 from thirdvote.arbitrator.clusters.cluster_records import is_off_limit
 from thirdvote.arbitrator.clusters.fault_watch import FaultWatcher
+from thirdvote.arbitrator.clusters.guest_results import NO_FIELD
 from thirdvote.arbitrator.clusters.offline_clusters import OfflineClusters
 from thirdvote.arbitrator.clusters.rejected_peers import (
     OWN_CA_REASONS,
@@ -551,7 +552,7 @@ class ControlServer(UnixServer):
     async def _handle_node_report(self, request: Request, client: UnixConnection) -> None:
         cluster = resolve_cluster_name(self._server.voting, request.get("cluster"))
         report = parse_node_report(request.get("report"), time.time())
-        self._records.on_node_report(cluster, report, request["report"].get("guests"))
+        self._records.on_node_report(cluster, report, request["report"].get("guests", NO_FIELD))
         self.fault_watcher.check_links(cluster)
         self.fault_watcher.check_guests(cluster)
         await client.send_json({"ok": True})

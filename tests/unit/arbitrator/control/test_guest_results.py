@@ -7,6 +7,7 @@ from tests.unit.arbitrator.control.reports import SETUP, connect, report
 LISTED = [{"vmid": 100, "kind": "vm", "state": "ok"}, {"vmid": 101, "kind": "ct", "state": "disk"}]
 BAD_VALUES = [
     "failed",
+    None,
     7,
     True,
     ["vm:100=ok"],
@@ -94,6 +95,7 @@ async def test_bad_value_costs_nothing_else(harness, client, value):
         (True, [{"guests": ""}, {"guests": "none"}], False),
         # After a restart, the result may be older than the stored record.
         (True, [{"guests": "none"}], True),
+        (True, [{}, {"guests": "none"}], True),
         (None, [{"guests": "none", "watchdog": True}, {"guests": "none"}], True),
         (None, [{"guests": "none"}, {"node": 2, "watchdog": True}, {"guests": "none"}], True),
         (None, [{"node": 2, "watchdog": True}, {"guests": ""}, {"guests": "none"}], True),
