@@ -9,12 +9,20 @@ from contextlib import ExitStack
 
 import pytest
 
+from tests.compat.make_data import NODE_REPORT
 from tests.e2e.lab.settled_group import wait_until_settled
 from tests.support.fakes.notification_servers import FakeWebhookServer
 from tests.support.fakes.raw_nodes import connect_heartbeating_pair
 from tests.support.servers.arbitrator_process import arbitrator_process, ring
 from tests.support.servers.etcd import needs_etcd, run_etcd
-from tests.support.servers.group_members import NOTIFICATION_TIMEOUT_S, is_leader, wait_for_group
+from tests.support.servers.group_members import (
+    NOTIFICATION_TIMEOUT_S,
+    copy_group_key,
+    is_leader,
+    wait_for_group,
+)
+from tests.support.short_obstacle_delay import NOTIFY_OPTIONS, QUIET_S, write_short_delay
+from thirdvote.control_client import ControlClient
 from thirdvote.dashboard.notify.alerting.rules import SEND_DURATION_S
 
 pytestmark = [pytest.mark.slow, needs_etcd]
@@ -107,3 +115,61 @@ def test_next_leader_resolves_alert_of_previous_leader(tmp_path):
         node2.socket.close()
         node1.send_node_lists(ring(1, 13), configured=(1, 2), members=(1,))
         wait_for_post(second_receiver, offline_text)
+
+
+def request(arbitrator, command, **fields):
+    with ControlClient(arbitrator.control_path) as client:
+        return client.request({"command": command, "cluster": "pair", **fields})
+
+
+def report_guests(arbitrator, sequence, result):
+    """Send the reports that the nodes' script sends after a change or a new connection."""
+    report = NODE_REPORT | {"ring": f"1.{sequence}", "links_down": []}
+    request(arbitrator, "node-report", report=report | {"node": 1, "guests": result})
+    request(arbitrator, "node-report", report=report | {"node": 2, "guests": ""})
+
+
+def list_guest_events(arbitrator):
+    events = [event["event"] for event in request(arbitrator, "history")["events"]]
+    return [event for event in events if event.startswith("guest-")]
+
+
+def has_both_votes(arbitrator):
+    nodes = arbitrator.clusters().get("pair", {}).get("nodes", ())
+    return [node["has_vote"] for node in nodes] == [True, True]
+
+
+def test_next_leader_sends_no_false_recovery_of_a_guest(tmp_path):
+    recovery_text = "no longer finds an obstacle"
+    with ExitStack() as stack:
+        etcd = stack.enter_context(run_etcd(tmp_path))
+        options = ("--ledger", etcd.url("guests"), "--tls", "on", *NOTIFY_OPTIONS)
+        prefix = write_short_delay(tmp_path / "short-delay")
+        receiver = stack.enter_context(FakeWebhookServer())
+        options += ("--notify", receiver.url())
+        first = stack.enter_context(arbitrator_process(tmp_path / "a", *options, prefix=prefix))
+        copy_group_key(first, tmp_path / "b")
+        second = stack.enter_context(arbitrator_process(tmp_path / "b", *options, prefix=prefix))
+        assert wait_until_settled(first, second) is first
+
+        connect_heartbeating_pair(stack, first, sequence=1)
+        wait_for_group(lambda: has_both_votes(first))
+        report_guests(first, 1, "vm:100=disk")
+        wait_for_post(receiver, "VM 100")
+
+        # The next leader has no result until the nodes repeat it.
+        first.stop()
+        wait_for_group(lambda: is_leader(second))
+        connect_heartbeating_pair(stack, second, sequence=9)
+        wait_for_group(lambda: has_both_votes(second))
+        time.sleep(QUIET_S)
+        report_guests(second, 9, "vm:100=disk")
+        assert second.clusters()["pair"]["guests"][0]["state"] == "disk"
+        time.sleep(QUIET_S)
+        assert not posts_containing(receiver, recovery_text)
+        assert list_guest_events(second) == ["guest-obstacle"]
+
+        # As the manual says, it repeats the alert.
+        wait_for_group(lambda: len(posts_containing(receiver, "VM 100")) == 2)
+        report_guests(second, 9, "vm:100=ok")
+        wait_for_post(receiver, recovery_text)
