@@ -10,6 +10,15 @@ from functools import partial
 
 import pytest
 
+from tests.e2e.lab.hourly_check import (
+    PROMPT_S,
+    STATE_PATH,
+    UNIT,
+    get_result,
+    is_idle,
+    report,
+    run_hourly_check,
+)
 from tests.e2e.lab.proxmox import GUEST_SHUTDOWN_S, proxmox_lab
 from tests.e2e.lab.proxmox_boot import has_file, read_file, wait_until
 from tests.support.doc_commands import read_marked_blocks
@@ -19,21 +28,15 @@ from thirdvote.node_setup.nodes.node_files import (
     CLUSTER_COMMAND,
     PROXMOX_FILES,
     REPORT_DIRECTORY,
-    REPORT_SERVICE,
     REPORT_TIMER,
 )
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_200), needs_openssh]
 
-UNIT = "thirdvote-guests.service"
-STATE_PATH = f"{REPORT_DIRECTORY}/variables"
 # Unlike a login, the lab does not search this directory.
 ROOT_PATH = f"PATH={CLUSTER_COMMAND.directory}:$PATH"
 HEALTHY = ("done", ["ok"])
 FAILED = ("failed", ["ok"])
-
-# Far longer than a report or the stop of a unit takes, and shorter than a check that hangs.
-PROMPT_S = 15
 
 PVESH_SCRIPT = f"""\
 #!/bin/sh
@@ -63,43 +66,6 @@ def lab(real_nodes, tmp_path):
         # This stands for the timer's next run.
         report(started.nodes[0])
         yield started
-
-
-def get_result(lab):
-    (cluster,) = json.loads(lab.arbitrator.thirdvote("clusters", "--json"))
-    return cluster["guest_check"], [guest["state"] for guest in cluster["guests"] or ()]
-
-
-def report(node, *assignments):
-    """Change the script's state, and run it."""
-    # A report that was stopped halfway would pause the next one.
-    lines = "".join(f"{line}\n" for line in ("retry_at=0", *assignments))
-    node.run("tee", "--append", STATE_PATH, text=lines)
-    # systemd would refuse the sixth start within ten seconds.
-    node.run_unchecked("systemctl", "reset-failed", REPORT_SERVICE.name)
-    started_at = time.monotonic()
-    node.run("systemctl", "start", REPORT_SERVICE.name)
-    assert time.monotonic() - started_at < PROMPT_S
-
-
-def is_idle(node):
-    states = {node.property("ActiveState", unit) for unit in (REPORT_SERVICE.name, UNIT)}
-    return states <= {"inactive", "failed"}
-
-
-def run_hourly_check(node):
-    """Let a check run and be reported, and return the lines that this has logged."""
-    before = read_journal(node)
-    report(node, "check_at=0")
-    wait_until(lambda: is_idle(node), "the check has ended")
-    report(node, "check_ends_at=0")
-    return read_journal(node)[len(before) :]
-
-
-def read_journal(node):
-    node.run("journalctl", "--sync")
-    lines = node.run("journalctl", "--quiet", "--output", "with-unit").splitlines()
-    return [line for line in lines if "thirdvote" in line]
 
 
 def get_sent_at(node):
