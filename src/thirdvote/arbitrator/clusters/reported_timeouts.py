@@ -76,7 +76,11 @@ def parse_node_report(fields: Any, received_at: float) -> NodeReport:
     ring = _RING_RE.fullmatch(from_json(str, fields.get("ring"), name="report.ring"))
     if ring is None:
         raise UserError("report.ring is invalid", _REPORT_HINT)
+    # Without the key, the node says nothing about HA. An invalid age must not cost the report.
+    ha_for_s = fields.get("ha_for_s", "")
     converted = {
+        "ha_for_s": ha_for_s if type(ha_for_s) is int and 0 <= ha_for_s < 2**32 else None,
+        "is_ha_stopped": ha_for_s is None,
         "ring": RingId(NodeId(int(ring[1], 16)), int(ring[2], 16)),
         "files": _assess_files(from_json(dict, fields.get("files"), name="report.files")),
         "received_at": received_at,

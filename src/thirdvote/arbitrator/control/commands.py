@@ -50,6 +50,7 @@ from thirdvote.arbitrator.control.codec import (
     parse_time,
     resolve_cluster_name,
 )
+from thirdvote.arbitrator.control.ok_to_stop import OkToStopCommand
 from thirdvote.arbitrator.control.release import ReleaseCommand
 from thirdvote.arbitrator.history import History
 from thirdvote.arbitrator.server import Server
@@ -146,6 +147,9 @@ class ControlServer(UnixServer):
         self._revoke_lock = asyncio.Lock()
         self._offline_clusters = OfflineClusters(server, history)
         self._release_command = ReleaseCommand(server, self._offline_clusters)
+        ok_to_stop = OkToStopCommand(
+            server, self._offline_clusters, partial(self._snapshot_clusters, rejected=())
+        )
         self.fault_watcher = FaultWatcher(server, self._offline_clusters)
 
         commands: Mapping[str, CommandHandler] = {
@@ -162,6 +166,7 @@ class ControlServer(UnixServer):
             "addresses": self._handle_addresses,
             "name-nodes": self._handle_name_nodes,
             "may-be-off": self._handle_may_be_off,
+            "ok-to-stop": ok_to_stop.handle,
             "tell-times": self._handle_reported_timeouts,
             "node-report": self._handle_node_report,
             "forget-names": self._handle_forget_cluster,
