@@ -1,0 +1,135 @@
+"""Tests for the `ok-to-stop` command and its turns. The rules are tested in `explain`."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from tests.support.samples.clusters import build_cluster, build_node
+from tests.unit.arbitrator.control.helpers import join, left_event
+from thirdvote.arbitrator.clusters.turns import TURN_S
+from thirdvote.core.model.event_details import EventDetails
+from thirdvote.core.model.events import EventKind, LogEvent
+from thirdvote.types import LogLevel
+
+NODES = [
+    build_node(node, membership_for_s=900.0, responsive=True, quorate=True, tls=True)
+    for node in (1, 2)
+]
+PVE1 = {"cluster": "c", "node": 1}
+PVE2 = {"cluster": "c", "node": 2}
+OTHER = {"cluster": "d", "node": 1}
+ARBITRATOR = {}
+
+
+def report_ring(server, node, *members):
+    details = EventDetails(members=members, configured=(1, 2))
+    server.emit(LogEvent(LogLevel.INFO, EventKind.CHANGED, "", "c", node, details=details))
+
+
+@pytest.fixture
+def server(harness):
+    """Return a server whose clusters "c" and "d" always look healthy."""
+    server = harness.server
+    join(server, b"c", b"d")
+    server.voting.snapshot = lambda name, *_: replace(build_cluster(*NODES), name=name.decode())
+    server.emit(LogEvent(LogLevel.INFO, EventKind.JOINED, "", "c", 2))
+    report_ring(server, 1, 1, 2)
+    report_ring(server, 2, 1, 2)
+    return server
+
+
+def advance(server, seconds):
+    now = server.now
+    server.now = lambda: now() + seconds
+
+
+async def ask(client, machine, **fields):
+    """Return the answer's code, which is empty for a yes."""
+    response = await client.call(command="ok-to-stop", **machine, **fields)
+    return response["ok_to_stop"]["why"]
+
+
+async def get_turn(client, machine):
+    return (await client.call(command="ok-to-stop", **machine)).get("turn")
+
+
+async def test_looking_takes_no_turn(server, client):
+    assert [await ask(client, machine) for machine in (PVE1, PVE2, ARBITRATOR)] == ["", "", ""]
+
+
+@pytest.mark.parametrize(
+    ("holder", "expected"),
+    [(PVE1, ["", "turn", "", "turn"]), (ARBITRATOR, ["turn", "turn", "turn", ""])],
+)
+async def test_turn_holds_back_the_other_machines(server, client, holder, expected):
+    assert await ask(client, holder, take=True) == ""
+    machines = (PVE1, PVE2, OTHER, ARBITRATOR)
+    assert [await ask(client, machine) for machine in machines] == expected
+    assert [bool(await get_turn(client, machine)) for machine in machines] == list(
+        map(bool, expected)
+    )
+
+
+@pytest.mark.parametrize("machines", [(PVE1, PVE2), (ARBITRATOR, PVE1), (PVE1, ARBITRATOR)])
+async def test_only_one_of_two_requests_gets_the_turn(harness, server, machines):
+    clients = [await harness.connect() for _ in machines]
+    answers = await asyncio.gather(*map(lambda *pair: ask(*pair, take=True), clients, machines))
+    assert sorted(answers) == ["", "turn"]
+
+
+async def test_turn_ends_when_the_node_has_left_the_ring(server, client):
+    await ask(client, PVE1, take=True)
+    turn = await get_turn(client, PVE2)
+
+    # Neither a split nor a restart of its daemon ends the node's shutdown.
+    report_ring(server, 2, 2)
+    report_ring(server, 2, 1, 2)
+    server.emit(left_event("c"))
+    assert await ask(client, PVE2, turn=turn) == "turn"
+
+    report_ring(server, 2, 2)
+    assert await ask(client, PVE2, turn=turn) == ""
+
+
+@pytest.mark.parametrize("waiter", [PVE2, ARBITRATOR])
+async def test_unused_turn_gives_its_waiter_no_yes(server, client, waiter):
+    await ask(client, PVE1, take=True)
+    turn = await get_turn(client, waiter)
+    advance(server, TURN_S)
+
+    assert await ask(client, waiter, turn=turn, take=True) == "turn-lapsed"
+    assert await ask(client, PVE1) == await ask(client, waiter) == ""
+
+
+async def test_turn_of_an_earlier_process_has_lapsed(server, client):
+    assert await ask(client, PVE1, turn="00000000-0") == "turn-lapsed"
+
+
+async def test_other_clusters_lapse_is_not_revealed(server, client):
+    await ask(client, OTHER, take=True)
+    advance(server, TURN_S / 2)
+    await ask(client, PVE1, take=True)
+    turn = await get_turn(client, PVE2)
+    advance(server, TURN_S / 2)
+    await ask(client, OTHER)
+    assert await get_turn(client, PVE2) == turn
+
+
+async def test_each_yes_renews_the_turn_without_an_event(harness, server, client):
+    events = []
+    server.events.publish = events.append
+    for _ in range(3):
+        await ask(client, PVE1, take=True)
+        advance(server, TURN_S - 1)
+        assert await ask(client, PVE2, take=True) == "turn"
+    assert [(event.event, event.node) for event in events] == [("turn", 1)]
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [{"cluster": "c"}, {"node": 1}, PVE1 | {"node": 0}, PVE1 | {"node": 3}, PVE1 | {"node": True}],
+)
+async def test_invalid_machine_is_not_the_arbitrator(server, client, fields):
+    assert "error" in await client.call(command="ok-to-stop", take=True, **fields)
+    assert await ask(client, PVE2) == ""
