@@ -51,8 +51,8 @@ async def test_unknown_command_lists_known_commands(client):
 
     assert response["hint"] == (
         "known are addresses, certificates, dismiss, forget-arbitrator, forget-names, history, "
-        "marked, may-be-off, name-nodes, node-report, release, reload-certificates, revoke, "
-        "shutdown, snapshot, status, subscribe, tell-times"
+        "marked, may-be-off, name-nodes, node-report, ok-to-stop, release, reload-certificates, "
+        "revoke, shutdown, snapshot, status, subscribe, tell-times"
     )
 
 
