@@ -279,7 +279,8 @@ class ControlServer(UnixServer):
             rejected_nodes = tuple(
                 peer for peer in rejected if peer.cluster == cluster.name and peer.node is not None
             )
-            cluster = replace(cluster, refused=rejected_nodes)
+            if rejected_nodes:
+                cluster = replace(cluster, refused=rejected_nodes)
             clusters.append(self._records.annotate(cluster, name, clock.now))
         return clusters
 
