@@ -231,7 +231,7 @@ HA_WAITS = {
     "the alert's time holds": (
         node(1, for_s=100, ha_for_s=100), connected(2, 95, ha_for_s=100), 205),
     "new ring, no report for it": (node(1, ring_for_s=30), node(2, ring_for_s=30), 270),
-    "quorum not reported yet": (node(1, for_s=1, quorate=None), node(2, for_s=1, quorate=None), 299),
+    "quorum not reported": (node(1, for_s=1, quorate=None), node(2, for_s=1, quorate=None), 299),
     "HA is stopped": (node(1), node(2, is_ha_stopped=True), 300),
     "split": (alone(1, for_s=10), denied(2, for_s=10), 0),
 }
