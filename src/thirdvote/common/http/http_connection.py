@@ -68,12 +68,14 @@ class SimpleResponse:
     status: HTTPStatus
     content_type: str
     body: bytes
+    extra_headers: tuple[tuple[str, str], ...] = ()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         headers = {
             "Content-Type": self.content_type,
             "Content-Length": str(len(self.body)),
             "Cache-Control": "no-store",
+            **dict(self.extra_headers),
         }
         raw_headers = [(name.encode(), value.encode()) for name, value in headers.items()]
         await send({"type": "http.response.start", "status": self.status, "headers": raw_headers})
