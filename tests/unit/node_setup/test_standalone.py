@@ -58,6 +58,16 @@ def test_token_is_taken_out_of_the_environment(runner):
     assert TOKEN_ENV_VAR not in os.environ, "child processes would inherit the token"
 
 
+@pytest.mark.parametrize(("options", "wait_s"), [([], None), (["--wait", "20m"], 1_200)])
+def test_ok_to_stop_exits_with_the_answers_status(runner, monkeypatch, options, wait_s):
+    monkeypatch.setattr(standalone, "ask_arbitrator", runner.ask)
+    runner.ask.return_value = 75
+
+    assert standalone.main("", ["ok-to-stop", *options]) == 75
+    assert runner.ask.call_args.args[1] == wait_s
+    assert standalone.main("", ["ok-to-stop", "--wait", "soon"]) == standalone.EXIT_USAGE
+
+
 def test_only_joining_needs_a_token(runner, monkeypatch, capsys):
     monkeypatch.delenv(TOKEN_ENV_VAR)
 
@@ -145,7 +155,7 @@ def test_command_has_a_help_without_join(runner, capsys, arguments):
     assert standalone.main("", arguments) == standalone.EXIT_OK
 
     stdout = capsys.readouterr().out
-    assert stdout.startswith("usage: thirdvote-cluster tune|check|remove")
+    assert stdout.startswith("usage: thirdvote-cluster ok-to-stop|tune|check|remove")
     assert "join" not in stdout
     assert "PASTED" not in stdout
     runner.run_task.assert_not_called()

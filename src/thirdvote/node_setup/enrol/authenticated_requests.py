@@ -1,8 +1,8 @@
 """Requests to the arbitrator that are authenticated with the cluster's certificate.
 
-A cluster uses them to report its timeouts, and to announce that it has left. They go only to a
-server with an arbitrator's certificate from the CA that the nodes trust. `thirdvote-take-over`
-makes the same check in shell code.
+A cluster uses them to report its timeouts, to ask whether a node may stop, and to announce that it
+has left. They go only to a server with an arbitrator's certificate from the CA that the nodes
+trust. `thirdvote-take-over` makes the same check in shell code.
 """
 
 from __future__ import annotations
@@ -23,12 +23,29 @@ from thirdvote.core.portable.join_url import format_url_host
 from thirdvote.core.portable.outlook import NO_RISKS, Outlook, Promise, Risk
 from thirdvote.core.portable.reported_timeouts import ReportedTimeouts
 from thirdvote.errors import UserError
-from thirdvote.node_setup.enrol.https_request import UntrustedServerError, sanitize, send_request
+from thirdvote.node_setup.enrol.https_request import (
+    Response,
+    UntrustedServerError,
+    sanitize,
+    send_request,
+)
 from thirdvote.node_setup.execution.host import Host, try_script
-from thirdvote.node_setup.nodes.certificates import AUTHORITY_NICKNAME, DATABASE_PATH, PKCS12_PATH
+from thirdvote.node_setup.nodes.certificates import (
+    AUTHORITY_NICKNAME,
+    DATABASE_PATH,
+    NICKNAME,
+    PKCS12_PATH,
+)
 
 _SETTING_RE = re.compile(r"[a-z-]{1,20} = [a-z0-9]{1,10}")
 _PEM_RE = re.compile(r"-----BEGIN ([A-Z ]+)-----([A-Za-z0-9+/=\s]+)-----END")
+
+# Exports the certificate $2 and its key from the database $1, and sets $1 to the temporary file.
+_EXPORT_SCRIPT = (
+    """dir=$(mktemp -d) && trap 'rm -r "$dir"' EXIT && """
+    'pk12util -d "$1" -k "$1/pwdfile.txt" -n "$2" -W "" -o "$dir/key.p12" > /dev/null && '
+    'set -- "$dir/key.p12"'
+)
 
 # The DER encodings of an extension's identifier, and of a certificate's version field.
 _BASIC_CONSTRAINTS = b"\x06\x03\x55\x1d\x13"
@@ -47,15 +64,23 @@ class Credentials:
     ca_public_key: bytes
 
 
-def read_credentials(hosts: Sequence[Host]) -> Credentials:
-    """Return the credentials of the first node that has them. Raise `UserError` if none does."""
+def read_credentials(hosts: Sequence[Host], *, from_database: bool = False) -> Credentials:
+    """Return the credentials of the first node that has them. Raise `UserError` if none does.
+
+    After `pvecm qdevice setup`, only one node has the PKCS #12 file. `from_database` works on every
+    node, but takes seconds on a slow one.
+    """
     convert = 'openssl pkcs12 -passin pass: -nomacver -nodes -clcerts < "$1"'
     # OpenSSL 3 needs -legacy for files that old versions of NSS wrote.
     identity_script = f"{convert} || {convert} -legacy"
+    arguments: tuple[str, ...] = (PKCS12_PATH,)
+    if from_database:
+        identity_script = f"{_EXPORT_SCRIPT} && {{ {identity_script}; }}"
+        arguments = (DATABASE_PATH, NICKNAME)
     # $1 is the database, and $2 the CA's name in it.
     ca_script = 'ca=$(certutil -L -d "$1" -n "$2" -a) && echo "$ca" | openssl x509 -pubkey'
     for host in hosts:
-        result = identity = try_script(host, identity_script, PKCS12_PATH)
+        result = identity = try_script(host, identity_script, *arguments)
         if identity.status == 0:
             result = try_script(host, ca_script, DATABASE_PATH, AUTHORITY_NICKNAME)
             ca = {label: b64decode(text) for label, text in _PEM_RE.findall(result.text)}
@@ -105,20 +130,27 @@ def parse_outlook(fields: Mapping[str, Any]) -> Outlook:
 def _post(
     host: str, port: int, credentials: Credentials, path: str, body: bytes | None = None
 ) -> bytes:
-    """Verify the server, send a request, and return the response body."""
+    """Send a request that must succeed, and return the response body."""
+    response = send_authenticated(host, port, credentials, path, body)
+    if response.status != http.HTTPStatus.OK:
+        raise UserError(f"port {port} of {host} answers with status {response.status}")
+    return response.body
+
+
+def send_authenticated(
+    host: str, port: int, credentials: Credentials, path: str, body: bytes | None
+) -> Response:
+    """Verify the server, send a POST request, and return the response."""
     context = _create_context(credentials)
     # While the CA is being replaced, this name selects the certificate that the nodes trust.
     server_name = derive_server_name(credentials.ca_public_key)
     try:
-        status, response = send_request(host, port, context, "POST", path, body, server_name)
+        return send_request(host, port, context, "POST", path, body, server_name)
     except UntrustedServerError:
         raise UserError(
             f"the server at {format_url_host(host)}:{port} has no certificate from the CA that "
             "the nodes trust, so no request was sent"
         ) from None
-    if status != http.HTTPStatus.OK:
-        raise UserError(f"port {port} of {host} answers with status {status}")
-    return response
 
 
 def _create_context(credentials: Credentials) -> ssl.SSLContext:

@@ -6,6 +6,7 @@ import http.client
 import socket
 import ssl
 import time
+from dataclasses import dataclass
 from typing import Any
 
 from thirdvote.core.portable.join_url import format_url_host
@@ -37,6 +38,13 @@ class UntrustedServerError(ArbitratorUnreachableError):
     """The server has no valid certificate from the expected CA."""
 
 
+@dataclass(frozen=True)
+class Response:
+    status: int
+    body: bytes
+    headers: http.client.HTTPMessage
+
+
 def send_request(
     host: str,
     port: int,
@@ -45,8 +53,8 @@ def send_request(
     path: str,
     body: bytes | None = None,
     server_name: str | None = None,
-) -> tuple[int, bytes]:
-    """Send a request, and return the status and body of the response.
+) -> Response:
+    """Send a request, and return the response.
 
     If `context` verifies the server, the certificate must also have the name `SERVER_NAME`.
     `server_name` replaces `host` in the TLS handshake.
@@ -67,7 +75,7 @@ def send_request(
         headers = {} if body is None else {"Content-Type": "application/json"}
         connection.request(method, path, body, headers)
         response = connection.getresponse()
-        return response.status, response.read(MAX_RESPONSE_BYTES)
+        return Response(response.status, response.read(MAX_RESPONSE_BYTES), response.headers)
     except OSError as error:
         raise _connection_error(error, host, port, is_connected) from None
     except (http.client.HTTPException, ValueError):

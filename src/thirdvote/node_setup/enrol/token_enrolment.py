@@ -83,12 +83,12 @@ class TokenEnrolment:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE  # The fingerprint is compared below.
-        status, body = send_request(self._url.host, self._url.port, context, "GET", "/ca")
-        if status != http.HTTPStatus.OK:
-            raise not_an_arbitrator_error(self._endpoint, f" (status {status})")
+        reply = send_request(self._url.host, self._url.port, context, "GET", "/ca")
+        if reply.status != http.HTTPStatus.OK:
+            raise not_an_arbitrator_error(self._endpoint, f" (status {reply.status})")
 
         expected = self._url.token.fingerprint
-        for certificate in _extract_certificates(body.decode("ascii", "replace")):
+        for certificate in _extract_certificates(reply.body.decode("ascii", "replace")):
             fingerprint = hashlib.sha256(ssl.PEM_cert_to_DER_cert(certificate)).digest()
             if hmac.compare_digest(fingerprint, expected):
                 self._authority = certificate
@@ -186,20 +186,20 @@ class TokenEnrolment:
         context.check_hostname = False
         context.load_verify_locations(cadata=self._authority or self.fetch_authority())
         request = json.dumps({"token": self._url.token.text, **fields}).encode()
-        status, body = send_request(self._url.host, self._url.port, context, "POST", path, request)
+        reply = send_request(self._url.host, self._url.port, context, "POST", path, request)
         try:
-            response = json.loads(body)
+            response = json.loads(reply.body)
         except (ValueError, RecursionError):
             response = None
         if not isinstance(response, dict):
             raise not_an_arbitrator_error(self._endpoint)
 
-        if status != http.HTTPStatus.OK:
-            message = sanitize(response.get("error")) or f"status {status}"
+        if reply.status != http.HTTPStatus.OK:
+            message = sanitize(response.get("error")) or f"status {reply.status}"
             if not message.startswith("the arbitrator "):
                 message = f"the arbitrator refuses: {message}"
             hint = sanitize(response.get("remedy")) or "its log says why"
-            raise EnrolmentRejectedError(message, hint, status)
+            raise EnrolmentRejectedError(message, hint, reply.status)
         return response
 
     def _malformed_response_error(self) -> UserError:

@@ -38,6 +38,7 @@ DNS_ORDER_HINT = (
     "or thirdvote-node in place of corosync-qdevice"
 )
 
+_DAEMON_PEER_RE = re.compile(r'(\S+):\d+ +users:\(\("(?:corosync-qdevic|thirdvote|python)')
 _MSS_RE = re.compile(r"(?<!\w)mss:(\d+)")
 
 
@@ -46,6 +47,13 @@ def find_reachable_address(host: Host, name: str, port: int) -> str:
     script = f'{FIND_REACHABLE_ADDRESS_SCRIPT}echo "$1"'
     result = host.run("timeout", "10", "bash", "-c", script, "bash", name, str(port))
     return result.text.strip() or name
+
+
+def find_daemon_peer(host: Host, port: str) -> str:
+    """Return the address to which the node's daemon is connected, or "" if there is none."""
+    sockets = host.run("ss", "-Htnp", "state", "established", f"dport = :{port}").text
+    match = _DAEMON_PEER_RE.search(sockets)
+    return re.sub(r"[][]", "", match[1]) if match else ""
 
 
 def resolve(host: Host, name: str) -> list[str]:
