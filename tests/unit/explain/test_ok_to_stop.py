@@ -138,6 +138,7 @@ RULES = {
     "6: slow handover": (cluster(bounds=handover(30.0)), "no:late no:late yes"),
     "6: endless handover": (cluster(bounds=handover(None)), "no:late no:late yes"),
     "6: short sync_timeout": (cluster(times=times(sync_timeout_ms=9000)), "no:late no:late yes"),
+    "6: short sync-timeout setting": (cluster(assumed_sync_timeout_ms=9000), "no:late no:late yes"),
     "6: no handover needed": (cluster(*ring(FOUR, FOUR), bounds=handover(30.0)), "yes yes yes"),
 
     "7: HA": (cluster(node(1), node(2, for_s=299.0), **HA), "wait:ha wait:ha yes"),
