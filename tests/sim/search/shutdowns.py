@@ -44,6 +44,8 @@ MAX_WAIT_S = 25.0
 # With the default settings, a fault can go unnoticed for this long.
 BLIND_S = 10.0
 
+GAP = "a gap in quorum"
+
 HARMLESS_FAULTS = (kinds.PowerOn, kinds.Heal, kinds.JumpClock, kinds.ConfirmOff)
 
 
@@ -118,6 +120,15 @@ class History:
             self.engine.run(self.engine.now + POLL_S)
         return answer
 
+    def is_outside(self, node):
+        """Return whether no other node has reported quorum in a ring with this one."""
+        reports = self.world.reports.latest
+        return not any(node in reports[other].members for other in self._find_quorate() - {node})
+
+    def was_outside_since(self, node, since):
+        changes = [change for change in self.world.changes if change.at >= since]
+        return not any(change.node != node and node in change.report.members for change in changes)
+
     def find_excuse(self):
         """Name a fault that the arbitrator cannot have noticed yet."""
         harmful = [fault for fault in self.world.applied if not isinstance(fault, HARMLESS_FAULTS)]
@@ -149,7 +160,7 @@ class History:
             return "no quorum"
         changes = [change for change in world.changes if change.at > started_at]
         if any(change.node in others and not change.report.quorate for change in changes):
-            return "a gap in quorum"
+            return GAP
         protects_copies = self._setup.ha_guests and world.handover is Handover.SAFE
         return "stale" if is_stale and protects_copies else ""
 
@@ -191,9 +202,13 @@ def run_trial(schedule, ignores_refusal=False, tracing=False):
         return None, history
     at = round(history.engine.now, 3)
     excuse = history.find_excuse()
-    return Trial(
-        schedule.seed, machine, at, answer.why, history.shut_down(machine), excuse
-    ), history
+    was_outside = machine != ARBITRATOR and answer.why == "" and history.is_outside(machine)
+    harm = history.shut_down(machine)
+    if was_outside and not history.was_outside_since(machine, at):
+        excuse = excuse or "it joined the others only while it shut down"
+    if harm == GAP and set(schedule.setup.thirdvote_nodes) - {machine}:
+        excuse = excuse or "a handover, during which `thirdvote node` gives up quorum"
+    return Trial(schedule.seed, machine, at, answer.why, harm, excuse), history
 
 
 def print_figures(trials):
@@ -201,7 +216,7 @@ def print_figures(trials):
     broken = [trial for trial in yeses if trial.harm]
     print(f"{len(yeses)} yeses, {len(broken)} broken")
     for (harm, excuse), total in Counter((trial.harm, trial.excuse) for trial in broken).items():
-        print(f"  {total} with {harm}, after {excuse or 'no recent fault'}")
+        print(f"  {total} with {harm}. Cause: {excuse or 'unknown'}")
     refusals = [trial for trial in trials if trial.why]
     needless = Counter(trial.why for trial in refusals if not trial.harm)
     print(f"{len(refusals)} refusals ignored, {needless.total()} needless")
