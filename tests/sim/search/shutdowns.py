@@ -43,6 +43,8 @@ POLL_S = 0.25
 MAX_WAIT_S = 25.0
 # With the default settings, a fault can go unnoticed for this long.
 BLIND_S = 10.0
+# With a longer round trip, a host is off before its daemon's goodbye is acknowledged.
+SLOW_LINK_S = faults.SHUTDOWN_S
 
 GAP = "a gap in quorum"
 
@@ -135,6 +137,9 @@ class History:
         blind_s = max(BLIND_S, 3.25 * self._setup.token_s, self._setup.heartbeat_s + 1.0)
         if any(self.engine.now - fault.at < blind_s for fault in harmful):
             return "a fault just before"
+        links = [(node, self.world.arbitrator.host) for node in self.world.nodes]
+        if any(self.world.network.max_round_trip_s(*link) > SLOW_LINK_S for link in links):
+            return "a link that is still slow"
         return "a disk that fails at its next write" if self.world.disk.fails else ""
 
     def shut_down(self, machine):

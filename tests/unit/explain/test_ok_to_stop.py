@@ -42,7 +42,7 @@ def cluster(*nodes, **fields):
 
 def times(**fields):
     defaults = {"token_ms": 3000, "timeout_ms": 2500, "sync_timeout_ms": 30_000}
-    return ClusterTimes(wait_for_all=False, **(defaults | fields))
+    return ClusterTimes(**(defaults | {"wait_for_all": False} | fields))
 
 
 def handover(handover_s):
@@ -64,6 +64,8 @@ RULES = {
 
     "1: node off or never seen": (cluster(alone(1)), "no:needed yes no:needed"),
     "1: split": (cluster(alone(1), denied(2)), "no:needed yes no:needed"),
+    "1: about to join": (
+        cluster(alone(1), denied(2, for_s=1.0)), "no:needed wait:unsettled no:needed"),
     "1: released node": (cluster(alone(1), denied(2), released=(2,)), "no:needed yes no:needed"),
     "1: dead node still connected": (
         cluster(node(2, responsive=False), alone(1)), "no:needed yes no:needed"),
@@ -139,6 +141,10 @@ RULES = {
     "6: endless handover": (cluster(bounds=handover(None)), "no:late no:late yes"),
     "6: short sync_timeout": (cluster(times=times(sync_timeout_ms=9000)), "no:late no:late yes"),
     "6: short sync-timeout setting": (cluster(assumed_sync_timeout_ms=9000), "no:late no:late yes"),
+    "6: wait_for_all": (cluster(times=times(wait_for_all=True)), "yes yes yes"),
+    "6: wait_for_all and a lease": (
+        cluster(node(1), node(2, lease_ms=1000), times=times(wait_for_all=True)),
+        "no:late yes yes"),
     "6: no handover needed": (cluster(*ring(FOUR, FOUR), bounds=handover(30.0)), "yes yes yes"),
 
     "7: HA": (cluster(node(1), node(2, for_s=299.0), **HA), "wait:ha wait:ha yes"),
