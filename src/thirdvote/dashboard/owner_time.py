@@ -38,14 +38,15 @@ def record_login_zone(data: Path, name: str) -> None:
             )
 
 
-def load_time_formatter(data: Path, now: float) -> TimeFormatter:
+def load_time_formatter(data: Path, now: float, with_seconds: bool = False) -> TimeFormatter:
     """Return a function that formats a Unix time as "03:10", with a date unless it is today's."""
     zone, is_fallback = _choose_zone(data)
+    pattern = "%H:%M:%S" if with_seconds else "%H:%M"
     today = datetime.fromtimestamp(now, zone).date()
 
     def format_time(at: float) -> str:
         moment = datetime.fromtimestamp(at, UTC).astimezone(zone)
-        text = f"{moment:%H:%M %Z}" if is_fallback else f"{moment:%H:%M}"
+        text = moment.strftime(f"{pattern} %Z" if is_fallback else pattern)
         return text if moment.date() == today else f"{text} on {moment.day} {moment:%b}"
 
     return format_time

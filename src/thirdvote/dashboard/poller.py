@@ -11,9 +11,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 
-from thirdvote.api.shapes import Cluster, Event, ProblemKind
+from thirdvote.api.shapes import Cluster, ClusterView, Event, ProblemKind, Verdict
 from thirdvote.common.system.formatting import format_iso_ms
 from thirdvote.common.system.tasks import spawn_task, wait_with_timeout
 from thirdvote.common.system.tracebacks import report_exception
@@ -23,7 +23,9 @@ from thirdvote.dashboard.state.event_reader import EventReader
 from thirdvote.dashboard.state.live_state import LiveState
 from thirdvote.dashboard.state.store import Store
 from thirdvote.errors import UserError
+from thirdvote.explain.cluster_health import collect_node_answers
 from thirdvote.explain.cluster_state import JOIN_GRACE_S
+from thirdvote.explain.migration_rule import find_ha_wait_s
 
 # The delay between snapshots of all clusters is the longer of this interval and this multiple of
 # the time that the last one took.
@@ -31,6 +33,9 @@ FULL_REFRESH_INTERVAL_S = 30.0
 FULL_REFRESH_BACKOFF_FACTOR = 30
 
 STATUS_INTERVAL_S = 5.0
+
+# How often a cluster is fetched while a machine has to wait before it may be shut down.
+ANSWER_INTERVAL_S = 3.0
 
 # The delay between an event and the request that it causes, so that a burst causes only one.
 DEBOUNCE_S = 0.1
@@ -72,8 +77,11 @@ class StatePoller:
         self._events = EventReader(arbitrator, store, self._publish_event, self._mark_changed)
         self._reported_errors: set[str] = set()
         self._writes: set[asyncio.Task[None]] = set()
-        # Clusters whose snapshot is out of date.
-        self._changed: set[str] = set()
+        # Clusters whose snapshot is out of date. None stands for all of them.
+        self._changed: set[str | None] = set()
+        # False if only timers have asked for them. Storing those snapshots would wake the disk.
+        self._should_record = False
+        self._recheck_timers: dict[str, asyncio.TimerHandle] = {}
         self._has_changed = asyncio.Event()
         self._subscription_ended = asyncio.Event()
         # Serializes snapshots. Otherwise a slow one of all clusters could overwrite a newer one of
@@ -118,7 +126,11 @@ class StatePoller:
         finally:
             self._subscription_ended.set()
 
-    def _mark_changed(self, cluster: str) -> None:
+    def _mark_changed(self, cluster: str | None) -> None:
+        self._should_record = True
+        self._request_refresh(cluster)
+
+    def _request_refresh(self, cluster: str | None) -> None:
         self._changed.add(cluster)
         self._has_changed.set()
 
@@ -130,13 +142,22 @@ class StatePoller:
             self._report_once(error)
 
     async def _poll_status(self) -> None:
+        loop = asyncio.get_running_loop()
         while True:
+            # A request to a hung arbitrator fails only long after the last status has gone stale.
+            expiry = loop.call_later(
+                self._state.status_ttl_s + DEBOUNCE_S, self._state.expire_answers
+            )
             try:
                 status = await self._arbitrator.status()
                 self._state.set_status(status)
             except UserError:
                 self._state.set_status(None)
                 raise
+            finally:
+                expiry.cancel()
+            if self._state.has_expired_answers:
+                self._request_refresh(None)
             # No event names the clusters whose outlook changes with the state of the ledger.
             is_ledger_failing = status["ledger"]["state"] != "ok"
             for name, view in self._state.clusters.items():
@@ -163,19 +184,22 @@ class StatePoller:
             self._has_changed.clear()
             names = self._changed
             self._changed = set()
+            should_record = self._should_record
+            self._should_record = False
             started_at = time.monotonic()
             try:
-                if len(names) > MAX_INDIVIDUAL_REFRESHES:
-                    await self._update_all()
+                if None in names or len(names) > MAX_INDIVIDUAL_REFRESHES:
+                    await self._update_all(should_record)
                 else:
-                    await self._update(names)
+                    await self._update([name for name in names if name is not None], should_record)
             except UserError:
                 self._changed |= names
+                self._should_record |= should_record
                 self._has_changed.set()
                 raise
             await asyncio.sleep(_compute_backoff_s(BACKOFF_FACTOR, started_at))
 
-    async def _update(self, names: Iterable[str]) -> None:
+    async def _update(self, names: Iterable[str], should_record: bool = True) -> None:
         """Fetch and apply a snapshot of each of the named clusters."""
         known_until = self._events.known_until()
         connected = []
@@ -188,35 +212,52 @@ class StatePoller:
                     format_iso_ms(time.time()),
                     next(iter(offline), None),
                 )
-            self._recheck_if_joining(name)
+            self._schedule_recheck(name)
             connected += clusters
-        await self._record(connected, known_until)
+        if should_record:
+            await self._record(connected, known_until)
 
-    async def _update_all(self) -> None:
+    async def _update_all(self, should_record: bool = True) -> None:
         known_until = self._events.known_until()
         async with self._snapshot_lock:
             clusters, offline = await self._arbitrator.clusters()
             self._state.set_clusters(clusters, format_iso_ms(time.time()), offline)
-        for cluster in clusters:
-            self._recheck_if_joining(cluster.name)
-        await self._record(clusters, known_until)
+        for name in {*self._state.clusters, *self._recheck_timers}:
+            self._schedule_recheck(name)
+        if should_record:
+            await self._record(clusters, known_until)
 
     async def _record(self, clusters: Sequence[Cluster], known_until: float | None) -> None:
         """Store a snapshot. On a slow disk, that continues in the background."""
         write = await_or_default(self._store.record_snapshot(clusters, known_until), None)
         await wait_with_timeout(asyncio.shield(spawn_task(self._writes, write)), STORE_TIMEOUT_S)
 
-    def _recheck_if_joining(self, name: str) -> None:
-        """Schedule a refresh if a cluster has several partitions, but is not reported as split.
-
-        A node that has just booted may be alone for `JOIN_GRACE_S`. If it stays alone, the cluster
-        is split, but no event marks that moment.
-        """
+    def _schedule_recheck(self, name: str) -> None:
+        """Replace the timer of a cluster, which may be about to change without an event."""
+        if timer := self._recheck_timers.pop(name, None):
+            timer.cancel()
         view = self._state.clusters.get(name)
-        if view is None or len(view.condition.partitions) < 2:
-            return
-        if not any(problem.kind is ProblemKind.SPLIT for problem in view.condition.problems):
-            asyncio.get_running_loop().call_later(JOIN_GRACE_S, self._mark_changed, name)
+        if view is not None and (delays_s := list(_iter_recheck_delays_s(view))):
+            loop = asyncio.get_running_loop()
+            self._recheck_timers[name] = loop.call_later(min(delays_s), self._request_refresh, name)
+
+
+def _iter_recheck_delays_s(view: ClusterView) -> Iterator[float]:
+    """Yield the times from now at which a cluster may change without an event."""
+    cluster = view.cluster
+    if cluster is None:
+        return
+    # A node that has just booted may be alone for a while. If it stays alone, the cluster is split.
+    is_split = any(problem.kind is ProblemKind.SPLIT for problem in view.condition.problems)
+    if len(view.condition.partitions) > 1 and not is_split:
+        yield JOIN_GRACE_S
+
+    answers = [cluster.arbitrator_ok_to_stop, *collect_node_answers(view).values()]
+    if cluster.stopping is not None or any(answer.verdict is Verdict.NOT_YET for answer in answers):
+        yield ANSWER_INTERVAL_S
+    yield from (answer.wait_s for answer in answers if answer.wait_s)
+    if ha_wait_s := cluster.migrate_not_before and find_ha_wait_s(cluster):
+        yield ha_wait_s
 
 
 def _compute_backoff_s(factor: float, started_at: float) -> float:

@@ -385,6 +385,8 @@ class IncidentPlayer:
         if new_events:
             await self._store.add(new_events, (), ReadCursor(new_events[-1]["id"], now))
         clusters = self._list_clusters()
+        # Without a recent status, the answers to `ok-to-stop` would expire at once.
+        live_state.set_status(self._build_status())
         live_state.set_clusters(
             clusters,
             datetime.fromtimestamp(now, UTC).isoformat(timespec="milliseconds"),

@@ -10,6 +10,7 @@ from typing import Any
 from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Event, Status
 from thirdvote.common.system.formatting import format_iso_ms
+from thirdvote.core.model.events import EventKind
 from thirdvote.dashboard.state.arbitrator_client import ArbitratorClient, ControlRequestError
 from thirdvote.dashboard.state.store import Store, parse_events, to_api_events
 from thirdvote.dashboard.state.store_file import HistoryGap, ReadCursor, parse_timestamp
@@ -50,7 +51,8 @@ class EventReader:
     `on_event` is called for each event after the attempt to store it, even if that failed, unless
     the event is older than `MAX_NOTIFY_EVENT_AGE_S`. While the cursor cannot be loaded, it gets the
     live events directly, so it may see those twice. `on_cluster_changed` is called with a cluster's
-    name as soon as a live event mentions it. Neither callback may raise.
+    name as soon as a live event mentions it, or with None if the event changes all clusters.
+    Neither callback may raise.
     """
 
     def __init__(
@@ -58,7 +60,7 @@ class EventReader:
         arbitrator: ArbitratorClient,
         store: Store,
         on_event: Callable[[Event], object],
-        on_cluster_changed: Callable[[str], object],
+        on_cluster_changed: Callable[[str | None], object],
     ) -> None:
         self._arbitrator = arbitrator
         self._store = store
@@ -91,8 +93,8 @@ class EventReader:
                 elif self._dropped_since is None:
                     self._dropped_since = parse_timestamp(event.get("time"), time.time())
                 self._wake_reader()
-                if "cluster" in event:
-                    self._on_cluster_changed(event["cluster"])
+                if "cluster" in event or event.get("event") == EventKind.TURN:
+                    self._on_cluster_changed(event.get("cluster"))
         finally:
             self._is_up_to_date = False
 

@@ -11,6 +11,9 @@ Each cluster has a `ClusterView`, and is in one of three states:
                 API's model for such a cluster is `Absent`.
     awaited     It is offline, but the arbitrator has just started, and the nodes have not had time
                 to reconnect. The view is in `LiveState.awaited`, and is not published as a change.
+
+The views and the status also say whether each machine may be shut down. Unlike the rest, these
+*answers* must not outlive the arbitrator's responses, so `expire_answers` removes them.
 """
 
 from __future__ import annotations
@@ -29,17 +32,20 @@ from thirdvote.api.shapes import (
     Group,
     MayBeOff,
     NodeName,
+    OkToStop,
     Status,
 )
 from thirdvote.common.system.formatting import format_iso
 from thirdvote.common.system.wall_clock import since_boot
 from thirdvote.core.model.events import EventKind
+from thirdvote.core.model.ok_to_stop import NOT_ASSESSED
 from thirdvote.core.model.reasons import ReasonCode
 from thirdvote.explain import LEDGER_FAILING_TEXT
 from thirdvote.explain.arbitrator_health import ArbitratorProblem, find_problems
 from thirdvote.explain.cluster_health import (
     list_nodes_by_id,
 )
+from thirdvote.explain.ok_to_stop import combine_for_arbitrator
 from thirdvote.explain.problems import build_view
 from thirdvote.explain.status_response import StatusResponse
 
@@ -91,6 +97,10 @@ class LiveState:
     # The arbitrator's problems, as of its last response.
     problems: tuple[ArbitratorProblem, ...] = ()
     tune_command: str | None = None
+    # True from `expire_answers` until the next snapshot of all clusters.
+    has_expired_answers: bool = False
+    # The arbitrator's answer as far as each cluster is concerned, including the awaited ones.
+    _arbitrator_answers: dict[str, OkToStop] = field(default_factory=dict)
     _listeners: list[Listener] = field(default_factory=list)
 
     def subscribe(self, listener: Listener) -> Callable[[], None]:
@@ -104,7 +114,12 @@ class LiveState:
 
         This detects a hung arbitrator before the pending request times out.
         """
-        return self.status if self.now() < self._answered_at_s + STATUS_TTL_S else None
+        return self.status if self.status_ttl_s > 0 else None
+
+    @property
+    def status_ttl_s(self) -> float:
+        """The time until the last status is stale. It is negative after that."""
+        return self._answered_at_s + STATUS_TTL_S - self.now()
 
     @property
     def not_ready_reason(self) -> str | None:
@@ -130,13 +145,44 @@ class LiveState:
         """
         status = None
         if response is not None:
-            status = from_json(Status, response)
+            # A response after a pause must not revive the answers from before it.
+            self.expire_answers()
+            status = replace(from_json(Status, response), ok_to_stop=self._combine_answers())
             self.problems = tuple(find_problems(response))
             self.tune_command = response.get("tune_command")
             self.answered_at = format_iso(time.time())
             self._answered_at_s = self.now()
         if status is not None or self.status is not None:
             self.status = status
+            self._publish(Change(status=True))
+        self.expire_answers()
+
+    def expire_answers(self) -> None:
+        """Replace every answer with a no if the arbitrator has stopped responding."""
+        if self.answered_at is None or self.fresh_status is not None:
+            return
+        self.has_expired_answers = True
+        self._arbitrator_answers = {}
+        changed = []
+        for name, view in self.clusters.items():
+            if view.cluster is not None and view.cluster.arbitrator_ok_to_stop != NOT_ASSESSED:
+                self.clusters[name] = replace(view, cluster=_remove_answers(view.cluster))
+                changed.append(name)
+        self._sort_and_publish(changed)
+        self._update_arbitrator_answer()
+
+    def _combine_answers(self) -> OkToStop:
+        if not self.has_full_snapshot or self.has_expired_answers:
+            return NOT_ASSESSED
+        return combine_for_arbitrator(sorted(self._arbitrator_answers.items()))
+
+    def _update_arbitrator_answer(self) -> None:
+        if self.status is None:
+            return
+        previous = self.status.ok_to_stop
+        answer = self._combine_answers()
+        self.status = replace(self.status, ok_to_stop=answer)
+        if (answer.verdict, answer.why) != (previous.verdict, previous.why):
             self._publish(Change(status=True))
 
     def publish_targets_change(self) -> None:
@@ -154,6 +200,8 @@ class LiveState:
         connected_by_name = {cluster.name: cluster for cluster in clusters}
         offline_by_name = {cluster.name: cluster for cluster in offline}
         self.has_full_snapshot = True
+        self.has_expired_answers = False
+        self._arbitrator_answers = {}
         self.awaited = {}
         changed = []
         # Include the current names, to handle clusters that are missing from the snapshot.
@@ -161,6 +209,8 @@ class LiveState:
             if self._update_view(name, connected_by_name.get(name), offline_by_name.get(name), now):
                 changed.append(name)
         self._sort_and_publish(changed)
+        self.expire_answers()
+        self._update_arbitrator_answer()
 
     def set_cluster(
         self, name: str, cluster: Cluster | None, now: str, offline: Absent | None = None
@@ -171,10 +221,13 @@ class LiveState:
         """
         if self._update_view(name, cluster, offline, now):
             self._sort_and_publish([name])
+        self.expire_answers()
+        self._update_arbitrator_answer()
 
     def forget(self, name: str) -> None:
         """Remove a cluster that the arbitrator has just forgotten."""
         self.awaited.pop(name, None)
+        self._arbitrator_answers.pop(name, None)
         if self.clusters.pop(name, None) is not None:
             self._publish(Change((name,)))
 
@@ -205,6 +258,13 @@ class LiveState:
     ) -> bool:
         """Update or remove a cluster's view, and return whether `clusters` has changed."""
         previous = self.clusters.get(name)
+        if snapshot := cluster or offline:
+            self._arbitrator_answers[name] = snapshot.arbitrator_ok_to_stop
+        elif previous is not None and previous.cluster is not None:
+            self._arbitrator_answers[name] = NOT_ASSESSED
+        else:
+            self._arbitrator_answers.pop(name, None)
+
         if cluster is not None:
             if previous is not None and previous.cluster == cluster:
                 return False
@@ -246,3 +306,12 @@ class LiveState:
     def _publish(self, change: Change) -> None:
         for listener in tuple(self._listeners):
             listener(change)
+
+
+def _remove_answers(cluster: Cluster) -> Cluster:
+    return replace(
+        cluster,
+        nodes=tuple(replace(node, ok_to_stop=NOT_ASSESSED) for node in cluster.nodes),
+        unconnected=tuple(replace(node, ok_to_stop=NOT_ASSESSED) for node in cluster.unconnected),
+        arbitrator_ok_to_stop=NOT_ASSESSED,
+    )

@@ -145,6 +145,7 @@ class ReadHandlers:
         if not live_state.has_full_snapshot or live_state.answered_at is None:
             raise UserError(ARBITRATOR_DOWN_TEXT, SEE_LOG_HINT)
 
+        live_state.expire_answers()
         after = arguments["after"]
         healths = arguments["health"]
         views = (
@@ -156,6 +157,7 @@ class ReadHandlers:
         return ClusterPage(clusters=page, next=page[-1].name if has_more else None)
 
     async def cluster(self, arguments: Arguments) -> ClusterView:
+        self._context.live_state.expire_answers()
         view = self._context.live_state.all_clusters.get(arguments["cluster"])
         if view is None:
             raise NotFound("there is no such cluster", f"{PREFIX}/clusters lists all clusters")

@@ -19,6 +19,7 @@ from thirdvote.api.shapes import Peer
 from thirdvote.core.settings import NOTIFY_DELAY_S
 from thirdvote.dashboard.notify.alerting.messages import TITLE_PREFIX
 from thirdvote.dashboard.notify.queue.outbox import Outbox
+from thirdvote.dashboard.owner_time import record_login_zone
 
 DUE_S = NOTIFY_DELAY_S + 30
 ALERT = "office: link 1 between pve1 and pve2 is down"
@@ -75,7 +76,7 @@ async def test_reboot_neither_repeats_nor_ends_the_alert(inbox, afterwards):
     (back,) = await inbox.run_with(afterwards, seconds=DUE_S)
 
     assert back.title.endswith("office: both nodes are online")
-    assert "five minutes" in back.body
+    assert back.title.endswith("both nodes are online")
     assert not await collect_titles(inbox, DEAD)
 
 
@@ -109,7 +110,13 @@ async def test_alert_is_stored_where_version_0_11_expects_it(inbox):
         ).fetchall()
 
 
-async def test_recovery_has_no_migration_wait_without_ha(inbox):
+@pytest.mark.parametrize(
+    ("ends_at", "is_named"),
+    [("2099-01-01T15:43:10+00:00", True), ("1970-01-01T15:43:10+00:00", False), (None, False)],
+)
+async def test_recovery_names_ha_wait_only_if_it_is_ahead(inbox, tmp_path, ends_at, is_named):
+    record_login_zone(tmp_path, "Asia/Tokyo")
     await collect_titles(inbox, LOST)
-    (back,) = await inbox.run_with(replace(HEALTHY, is_without_ha=True), seconds=DUE_S)
-    assert "five minutes" not in back.body
+    (back,) = await inbox.run_with(replace(HEALTHY, migrate_not_before=ends_at), seconds=DUE_S)
+    assert ("migrate" in back.body) == is_named
+    assert ("With HA, migrate no VM before 00:43:10" in back.body) == is_named

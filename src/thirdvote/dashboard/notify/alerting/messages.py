@@ -34,7 +34,6 @@ from thirdvote.explain.failover_estimates import describe_next_failure
 from thirdvote.explain.findings import FindingKind
 from thirdvote.explain.history.incidents import FAILURES, QUORUM_LOSSES, Incident, TimelineEntry
 from thirdvote.explain.links import REPAIR_LINK_STEP, find_dead_links
-from thirdvote.explain.migration_rule import AFTER_RETURN_TEXT
 from thirdvote.explain.node_advice import HA_RESTART_TEXT, may_have_ha
 from thirdvote.explain.node_lists import format_nodes_of
 from thirdvote.explain.offline_texts import OUTAGE_PREFIX
@@ -150,6 +149,7 @@ def build_items(
     *,
     is_inherited: bool = False,
     missed: recap.Timeline = (),
+    migration_wait: str = "",
 ) -> tuple[MessageItem, ...]:
     """Return the message items for the changed alerts of one subject.
 
@@ -158,6 +158,7 @@ def build_items(
         texts: The texts of the arbitrator's active alerts.
         is_inherited: Whether the group's previous leader may have sent a warning about guests.
         missed: Failures and outages that have ended, and get no message of their own.
+        migration_wait: The sentence about HA's five minutes, for an item about a node's return.
     """
     if changes.subject != alerts.ARBITRATOR_SUBJECT:
         if view is None:
@@ -171,7 +172,9 @@ def build_items(
         if view.cluster is not None and find_dead_links(view.cluster):
             # Otherwise, every message about the cluster would announce the link again.
             view = build_view(replace(view.cluster, links=(), dead_links=()), view.seen_at)
-        item = _build_cluster_item(changes, view, format_time, incidents, is_inherited, missed)
+        item = _build_cluster_item(
+            changes, view, format_time, incidents, is_inherited, missed, migration_wait
+        )
         return item, *link_items
 
     group = None if status is None else status.group
@@ -237,6 +240,7 @@ def _build_cluster_item(
     incidents: Sequence[Incident],
     is_inherited: bool,
     missed: recap.Timeline,
+    migration_wait: str,
 ) -> MessageItem:
     cluster = view.cluster
     condition = view.condition
@@ -280,7 +284,7 @@ def _build_cluster_item(
             # Nobody reads on after a title that is only good news. This step names the wait itself.
             title += ", but check its replication"
         elif ended & {ProblemKind.LOST, ProblemKind.SPLIT} or recap.has_reunion(timeline):
-            wait = _advise_on_migration(view)
+            wait = migration_wait
         # If this leader has seen a stale node rejoin, it knows whether that was safe.
         may_have_missed_rejoin = cluster and cluster.ha_guests != "none" and not cluster.rejoined
         if is_inherited and may_have_missed_rejoin:
@@ -335,11 +339,6 @@ def _summarize_steps(view: ClusterView) -> list[str]:
     return [capitalize(clause) for clause in advice]
 
 
-def _advise_on_migration(view: ClusterView) -> str:
-    is_due = view.cluster and is_proxmox(view.cluster) and not view.cluster.is_without_ha
-    return AFTER_RETURN_TEXT if is_due else ""
-
-
 def _describe_good_news(name: str, changes: AlertChanges, view: ClusterView) -> str:
     planned = {(problem.kind, problem.node or 0) for problem in view.condition.problems}
     if not planned.issuperset((alert.kind, alert.number) for alert in changes.resolved):
@@ -356,6 +355,7 @@ def build_past_item(
     entries: recap.Timeline,
     format_time: TimeFormatter,
     needs_guest_check: bool = False,
+    migration_wait: str = "",
 ) -> MessageItem:
     """Return the item for failures and outages that ended before they could be reported."""
     worst = _find_worst(entries)
@@ -371,7 +371,7 @@ def build_past_item(
         title = f"{name}: {warning}; {title.removeprefix(f'{name}: ')}"
     has_returned = worst.kind in FAILURES and not worst.ends_in_removal
     is_return = has_returned or recap.has_reunion(incident.timeline, worst.at)
-    wait = _advise_on_migration(view) if is_return and not warning else ""
+    wait = migration_wait if is_return and not warning else ""
     return MessageItem(
         cluster=view.name,
         is_urgent=False,
