@@ -16,6 +16,7 @@ import pytest
 from tests.support.fakes.node_pair import connect_fake_pairs
 from tests.support.loop_clock import wait_until
 from tests.support.samples.clusters import (
+    build_answered_cluster,
     build_checked_cluster,
     build_cluster,
     build_degraded_cluster,
@@ -25,8 +26,9 @@ from tests.support.samples.tls_material import make_authority
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S, ArbitratorProcess
 from tests.support.servers.dashboard import NOW, STATUS, create_dashboard
 from tests.support.servers.mosquitto import run_mosquitto
-from thirdvote.api.shapes import Absent, GuestCheck
+from thirdvote.api.shapes import Absent, GuestCheck, OkToStop, Verdict
 from thirdvote.core.portable.json_encoding import to_json
+from thirdvote.explain.ok_to_stop import YES
 from thirdvote.extras.mqtt import publisher
 from thirdvote.extras.mqtt.publisher import MqttPublisher
 
@@ -94,7 +96,7 @@ def published_clusters(retained):
         if topic.startswith("homeassistant/"):
             # homeassistant/<component>/thirdvote_<instance>/<cluster>_<entity>/config
             names.add(levels[3].partition("_")[0])
-        elif topic.startswith("thirdvote/"):
+        elif topic.startswith("thirdvote/") and not topic.endswith("/ok-to-stop"):
             # thirdvote/<instance>/<cluster>
             names.add(levels[2])
     # These are the arbitrator's own topics.
@@ -205,6 +207,41 @@ async def test_guests_sensor_keeps_no_old_number(broker, tmp_path):
         unavailable = replace(obstructed, guest_check=GuestCheck.UNAVAILABLE, guests=None)
         live_state.set_cluster("office", unavailable, NOW)
         assert await wait_for_sensor(None) == []
+
+
+async def test_old_yes_is_gone_before_the_arbitrator_is_online(broker, tmp_path, monkeypatch):
+    def count_yeses(retained):
+        return str(retained).count("'state': 'yes'")
+
+    clusters = [build_answered_cluster(YES, name=name) for name in ("office", "attic", "shed")]
+    async with run_publisher(create_mqtt_dashboard(tmp_path, broker, *clusters)):
+        await wait_for_retained(broker, lambda retained: count_yeses(retained) == 7)
+    await wait_for_retained(broker, is_offline)
+
+    # Now "attic" is awaited, which postpones the cleanup, and "shed" is unknown.
+    waiting = OkToStop(Verdict.NOT_YET, "ha", "HA waits", 9.0, NOW)
+    restarted = create_mqtt_dashboard(tmp_path, broker)
+    awaited = Absent(name="attic", awaited=True)
+    restarted.context.live_state.forget("attic")
+    restarted.context.live_state.set_clusters([build_answered_cluster(waiting)], NOW, [awaited])
+    restarted.context.live_state.forget("branch")
+    sent = []
+    async with run_publisher(restarted) as mqtt:
+        publish = mqtt._client.publish
+
+        def record(topic, payload, **options):
+            sent.append((topic.split("/", 2)[2], payload))
+            return publish(topic, payload, **options)
+
+        monkeypatch.setattr(mqtt._client, "publish", record)
+        await wait_for_states(broker, lambda states: states.get("status") == "online")
+        retained = await wait_for_retained(broker, bool, "thirdvote/+/+/ok-to-stop")
+
+    assert count_yeses(retained) == 0
+    assert "'state': 'not yet'" in str(retained)
+    assert "wait_s" not in str(retained)
+    before_online = dict(sent[: sent.index(("status", "online"))])
+    assert {f"{name}/ok-to-stop" for name in ("office", "attic", "shed", "A")} <= set(before_online)
 
 
 async def test_new_connection_replaces_stale_one(broker, tmp_path, monkeypatch):

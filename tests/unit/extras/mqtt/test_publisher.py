@@ -87,7 +87,7 @@ def simulate_connack(mqtt, reason_code=0):
 def test_cluster_is_announced_as_device():
     payloads = TOPICS.cluster_discovery("office", {1: "pve1", 2: "Node 2"})
 
-    entities = [json.loads(payload) for payload in payloads.values()]
+    entities = [json.loads(payloads[topic]) for topic in payloads if "ok-to-stop" not in topic]
     assert all(DISCOVERY_TOPIC.fullmatch(topic) for topic in payloads)
     assert {entity["device"]["name"] for entity in entities} == {"Cluster office"}
     assert {entity["state_topic"] for entity in entities} == {TOPICS.state("office")}
@@ -124,8 +124,13 @@ def test_node_name_changes_label_but_not_entity_id():
     before = announce_nodes(OFFLINE_VIEW)
     after = announce_nodes(replace(OFFLINE_VIEW, names=build_node_names(None, "{{ pve2 }} #+/")))
 
-    assert [entity.pop("name") for entity in before] == ["Node 1", "Node 2"]
-    assert [entity.pop("name") for entity in after] == ["Node 1", "{{ pve2 }} #+/"]
+    assert [entity.pop("name") for entity in before] == [
+        "Node 1",
+        "Node 2",
+        "Node 1 OK to stop",
+        "Node 2 OK to stop",
+    ]
+    assert [entity.pop("name") for entity in after][:2] == ["Node 1", "{{ pve2 }} #+/"]
     assert before == after, "only the names may differ"
 
 
