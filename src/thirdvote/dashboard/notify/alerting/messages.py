@@ -149,7 +149,6 @@ def build_items(
     *,
     is_inherited: bool = False,
     missed: recap.Timeline = (),
-    migration_wait: str = "",
 ) -> tuple[MessageItem, ...]:
     """Return the message items for the changed alerts of one subject.
 
@@ -158,7 +157,6 @@ def build_items(
         texts: The texts of the arbitrator's active alerts.
         is_inherited: Whether the group's previous leader may have sent a warning about guests.
         missed: Failures and outages that have ended, and get no message of their own.
-        migration_wait: The sentence about HA's five minutes, for an item about a node's return.
     """
     if changes.subject != alerts.ARBITRATOR_SUBJECT:
         if view is None:
@@ -172,9 +170,7 @@ def build_items(
         if view.cluster is not None and find_dead_links(view.cluster):
             # Otherwise, every message about the cluster would announce the link again.
             view = build_view(replace(view.cluster, links=(), dead_links=()), view.seen_at)
-        item = _build_cluster_item(
-            changes, view, format_time, incidents, is_inherited, missed, migration_wait
-        )
+        item = _build_cluster_item(changes, view, format_time, incidents, is_inherited, missed)
         return item, *link_items
 
     group = None if status is None else status.group
@@ -240,7 +236,6 @@ def _build_cluster_item(
     incidents: Sequence[Incident],
     is_inherited: bool,
     missed: recap.Timeline,
-    migration_wait: str,
 ) -> MessageItem:
     cluster = view.cluster
     condition = view.condition
@@ -284,7 +279,7 @@ def _build_cluster_item(
             # Nobody reads on after a title that is only good news. This step names the wait itself.
             title += ", but check its replication"
         elif ended & {ProblemKind.LOST, ProblemKind.SPLIT} or recap.has_reunion(timeline):
-            wait = migration_wait
+            wait = changes.migration_wait
         # If this leader has seen a stale node rejoin, it knows whether that was safe.
         may_have_missed_rejoin = cluster and cluster.ha_guests != "none" and not cluster.rejoined
         if is_inherited and may_have_missed_rejoin:

@@ -174,6 +174,8 @@ class AlertChanges:
     has_dead_link: bool = False
     # The obstacles are only here. If one has begun or ended, this also has those that last.
     guests: Mapping[Alert, AlertState] = field(default_factory=dict)
+    # The sentence about the end of HA's five minutes, in case a node has returned.
+    migration_wait: str = ""
 
 
 class AlertRules:
