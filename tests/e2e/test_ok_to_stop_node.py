@@ -1,0 +1,81 @@
+"""`thirdvote-cluster ok-to-stop` and HA's five minutes, on nodes with real systemd.
+
+The nodes' ages are raised by a stand-in for systemctl, and by dating back the ring's file.
+"""
+
+import time
+
+import pytest
+
+from tests.e2e.lab.proxmox import proxmox_lab
+from tests.support.openssh_client import needs_openssh
+from tests.support.waiting import poll_until
+from thirdvote.node_setup.nodes.certificates import PKCS12_PATH
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), needs_openssh]
+
+# The report script finds this before /usr/bin/systemctl.
+AGED_SYSTEMCTL_SCRIPT = """\
+#!/bin/sh
+/usr/bin/systemctl "$@" | sed 's/Monotonic=.*/Monotonic=1/'
+"""
+# The wait that remains after the restart of the arbitrator. It includes "only just met".
+REMAINING_S = 40
+
+
+def ask(node, *options):
+    result = node.run_unchecked("/usr/local/sbin/thirdvote-cluster", "ok-to-stop", *options)
+    print(node.name, *options, result.returncode, result.stdout, result.stderr)
+    return result.returncode, result.stdout
+
+
+def report(lab):
+    """Run the report script as its timer would, and return the ages that the arbitrator has."""
+    for node in lab.nodes:
+        node.run("systemctl", "start", "thirdvote-report.service")
+    with lab.arbitrator.control_client() as client:
+        (cluster,) = client.request({"command": "snapshot"})["snapshot"]["clusters"]
+    return [node["ha_for_s"] for node in sorted(cluster["nodes"], key=lambda node: node["node"])]
+
+
+def test_node_waits_for_ha_and_takes_the_turn(real_nodes, tmp_path):
+    with proxmox_lab("trixie", tmp_path) as lab:
+        pve1, pve2 = lab.nodes
+        pve1.shell("mkdir -p /etc/pve/ha; echo 'vm: 100' > /etc/pve/ha/resources.cfg")
+        lab.paste()
+        lab.wait_for_votes(3)
+        # The command needs neither this file, which `pvecm` puts on only one node, nor /etc/pve.
+        pve1.shell(f"systemctl stop copy-conf; rm /etc/pve {PKCS12_PATH}")
+        assert all(0 <= age_s < 200 for age_s in report(lab))
+        status, text = ask(pve1)
+        assert (status, text.partition(" (")[0]) == (
+            75,
+            "not yet: HA needs five minutes with the nodes together",
+        )
+
+        pve2.run("systemctl", "stop", "pve-ha-lrm")
+        report(lab)
+        assert ask(pve1) == (1, "no: pve-ha-lrm is not running on pve2\n")
+        # This lab has no pmxcfs, for which the boot guard would wait.
+        pve2.write_unit_file("pve-ha-lrm.service.d/zz.conf", "[Service]\nExecStartPre=\n")
+        pve2.run("systemctl", "start", "pve-ha-lrm")
+        assert report(lab)[1] < 10
+
+        lab.arbitrator.stop_server()
+        assert ask(pve1) == (1, "")
+        lab.arbitrator.start_server()
+        poll_until(lambda: "HA needs" in ask(pve1)[1], "the nodes have reconnected", 60)
+        ends_at = time.time() + REMAINING_S
+        for node in lab.nodes:
+            node.run("install", "/dev/stdin", "/usr/sbin/systemctl", text=AGED_SYSTEMCTL_SCRIPT)
+            node.shell(f"touch -c -d @{ends_at - 300:.0f} /var/lib/corosync/ringid_*")
+        assert min(report(lab)) > 200
+
+        assert ask(pve1, "--wait", "100s")[0] == 0
+        print(f"yes came {time.time() - ends_at:.1f} s after the five minutes")
+        assert ends_at - 2 < time.time() < ends_at + 10
+        assert ask(pve2, "--wait", "3s") == (75, "not yet: pve1 is about to stop\n")
+
+        log = lab.arbitrator.server.log.read_text()
+        assert log.count("has the turn") == 1
+        assert "bad request" not in log
