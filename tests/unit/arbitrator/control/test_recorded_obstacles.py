@@ -44,7 +44,6 @@ def watch(server):
         ("vm:101=ok", EXEMPT),
         ("none", EXEMPT),
         ("off", UNCHECKED),
-        (None, UNCHECKED),
         ("vm:100=iso", ("guest-obstacle", FOUND.format("VM 100", NO_ISO))),
     ],
 )
@@ -116,3 +115,10 @@ async def test_file_without_obstacles_has_no_new_key(harness, tmp_path):
     await persister.stop()
     line = (tmp_path / "names").read_text().splitlines()[1]
     assert list(json.loads(line)["faults"]) == ["dead_links", "overdue_nodes"]
+
+
+async def test_older_helper_files_end_the_entry_without_a_repair(harness, client):
+    events = watch(harness.server)
+    await report(client, guests="vm:100=disk")
+    await report(client)
+    assert events[1:] == [UNCHECKED]
