@@ -7,7 +7,7 @@ import pytest
 from tests.support.samples.clusters import build_cluster, build_node
 from thirdvote.api.shapes import Absent, Bounds, ClusterTimes, NodeName
 from thirdvote.core.model.cluster import Dependency, KnownNode
-from thirdvote.core.model.ok_to_stop import ARBITRATOR, Verdict
+from thirdvote.core.model.ok_to_stop import ARBITRATOR, OkToStop, Verdict
 from thirdvote.explain.migration_rule import find_ha_wait_s
 from thirdvote.explain.ok_to_stop import YES, add_answers, assess, combine_for_arbitrator
 
@@ -173,6 +173,8 @@ RULES = {
         cluster(*ring(FOUR, FOUR, THREE), unsure=(4,)), "no:not-connected no:not-connected yes"),
 
     "9: awaited": (offline(awaited=True), "wait:reconnecting " * 3),
+    "2: a turn outlasts the connections": (
+        offline(stopping=1), "no:not-connected " * 2 + "wait:turn"),
     "9: needed the vote": (offline(needed_vote=True), "no:not-connected " * 2 + "no:needs-vote"),
     "9: shut down": (offline(needed_vote=True, stopped=True), "no:not-connected " * 2 + "yes"),
     "9: revoked": (offline(needed_vote=True, revoked=True), "no:not-connected " * 2 + "yes"),
@@ -239,7 +241,10 @@ HA_WAITS = {
         node(1, for_s=100, ha_for_s=100), connected(2, 95, ha_for_s=100), 205),
     "new ring, no report for it": (node(1, ring_for_s=30), node(2, ring_for_s=30), 270),
     "quorum not reported": (node(1, for_s=1, quorate=None), node(2, for_s=1, quorate=None), 299),
-    "HA is stopped": (node(1), node(2, is_ha_stopped=True), 300),
+    "a late daemon's time holds": (
+        node(1, for_s=100, ha_for_s=100), connected(2, 30, ha_for_s=100), 270),
+    "HA has not started yet": (node(1, for_s=40), node(2, for_s=40, is_ha_stopped=True), 260),
+    "HA stays stopped": (node(1), node(2, is_ha_stopped=True), 0),
     "split": (alone(1, for_s=10), denied(2, for_s=10), 0),
 }
 # fmt: on
@@ -249,3 +254,9 @@ HA_WAITS = {
 def test_wait_for_ha(case):
     *nodes, wait_s = HA_WAITS[case]
     assert find_ha_wait_s(cluster(*nodes, **HA)) == wait_s
+
+
+def test_ticking_wait_is_no_change_for_the_event_stream():
+    answer = OkToStop(Verdict.NOT_YET, "ha", wait_s=20.0, not_before="2027-01-09T15:43:10Z")
+    assert hash(answer) == hash(replace(answer, wait_s=17.0))
+    assert hash(answer) != hash(replace(answer, not_before="2027-01-09T15:48:10Z"))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 
 # Stands for the arbitrator where a node ID is expected, as it does in Corosync.
@@ -29,7 +29,8 @@ class OkToStop:
     verdict: Verdict
     why: str = ""
     because: str = ""
-    wait_s: float | None = None
+    # This differs in every snapshot, and the dashboard detects changes by their hash.
+    wait_s: float | None = field(default=None, hash=False)
     not_before: str | None = None
 
 

@@ -236,3 +236,20 @@ async def test_reports_survive_a_restart(tmp_path, harness, client):
         second.server.records.known.on_event(left_event("c"), 0.0)
         (offline,) = (await (await second.connect()).get_snapshot())["absent"]
         assert offline["is_without_ha"]
+
+
+async def test_stop_and_start_of_ha_each_have_one_event(harness, client):
+    await client.report_timeouts(SETUP | {"has_ha": True, "proxmox": True})
+    connect(harness.server)
+    ring = NodeList(
+        4, NodeListType.MEMBERSHIP, nodes=(NodeInfo(1), NodeInfo(2)), ring_id=RingId(1, 1)
+    )
+    harness.server.feed(Received(1_000, encode(ring)))
+    events = []
+    harness.server.events.publish = events.append
+
+    for ha_for_s in (9_000, 9_000, None, None, 3, 60):
+        await report(client, ha_for_s=ha_for_s)
+
+    texts = [event.text for event in events if event.event == "ha-changed"]
+    assert [text.rpartition("HA ")[2] for text in texts] == ["is not running", "has just started"]

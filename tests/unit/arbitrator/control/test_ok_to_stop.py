@@ -8,7 +8,8 @@ import pytest
 from tests.support.samples.clusters import build_cluster, build_node
 from tests.unit.arbitrator.control.helpers import join, left_event
 from thirdvote.arbitrator.clusters.turns import TURN_S
-from thirdvote.core.model.event_details import EventDetails
+from thirdvote.core.model.cluster import Peer
+from thirdvote.core.model.event_details import DisconnectKind, EventDetails
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.types import LogLevel
 
@@ -90,6 +91,27 @@ async def test_turn_ends_when_the_node_has_left_the_ring(server, client):
 
     report_ring(server, 2, 2)
     assert await ask(client, PVE2, turn=turn) == ""
+
+
+@pytest.mark.parametrize(
+    ("ending", "expected"), [(DisconnectKind.SILENT, "turn"), (DisconnectKind.STOPPED, "")]
+)
+async def test_last_nodes_turn_ends_only_with_a_clean_stop(server, client, ending, expected):
+    await ask(client, PVE1, take=True)
+    server.emit(replace(left_event("c", ending), node=2))
+    server.emit(left_event("c", ending))
+    assert await ask(client, PVE2) == expected
+
+
+async def test_node_outside_the_ring_takes_the_turn(server, client):
+    healthy = server.voting.snapshot
+    first, second = (replace(node, membership_list=(Peer(node=node.node),)) for node in NODES)
+    split = build_cluster(first, replace(second, quorate=False, has_vote=False, ring_id="2.1"))
+    server.voting.snapshot = lambda *_: replace(split, name="c")
+    assert await ask(client, PVE2, take=True) == ""
+
+    server.voting.snapshot = healthy
+    assert await ask(client, PVE1, take=True) == "turn"
 
 
 @pytest.mark.parametrize("waiter", [PVE2, ARBITRATOR])
