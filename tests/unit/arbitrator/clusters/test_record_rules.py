@@ -37,6 +37,9 @@ class FakeServer:
         self.events = []
         self.emit = self.events.append
 
+    def now(self):
+        return 0.0
+
     def feed(self, event):
         self.voting.step(event, 0.0)
 
