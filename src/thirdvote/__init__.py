@@ -1,3 +1,3 @@
 """The third vote for two-node clusters."""
 
-__version__ = "0.11.0"
+__version__ = "0.12.0"
