@@ -9,6 +9,7 @@ import signal
 import sys
 from contextlib import contextmanager
 from pathlib import Path
+from textwrap import dedent
 
 import pytest
 
@@ -29,7 +30,7 @@ NAMES = "one", "two", "three"
 def console_block(text):
     """Return the document's console block that contains `text`."""
     blocks = re.findall(r"```console\n(.*?)```", GROUP_DOC, re.DOTALL)
-    return next(block for block in blocks if text in block)
+    return next(dedent(block) for block in blocks if text in block)
 
 
 # Emulates the document's commands for the etcd container on a host without Docker.
