@@ -93,7 +93,7 @@ def has_default_conf(node: NodeFacts) -> bool:
 
 
 def runs_alone(node: NodeFacts) -> bool:
-    """Return whether an administrator has forced this node's quorum (docs/outages.md)."""
+    """Return whether an administrator has forced this node's quorum (docs/forced-node.md)."""
     quorum = node.quorum
     if quorum is None or not quorum.quorate:
         return False

@@ -327,7 +327,8 @@ def _summarize_steps(view: ClusterView) -> list[str]:
         if step.manual == manual.START_ORDER:
             advice.append(step.title)
         # Without a caution, the step only links to what the first one has warned about.
-        if step.manual == manual.BEFORE_REJOIN and step.caution and has_quorum(view):
+        is_return = step.manual in (manual.BEFORE_REJOIN, manual.RETURN_TO_TWO)
+        if is_return and step.caution and has_quorum(view):
             advice.append(f"with ZFS replication, open the dashboard before you {verb} {absent}")
         if step.last_resort and step.action == StepAction.TAKE_OVER:
             advice.append(f"{step.last_resort.case}, {step.host} can take over")
