@@ -226,7 +226,8 @@ class _SmtpHandler(socketserver.StreamRequestHandler):
     def _receive_mail(self):
         receiver = self.server.receiver
         self._reply("354 end with a dot")
-        lines = iter(self.rfile.readline, b".\r\n")
+        # A sender doubles a dot at the start of a line, so that only the end is a single dot.
+        lines = (line.removeprefix(b".") for line in iter(self.rfile.readline, b".\r\n"))
         mail = message_from_bytes(b"".join(lines), policy=policy.default)
         text = _get_body_text(mail)
         if error := receiver.reject(mail["Subject"], text):
