@@ -104,6 +104,8 @@ def test_finished_forced_takeover_lets_the_other_node_start():
     assert leave_running.title == "leave node 2 running"
     assert start.title == "start node 1, or repair its network"
     assert "migrate no VM" in start.text
+    assert leave_running.manual.path == "forced-node#one-node-alone"
+    assert start.manual.path == "forced-node#return-to-two-nodes"
     assert recommend_take_over(cluster) == advise_after_release(cluster, [1]) == ""
 
 
