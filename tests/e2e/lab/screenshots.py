@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import tempfile
+import time
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -25,8 +26,11 @@ from tests.support.servers.dashboard_with_samples import (
     record_deliveries,
     run_sample_dashboard,
 )
-from thirdvote.api.shapes import NodeLinks
+from thirdvote import __version__
+from thirdvote.api.shapes import Guest, GuestCheck, NodeLinks
+from thirdvote.common.system.formatting import format_iso
 from thirdvote.dashboard.web import badge
+from thirdvote.explain.ok_to_stop import add_answers
 
 PHONE_SIZE = (390, 780)
 DESKTOP_SIZE = (1120, 654)
@@ -52,8 +56,9 @@ class Screenshot:
     submits_form: bool = False
 
 
+# This one has a dashboard of its own, or other clusters would object to the arbitrator's stop.
+HEALTHY = Screenshot("healthy", "/clusters/office", (1200, 860), logs_in=True)
 SCREENSHOTS = (
-    Screenshot("healthy", "/clusters/office", (1200, 735), logs_in=True),
     Screenshot("overview", "/"),
     Screenshot("phone", "/clusters/shop-porto", PHONE_SIZE, color_scheme="dark"),
     Screenshot("cluster", "/clusters/branch-lyon", (1120, 860)),
@@ -62,23 +67,39 @@ SCREENSHOTS = (
 )
 
 
-async def capture_all(directory, screenshots=SCREENSHOTS):
-    """Serve a dashboard with sample data, and save its screenshots in `directory`."""
-    # The join command installs the helper files. The history of office has nightly shutdowns.
-    clusters = [
-        replace(
-            cluster,
-            times=replace(BOOT_GUARD_TIMEOUTS, has_timer=True),
-            links=tuple(NodeLinks(node=node.node, links=(0, 1)) for node in cluster.nodes),
-            may_be_off=(2,) if cluster.name == "office" else (),
-        )
-        for cluster in make_sample_clusters(datetime.now(UTC))
-    ]
+def _complete(cluster):
+    """Add what the arbitrator knows about a settled cluster that the pasted command has set up."""
+    settled = {"responsive": True, "membership_for_s": 3_600.0, "ring_for_s": 3_600.0}
+    cluster = replace(
+        cluster,
+        nodes=tuple(
+            replace(node, quorate=node.has_vote, tls=True, **settled) for node in cluster.nodes
+        ),
+        times=replace(BOOT_GUARD_TIMEOUTS, has_timer=True),
+        links=tuple(NodeLinks(node=node.node, links=(0, 1)) for node in cluster.nodes),
+        guest_check=GuestCheck.DONE,
+        guests=tuple(Guest(vmid=vmid, kind="vm", state="ok") for vmid in range(100, 105)),
+        # The history of office has nightly shutdowns.
+        may_be_off=(2,) if cluster.name == "office" else (),
+    )
+    return add_answers(cluster, lambda wait_s: format_iso(time.time() + wait_s))
+
+
+async def capture_all(directory):
+    """Serve dashboards with sample data, and save their screenshots in `directory`."""
+    clusters = list(map(_complete, make_sample_clusters(datetime.now(UTC))))
+    await _capture(directory, [HEALTHY], [one for one in clusters if one.name == "office"])
+    await _capture(directory, SCREENSHOTS, clusters)
+
+
+async def _capture(directory, screenshots, clusters):
     with tempfile.TemporaryDirectory() as data_dir:
         async with (
             run_sample_dashboard(Path(data_dir), *clusters, **ALERT_SETTINGS) as (url, dashboard),
             async_playwright() as playwright,
         ):
+            live_state = dashboard.context.live_state
+            live_state.status = replace(live_state.status, version=__version__)
             set_password(dashboard)
             record_deliveries(dashboard)
             browser = await playwright.chromium.launch(
