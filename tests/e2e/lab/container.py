@@ -1,7 +1,9 @@
 """Runs the arbitrator with podman, in a lab machine's network, from an image of this checkout."""
 
-import fcntl
+import errno
+import json
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -35,12 +37,23 @@ TEST_HOST_OPTIONS = (
     "--no-healthcheck",
 )
 
-# These make the base like debian:bookworm-slim. Its size counts each time that an image is copied.
-SLIM_OPTIONS = (
-    *(f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in ("doc", "info", "locale", "man")),
-    "--dpkgopt=force-unsafe-io",
-    '--aptopt=Acquire::Languages "none"',
+# The image's base, and that of 0.11.0 and earlier. scripts/image-base makes stand-ins for both.
+(BASE_IMAGE,) = re.findall(
+    r"^ARG BASE=(.+)$",
+    (ROOT / "packaging/container/Containerfile").read_text(encoding="utf-8"),
+    re.MULTILINE,
 )
+OLD_BASE_IMAGE = "debian:bookworm-slim"
+
+# The options of `import` that give a stand-in the settings of the official image.
+BASE_IMPORT_OPTIONS = (
+    "--change=ENV PATH=/usr/local/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+    "--change=ENV LANG=C.UTF-8",
+    '--change=CMD ["python3"]',
+)
+
+# System calls are numbered in the order in which Linux gained them.
+LAST_SYSCALL_OF_LINUX_3_10 = "finit_module"
 
 # A host with both versions of cgroups confuses podman, so hide v2 in a private mount namespace.
 HIDE_CGROUP_V2_SCRIPT = 'umount /sys/fs/cgroup/unified 2>/dev/null || true; exec "$@"'
@@ -76,7 +89,8 @@ class BaseImage:
 
     def __init__(self, folder):
         self.name = f"localhost/thirdvote-test-base:{os.getpid()}"
-        podman("import", "--quiet", ensure_base_archive(), self.name, seconds=BUILD_TIMEOUT_S)
+        arguments = (*BASE_IMPORT_OPTIONS, ensure_base_archive(), self.name)
+        podman("import", "--quiet", *arguments, seconds=BUILD_TIMEOUT_S)
         volumes = _prepare_pip_volumes(folder / "pip.conf")
         options = ["--isolation=chroot", f"--build-arg=BASE={self.name}"]
         options += [f"--volume={volume}" for volume in volumes]
@@ -117,10 +131,14 @@ class Image:
 
 
 class ContainerArbitrator(ThirdvoteArbitrator):
-    """An arbitrator that runs `image`, with the directory `volume` mounted for its data."""
+    """An arbitrator that runs `image`, with the directory `volume` mounted for its data.
 
-    def __init__(self, switch, folder, image, volume):
+    `options` are added to `podman run`.
+    """
+
+    def __init__(self, switch, folder, image, volume, options=()):
         super().__init__(switch, folder)
+        self._run_options = options
         self.image = image
         self.volume = volume
         self.name = "arbitrator"
@@ -133,7 +151,7 @@ class ContainerArbitrator(ThirdvoteArbitrator):
         options += ["--network", f"ns:/proc/{self.pid}/ns/net"]
         options += ["--env", f"THIRDVOTE_ENROLL_ADDRESS={self.address}"]
         options += ["--volume", f"{self.volume}:{DATA_DIR}"]
-        podman("run", *options, self.image)
+        podman("run", *options, *self._run_options, self.image)
         self._wait_until_responding()
 
     def _wait_until_responding(self):
@@ -171,44 +189,35 @@ class ContainerArbitrator(ThirdvoteArbitrator):
         super().end()
 
 
-def ensure_base_archive():
-    """Return the path of a minimal Debian root as a tar file, creating it on first use.
-
-    It is cached like the roots of scripts/debian-root. Building the image updates its packages.
-    """
-    cache = Path(os.environ.get("TEST_ROOTS", "/var/cache/thirdvote-tests"))
-    cache.mkdir(parents=True, exist_ok=True)
-    archive = cache / "bookworm-slim.tar"
-    with (cache / "bookworm-slim.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not archive.exists():
-            staging = archive.with_suffix(".new.tar")
-            _bootstrap_debian(staging)
-            staging.rename(archive)
-    return archive
-
-
-def _bootstrap_debian(archive):
-    command = [
-        "mmdebstrap",
-        "--quiet",
-        "--variant=minbase",
-        *SLIM_OPTIONS,
-        "bookworm",
-        str(archive),
-    ]
+def ensure_base_archive(name=BASE_IMAGE):
+    """Return the path of a tar file that stands in for a base image, creating it on first use."""
     result = subprocess.run(
-        command,
+        [ROOT / "scripts/image-base", name],
         capture_output=True,
         text=True,
         check=False,
         timeout=BOOTSTRAP_TIMEOUT_S,
-        cwd=ROOT,
         stdin=subprocess.DEVNULL,
     )
-    assert result.returncode == 0, (
-        f"{' '.join(command)}:\n{result.stdout[-4000:]}{result.stderr[-4000:]}"
-    )
+    assert result.returncode == 0, result.stderr[-4000:]
+    return Path(result.stdout.strip())
+
+
+def write_linux_3_10_profile(path):
+    """Write a seccomp profile in which all later system calls are missing, as on an old NAS."""
+    macros = subprocess.check_output(["cpp", "-dM", "-include", "sys/syscall.h", os.devnull])
+    numbers = dict(re.findall(r"#define __NR_(\w+) (\w+)", macros.decode()))
+    last_number = int(numbers[LAST_SYSCALL_OF_LINUX_3_10])
+    # On ARM, some of the oldest calls are defined by another macro.
+    names = [
+        name for name, value in numbers.items() if not value.isdigit() or int(value) <= last_number
+    ]
+    profile = {
+        "defaultAction": "SCMP_ACT_ERRNO",
+        "defaultErrnoRet": errno.ENOSYS,
+        "syscalls": [{"names": names, "action": "SCMP_ACT_ALLOW"}],
+    }
+    path.write_text(json.dumps(profile), encoding="ascii")
 
 
 def run_until_exit(image, *options):

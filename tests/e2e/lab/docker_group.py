@@ -6,8 +6,8 @@ import shutil
 import sys
 import time
 
+from tests.e2e.lab.container import BASE_IMAGE
 from tests.e2e.lab.docker_host import (
-    BASE_IMAGE,
     CLONE_COMMAND,
     EXEC_POLL_INTERVAL_S,
     HOST_NETWORK_OVERRIDE,

@@ -1,13 +1,14 @@
 """A lab machine with a real Docker engine, such as a NAS, for typing the commands in the docs."""
 
 import os
+import shlex
 import shutil
 import subprocess
 import tarfile
 import time
 from pathlib import Path
 
-from tests.e2e.lab.container import CA_BUNDLE, ensure_base_archive
+from tests.e2e.lab.container import BASE_IMAGE, BASE_IMPORT_OPTIONS, CA_BUNDLE, ensure_base_archive
 from tests.e2e.lab.debian import remove_cgroup
 from tests.e2e.lab.machine import Machine
 from tests.e2e.lab.namespaces import Program
@@ -74,9 +75,6 @@ NO_NETWORK_SETUP_OPTIONS = (
 # A compose.override.yaml with which a build uses the cache that `copy_build_cache` provides.
 HOST_NETWORK_OVERRIDE = "services:\n  thirdvote:\n    build:\n      network: host\n"
 
-# The name of the base image. The lab creates a stand-in with mmdebstrap.
-BASE_IMAGE = "debian:bookworm-slim"
-
 
 def get_docker_skip_reason():
     """Return the reason to skip tests that need a Docker engine, or "" if they can run."""
@@ -139,9 +137,8 @@ class DockerHost(Machine):
         def build(directory):
             builder = DockerHost(self._switch, directory, self.suite)
             copy_checkout(builder.source)
-            builder._write_base_archive()
             builder.type_with_internet(
-                f"docker import base.tar {BASE_IMAGE} && rm base.tar",
+                builder.prepare_base_image(BASE_IMAGE),
                 "cd source && docker build -t cache -f packaging/container/Containerfile .",
             )
 
@@ -239,14 +236,21 @@ class DockerHost(Machine):
         result = subprocess.run(probe, capture_output=True, env=self.environment(), check=False)
         return result.returncode == 0
 
-    def _write_base_archive(self):
-        """Write /root/base.tar, in which pip trusts the same CAs as the test host."""
-        shutil.copy(ensure_base_archive(), self.home / "base.tar")
+    def prepare_base_image(self, name):
+        """Write a stand-in for a base image to /root, and return the command that imports it.
+
+        In the stand-in, pip trusts the same CAs as the test host.
+        """
+        # A host that is off has no `home`.
+        home = self.folder / "root"
+        shutil.copy(ensure_base_archive(name), home / "base.tar")
         if CA_BUNDLE.exists():
-            (self.home / "pip.conf").write_text("[global]\ncert = /etc/pip.crt\n", encoding="ascii")
-            with tarfile.open(self.home / "base.tar", "a") as archive:
+            (home / "pip.conf").write_text("[global]\ncert = /etc/pip.crt\n", encoding="ascii")
+            with tarfile.open(home / "base.tar", "a") as archive:
                 archive.add(CA_BUNDLE.resolve(), "./etc/pip.crt")
-                archive.add(self.home / "pip.conf", "./etc/pip.conf")
+                archive.add(home / "pip.conf", "./etc/pip.conf")
+        options = shlex.join(BASE_IMPORT_OPTIONS if name == BASE_IMAGE else ())
+        return f"docker import {options} ~/base.tar {name} && rm ~/base.tar"
 
     def end(self):
         super().end()

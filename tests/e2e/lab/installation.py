@@ -116,14 +116,18 @@ class Installation:
         # The nodes have already renewed their record, so only this shows a lost or stale ledger.
         assert status["ledger"]["past_complete"] is True
 
+        self.check_restored_data(earlier_data)
+        self._lab.wait(
+            lambda: "branch" in self._run("thirdvote", "enroll", "status"), "the token is open"
+        )
+
+    def check_restored_data(self, earlier_data):
+        """Check the data that a backup contains. It has neither votes nor enrolment tokens."""
         data = self.read_data()
         del data["events"][len(earlier_data["events"]) :]
         assert data == earlier_data
         assert all(data.values())
         assert data["timeouts"]["token_ms"]
-        self._lab.wait(
-            lambda: "branch" in self._run("thirdvote", "enroll", "status"), "the token is open"
-        )
 
         self._log_in()
         read_token, write_token = self._api_tokens
