@@ -81,6 +81,29 @@ def test_docker_runs_most_recently_loaded_release(releases, tmp_path, suite, has
         shutil.rmtree(tmp_path / "nas")
 
 
+def test_image_becomes_healthy_under_docker_20_10(releases, tmp_path):
+    """Run the release workflow's check. Docker's seccomp profile is older than the image's libc."""
+    if reason := get_docker_skip_reason():
+        pytest.skip(reason)
+    switch = Switch()
+    nas = DockerHost(switch, tmp_path / "nas", "bookworm")
+    try:
+        nas.power_on()
+        nas.start_server()
+        assert nas.run("docker", "version", "-f", "{{.Server.Version}}").startswith("20.10.")
+        assert "seccomp" in nas.run("docker", "info", "-f", "{{.SecurityOptions}}")
+        download_release(releases / VERSION, nas.home)
+        shutil.copy(releases / VERSION / "SHA256SUMS", nas.home)
+        shutil.copy(ROOT / "scripts/release/check-image", nas.home)
+
+        assert "is healthy" in nas.type("~/check-image ~")
+        assert nas.run("docker", "ps", "--all", "--quiet") == ""
+    finally:
+        nas.end()
+        switch.end()
+        shutil.rmtree(tmp_path / "nas")
+
+
 def test_podman_runs_most_recently_loaded_release(releases):
     """Like systemd with the file in packaging/podman, create a new container for each start."""
     unit = (ROOT / "packaging/podman/thirdvote.container").read_text(encoding="utf-8")
