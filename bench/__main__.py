@@ -6,16 +6,19 @@ bench/README.md explains the figures.
 from __future__ import annotations
 
 import argparse
+import os
 import sys
 import tempfile
 import time
 import traceback
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from pathlib import Path
 
 from bench import beside, dashboard, documents, group, idle, ledger, memory, restart, scale
 from bench.charts import draw_charts
 from bench.crowd import raise_file_limit, run_event_loop
+from bench.image import measuring_image
 from bench.machine import describe_environment, keep_cpus_awake, measure_loopback_round_trip_s
 from bench.measurements import PERFORMANCE_PATH
 from bench.performance_tables import FORMATTERS
@@ -90,11 +93,20 @@ def _parse_arguments() -> argparse.Namespace:
         "--only", nargs="+", choices=PARTS, metavar="PART", help=f"of {', '.join(PARTS)}"
     )
     parser.add_argument(
+        "--image",
+        action="store_true",
+        help="build the container image and measure it, instead of this Python and its libraries",
+    )
+    parser.add_argument(
         "--write",
         action="store_true",
-        help="put the measured figures and their pictures into bench/README.md",
+        help="put the measured figures and their pictures into bench/README.md; implies --image",
     )
-    return parser.parse_args()
+    arguments = parser.parse_args()
+    arguments.image |= arguments.write
+    if arguments.image and os.geteuid() != 0:
+        parser.error("--image and --write need root, and the programs of `make test-programs`")
+    return arguments
 
 
 def main() -> int:
@@ -104,10 +116,15 @@ def main() -> int:
     plan = QUICK_PLAN if arguments.quick else FULL_PLAN
     default_parts = QUICK_PARTS if arguments.quick else list(PARTS)
 
-    with tempfile.TemporaryDirectory(prefix="thirdvote-bench-") as directory:
+    with (
+        measuring_image() if arguments.image else nullcontext() as image_software,
+        tempfile.TemporaryDirectory(prefix="thirdvote-bench-") as directory,
+    ):
         environment = describe_environment(
             " ".join(["python -m bench", *sys.argv[1:]]), Path(directory)
         )
+        if image_software:
+            environment["thirdvote"] = image_software
         if not arguments.only:
             environment |= _measure_baseline_latency()
         results = Results(environment)

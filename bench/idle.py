@@ -8,7 +8,6 @@ a series of logins. The peak is measured last, while a command runs as well.
 from __future__ import annotations
 
 import asyncio
-import sys
 import time
 from contextlib import closing, suppress
 from http import HTTPStatus
@@ -16,6 +15,7 @@ from http.client import HTTPConnection
 from urllib.parse import urlencode
 
 from bench import scale
+from bench.image import get_thirdvote_command
 from bench.process import (
     MIB,
     combined_bytes,
@@ -93,9 +93,9 @@ async def _measure_all_processes(run: Run) -> None:
 
 async def measure_peak_during_command(server: Server) -> float:
     """Run `thirdvote clusters`, and return the peak memory of it and the server's processes."""
-    arguments = ["-m", "thirdvote", "clusters", "--control", str(server.directory / "control")]
+    arguments = ["clusters", "--control", str(server.directory / "control")]
     command = await asyncio.create_subprocess_exec(
-        sys.executable, *arguments, stdout=asyncio.subprocess.DEVNULL
+        *get_thirdvote_command(), *arguments, stdout=asyncio.subprocess.DEVNULL
     )
     peak_bytes = 0.0
     while command.returncode is None:

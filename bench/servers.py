@@ -7,7 +7,6 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -16,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from bench.image import get_thirdvote_command
 from bench.nodes import PLAIN, TLS
 from bench.results import QNETD, THIRDVOTE_SAFE, THIRDVOTE_STOCK
 from tests.support.fakes.systemd import FakeSystemd
@@ -168,7 +168,7 @@ def _qnetd_command(port: int, directory: Path, tls: bool) -> list[str]:
 def _thirdvote_command(
     port: int, directory: Path, options: tuple[str, ...], tls: bool
 ) -> list[str]:
-    command = [sys.executable, "-m", "thirdvote", "serve"]
+    command = [*get_thirdvote_command(), "serve"]
     command += ["--data", str(directory / "data"), "--control", str(directory / "control")]
     command += ["--listen", f"127.0.0.1:{port}"]
     # Match the configuration of corosync-qnetd, for a fair comparison.
