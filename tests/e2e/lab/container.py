@@ -54,6 +54,8 @@ BASE_IMPORT_OPTIONS = (
 
 # System calls are numbered in the order in which Linux gained them.
 LAST_SYSCALL_OF_LINUX_3_10 = "finit_module"
+# OpenSSL replaces a missing getrandom() with /dev/urandom only if the kernel also looks old.
+OLD_UNAME_PREFIX = ("setarch", "--uname-2.6")
 
 # A host with both versions of cgroups confuses podman, so hide v2 in a private mount namespace.
 HIDE_CGROUP_V2_SCRIPT = 'umount /sys/fs/cgroup/unified 2>/dev/null || true; exec "$@"'
@@ -133,12 +135,11 @@ class Image:
 class ContainerArbitrator(ThirdvoteArbitrator):
     """An arbitrator that runs `image`, with the directory `volume` mounted for its data.
 
-    `options` are added to `podman run`.
+    As on an old NAS, the container has only the system calls of Linux 3.10.
     """
 
-    def __init__(self, switch, folder, image, volume, options=()):
+    def __init__(self, switch, folder, image, volume):
         super().__init__(switch, folder)
-        self._run_options = options
         self.image = image
         self.volume = volume
         self.name = "arbitrator"
@@ -151,7 +152,10 @@ class ContainerArbitrator(ThirdvoteArbitrator):
         options += ["--network", f"ns:/proc/{self.pid}/ns/net"]
         options += ["--env", f"THIRDVOTE_ENROLL_ADDRESS={self.address}"]
         options += ["--volume", f"{self.volume}:{DATA_DIR}"]
-        podman("run", *options, *self._run_options, self.image)
+        profile = self.folder / "seccomp.json"
+        _write_linux_3_10_profile(profile)
+        options += ["--security-opt", f"seccomp={profile}", "--entrypoint", "env"]
+        podman("run", *options, self.image, *OLD_UNAME_PREFIX, "thirdvote", "serve")
         self._wait_until_responding()
 
     def _wait_until_responding(self):
@@ -182,7 +186,7 @@ class ContainerArbitrator(ThirdvoteArbitrator):
 
     def run_in_container(self, *command, check=True):
         """Run a command in the container, and return its standard output."""
-        return podman("exec", self.container, *command, check=check).stdout
+        return podman("exec", self.container, *OLD_UNAME_PREFIX, *command, check=check).stdout
 
     def end(self):
         podman("rm", "--force", "--ignore", "--time", "0", self.container, check=False)
@@ -203,7 +207,7 @@ def ensure_base_archive(name=BASE_IMAGE):
     return Path(result.stdout.strip())
 
 
-def write_linux_3_10_profile(path):
+def _write_linux_3_10_profile(path):
     """Write a seccomp profile in which all later system calls are missing, as on an old NAS."""
     macros = subprocess.check_output(["cpp", "-dM", "-include", "sys/syscall.h", os.devnull])
     numbers = dict(re.findall(r"#define __NR_(\w+) (\w+)", macros.decode()))
