@@ -91,7 +91,8 @@ def test_check_is_quiet_fails_safely_and_can_be_removed(lab):
 
     # The setup's check has been reported. Later checks send and log nothing.
     assert get_result(lab) == HEALTHY, first.run_unchecked(CLUSTER_COMMAND.path, "check")
-    assert "no obstacle found" in second.shell(commands["check-guests"].removeprefix("node1# "))
+    check = commands["check-guests"].removeprefix("node1# ")
+    assert "no obstacle found" in second.shell(f"{ROOT_PATH} {check}")
     sent_at = get_sent_at(first)
     assert run_hourly_check(first) == []
     assert get_sent_at(first) == sent_at
