@@ -91,13 +91,15 @@ async def test_pending_alert_survives_dashboard_kill(tmp_path):
         run_notifying_arbitrator(tmp_path, webhook.url()) as arbitrator,
     ):
         async with connect_fake_pairs(arbitrator, "office") as (office,):
+            # A split is pending only for the batch delay, which leaves no time to ask later.
+            dashboard_pid = await asyncio.to_thread(
+                poll_until, lambda: arbitrator.status()["dashboard"]["pid"], "the dashboard runs"
+            )
             await office.split()
             await asyncio.to_thread(
                 poll_until, lambda: is_split_alert_stored(arbitrator), "the alert is stored"
             )
 
-            dashboard_pid = arbitrator.status()["dashboard"]["pid"]
-            assert isinstance(dashboard_pid, int)
             os.kill(dashboard_pid, signal.SIGKILL)
 
             (post,) = await asyncio.to_thread(webhook.wait, 1)

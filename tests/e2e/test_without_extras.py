@@ -28,11 +28,13 @@ DELETED_DIRECTORIES = (
 )
 
 # These tests cover the whole product by design.
-IGNORED_DIRECTORIES = (
+IGNORED_PATHS = (
     "tests/compat",  # everything that earlier releases offered
     "tests/e2e",  # only slow tests, including this file
     "tests/golden/incidents",  # played on the simulator
     "tests/style",  # the manual and the packaging
+    "tests/unit/cli/test_guest_screens.py",  # compares all screens, including MQTT
+    "tests/unit/cli/test_outlook.py",  # the same, with clusters from the simulator
     "tests/unit/scripts",  # the man page and other files for packages
 )
 
@@ -129,7 +131,7 @@ def test_arbitrator_grants_a_vote(tree, tmp_path):
 
 
 def test_remaining_fast_tests_can_be_imported(tree):
-    ignored = [f"--ignore={directory}" for directory in IGNORED_DIRECTORIES]
+    ignored = [f"--ignore={path}" for path in IGNORED_PATHS]
     tree.run_python("-m", "pytest", "-m", "not slow", "-qq", "--collect-only", *ignored)
 
 
@@ -138,7 +140,7 @@ def test_remaining_fast_tests_can_be_imported(tree):
 def test_remaining_fast_tests_pass(tree, tmp_path):
     report = tmp_path / "report.xml"
     options = ["-m", "not slow", "-q", "--tb=short", f"--junitxml={report}"]
-    options += [f"--ignore={directory}" for directory in IGNORED_DIRECTORIES]
+    options += [f"--ignore={path}" for path in IGNORED_PATHS]
     tree.run_python("-m", "pytest", *options)
 
     test_cases = ElementTree.parse(report).iter("testcase")
