@@ -272,7 +272,7 @@ class ControlServer(UnixServer):
             node_names = self._records.names.get(format_cluster_name(name)).by_node
             format_reason = clock.make_reason_formatter(node_names)
             cluster = server.voting.snapshot(
-                name, clock.now, clock.format_iso, format_reason, server.is_ledger_failing
+                name, clock.now, clock.format_iso, format_reason, server.is_ledger_failing()
             )
             if cluster is None:
                 continue

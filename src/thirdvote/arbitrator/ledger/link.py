@@ -74,7 +74,7 @@ class LedgerLink:
     def connect(self, server: Server) -> None:
         """Report to `server`, which can only be created after the ledger was read."""
         self._server = server
-        server.is_ledger_failing = self.writer.get_problem() is not None
+        server.is_ledger_failing = lambda: self.writer.get_problem() is not None
         self._hang_reports = asyncio.create_task(
             self.writer.watch.report_changes(
                 lambda _is_hung: self._on_error_changed(self.writer.get_problem())
@@ -99,7 +99,6 @@ class LedgerLink:
         # No error is lost without a server: the process reports `writer.error` at startup.
         if self._server is None:
             return
-        self._server.is_ledger_failing = self.writer.get_problem() is not None
         event = ledger_status_event(error)
         # Both the writer and its watch report the outcome of an operation that hung.
         if event.text != self._last_status_text:
