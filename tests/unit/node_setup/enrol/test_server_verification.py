@@ -67,7 +67,7 @@ REPORT_SCRIPT = r"""
 pk12util() { cp "$NSS_DB/node.p12" "${!#}"; }
 ss() { :; }
 cd "$NSS_DB"
-now=0 pause_s=0 body={} exported_version=
+now=0 pause_s=0 body={} exported_version= facts= ha_starts=
 send_report
 """
 
