@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from typing import TYPE_CHECKING
 
-from thirdvote.api.shapes import Absent, Cluster, ClusterView
 from thirdvote.core.model.node_names import NodeNames, format_node, join_words, names_by_id
 from thirdvote.types import NodeId
+
+if TYPE_CHECKING:
+    # This module would cost the voting process a megabyte.
+    from thirdvote.api.shapes import Absent, Cluster, ClusterView
 
 # Longer lists of nodes are replaced by their count.
 MAX_LISTED_NODES = 4

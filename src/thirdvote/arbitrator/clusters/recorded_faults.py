@@ -17,7 +17,7 @@ from thirdvote.core.model.node_names import format_node, join_words, names_by_id
 from thirdvote.core.portable import guest_states
 from thirdvote.explain import link_state
 from thirdvote.explain.cluster_state import LastKnownCluster
-from thirdvote.explain.guests import describe_obstacles, format_guests
+from thirdvote.explain.guest_lists import describe_obstacles, format_guests
 from thirdvote.explain.may_be_off import format_limit
 from thirdvote.types import LogLevel, NodeId
 
