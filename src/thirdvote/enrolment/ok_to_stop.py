@@ -1,7 +1,7 @@
 """The route POST /ok-to-stop, which `thirdvote-cluster ok-to-stop` calls.
 
-The body has a `node` ID, and optionally `take` and `turn`, as on the control socket. Status 200
-means yes, and 409 anything else. The text is for people, and the headers are for programs.
+The body has a `node` ID, and optionally `take`, `turn` and `stopping`, as on the control socket.
+Status 200 means yes, and 409 anything else. The text is for people, and the headers for programs.
 """
 
 from __future__ import annotations
@@ -36,15 +36,16 @@ def handle_request(
     # ID 0 would stand for the arbitrator, and isinstance() would accept true.
     if type(node_id) is not int or not 1 <= node_id <= MAX_NODE_ID:
         raise HttpError("node must be a node ID")
-    take = fields.get("take", False)
-    if not isinstance(take, bool):
-        raise HttpError("take must be true or false")
+    flags = {name: fields.get(name, False) for name in ("take", "stopping")}
+    for name, value in flags.items():
+        if not isinstance(value, bool):
+            raise HttpError(f"{name} must be true or false")
     turn = fields.get("turn")
     if not isinstance(turn, str | None) or len(turn or "") > MAX_TURN_LENGTH:
         raise HttpError("turn must be null, or the header Thirdvote-Turn of the last response")
 
     request = {"command": "ok-to-stop", "cluster": cluster, "node": node_id}
-    request |= {"take": take, "turn": turn, "by": f"a node at {address}"}
+    request |= {**flags, "turn": turn, "by": f"a node at {address}"}
     try:
         with ControlClient(control) as client:
             response = client.request(request)

@@ -15,6 +15,7 @@ NAMES = tuple(NodeName(node=node, name=f"pve{node}", source="cluster") for node 
 THREE = (1, 2, 3)
 FOUR = (1, 2, 3, 4)
 NEW = {"connected_for_s": 2.0, "for_s": 2.0}
+RECONNECTED = NEW | {"reconnected": True}
 HA = {"ha_guests": "possible"}
 
 
@@ -107,6 +108,20 @@ RULES = {
 
     "2: a node has the turn": (cluster(stopping=1), "yes wait:turn wait:turn"),
     "2: the arbitrator has the turn": (cluster(stopping=0), "wait:turn wait:turn yes"),
+    "2: a node is shutting down": (cluster(shutting_down=(1,)), "yes wait:turn wait:turn"),
+    "2: both are shutting down": (cluster(shutting_down=(1, 2)), "wait:turn " * 3),
+    "2: a shutdown beside a turn": (cluster(stopping=2, shutting_down=(1,)), "wait:turn " * 3),
+    "2: a shutdown in the arbitrator's turn": (
+        cluster(stopping=0, shutting_down=(1,)), "wait:turn " * 3),
+    "2: a notice may be lost": (
+        cluster(node(1), node(2, **RECONNECTED), times=times(has_timer=True)),
+        "wait:just-met wait:just-met wait:reconnecting"),
+    "2: a daemon's first session": (
+        cluster(node(1), node(2, **NEW), times=times(has_timer=True)),
+        "wait:just-met wait:just-met yes"),
+    "2: no notice can come": (
+        cluster(node(1), node(2, **RECONNECTED), times=times(has_timer=True, files_outdated=True)),
+        "wait:just-met wait:just-met yes"),
 
     "3: no connection": (cluster(node(1)), "no:not-connected no:not-connected yes"),
     "3: daemon stopped": (cluster(node(1), stopped=(2,)), "no:not-connected yes no:stopping"),
@@ -175,6 +190,8 @@ RULES = {
     "9: awaited": (offline(awaited=True), "wait:reconnecting " * 3),
     "2: a turn outlasts the connections": (
         offline(stopping=1), "no:not-connected " * 2 + "wait:turn"),
+    "2: a notice outlasts the connections": (
+        offline(shutting_down=(1,)), "no:not-connected " * 2 + "wait:turn"),
     "9: needed the vote": (offline(needed_vote=True), "no:not-connected " * 2 + "no:needs-vote"),
     "9: shut down": (offline(needed_vote=True, stopped=True), "no:not-connected " * 2 + "yes"),
     "9: revoked": (offline(needed_vote=True, revoked=True), "no:not-connected " * 2 + "yes"),

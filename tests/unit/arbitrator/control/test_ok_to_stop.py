@@ -7,7 +7,8 @@ import pytest
 
 from tests.support.samples.clusters import build_cluster, build_node
 from tests.unit.arbitrator.control.helpers import join, left_event
-from thirdvote.arbitrator.clusters.turns import TURN_S
+from thirdvote.arbitrator.clusters.offline_clusters import OfflineClusters
+from thirdvote.arbitrator.clusters.turns import NOTICE_S, TURN_S
 from thirdvote.core.model.cluster import Peer
 from thirdvote.core.model.event_details import DisconnectKind, EventDetails
 from thirdvote.core.model.events import EventKind, LogEvent
@@ -146,6 +147,66 @@ async def test_each_yes_renews_the_turn_without_an_event(harness, server, client
         advance(server, TURN_S - 1)
         assert await ask(client, PVE2, take=True) == "turn"
     assert [(event.event, event.node) for event in events] == [("turn", 1)]
+
+
+@pytest.mark.parametrize("holder", [None, PVE2, ARBITRATOR], ids=str)
+async def test_notice_holds_back_even_the_turns_holder(server, client, holder):
+    if holder is not None:
+        await ask(client, holder, take=True)
+    await ask(client, PVE1, stopping=True)
+    assert [await ask(client, machine, take=True) for machine in (PVE2, ARBITRATOR)] == ["turn"] * 2
+
+
+async def test_notice_takes_no_turn_and_cannot_lapse(server, client):
+    await ask(client, PVE1, stopping=True)
+    assert await ask(client, OTHER) == ""
+    assert await get_turn(client, PVE2) is await get_turn(client, ARBITRATOR) is None
+    advance(server, NOTICE_S)
+    assert await ask(client, PVE2, take=True) == ""
+
+
+async def test_repeats_renew_the_notice_without_an_event(server, client):
+    events = []
+    server.events.publish = events.append
+    for _ in range(3):
+        await ask(client, PVE1, stopping=True)
+        advance(server, NOTICE_S - 1)
+        assert await ask(client, PVE2) == "turn"
+    assert [(event.node, event.text) for event in events] == [(1, "has begun to shut down")]
+
+
+async def test_notice_renews_the_nodes_own_turn(server, client):
+    await ask(client, PVE1, take=True)
+    turn = await get_turn(client, PVE2)
+    advance(server, TURN_S - 1)
+    await ask(client, PVE1, stopping=True)
+    advance(server, TURN_S - 1)
+    assert await ask(client, PVE2, turn=turn) == "turn"
+
+
+@pytest.mark.parametrize(
+    ("ending", "expected"), [(DisconnectKind.SILENT, "turn"), (DisconnectKind.STOPPED, "")]
+)
+async def test_only_a_clean_stop_ends_a_notice_early(server, client, ending, expected):
+    await ask(client, PVE1, stopping=True)
+    server.emit(left_event("c", ending))
+    assert await ask(client, PVE2) == expected
+
+
+async def test_notice_counts_only_from_a_connected_node(server, client):
+    healthy = server.voting.snapshot
+    server.voting.snapshot = lambda *_: replace(build_cluster(NODES[1]), name="c")
+    await ask(client, PVE1, stopping=True)
+    server.voting.snapshot = healthy
+    assert await ask(client, PVE2) == ""
+
+
+async def test_notice_during_the_arbitrators_request_counts(server, client, monkeypatch):
+    async def give_notice(_):
+        server.records.turns.record_notice("c", 1, server.now())
+
+    monkeypatch.setattr(OfflineClusters, "load_history", give_notice)
+    assert await ask(client, ARBITRATOR) == "turn"
 
 
 @pytest.mark.parametrize(
