@@ -13,6 +13,7 @@ from tests.support.servers.settled_pairs import advance, serve_settled_pairs
 from tests.support.take_over_client import post
 from thirdvote.arbitrator.clusters.turns import TURN_S
 from thirdvote.certificates import paths, revocation
+from thirdvote.core.portable.stop_wait import EXIT_STATUSES, Answer
 from thirdvote.enrolment import https
 from thirdvote.errors import UserError
 from thirdvote.node_setup.enrol.authenticated_requests import Credentials
@@ -36,6 +37,12 @@ def test_certificate_alone_selects_the_cluster(pairs):
     assert ask(pairs, node=1, take=True, cluster="d") == (200, f"{YES}\n")
     assert ask(pairs, node=2) == (409, "not yet: node 1 is about to stop\n")
     assert ask(pairs, "d", node=2)[0] == ask(pairs, "d", node=1)[0] == 200
+
+
+def test_notice_reaches_the_arbitrator(pairs):
+    assert ask(pairs, node=1, stopping=1)[0] == 400
+    assert ask(pairs, node=1, stopping=True)[0] == 200
+    assert ask(pairs, node=2) == (409, "not yet: node 1 is about to stop\n")
 
 
 def test_missing_or_revoked_certificate_is_refused(pairs):
@@ -75,12 +82,13 @@ def run_on_node_2(pairs, monkeypatch):
     sockets = '0 0 127.0.0.2:4000 127.0.0.1:5403 users:(("corosync-qdevic",pid=7,fd=9))\n'
     host = SimpleNamespace(run=lambda *_: SimpleNamespace(text=sockets))
 
-    def run(wait_s, *steps):
+    def run(wait_s, *steps, ignore_guests=True):
         remaining = list(steps)
         clock = SimpleNamespace(**vars(time) | {"sleep": lambda _: remaining.pop(0)()})
         monkeypatch.setattr(ok_to_stop, "time", clock)
         lines = []
-        return ok_to_stop.ask_arbitrator(host, wait_s, lines.append), lines
+        answer = ok_to_stop.ask_arbitrator(host, wait_s, lines.append, ignore_guests=ignore_guests)
+        return EXIT_STATUSES[answer.verdict], lines
 
     return run
 
@@ -90,6 +98,33 @@ def test_node_takes_the_turn_only_with_wait(pairs, run_on_node_2):
     assert ask(pairs, node=1)[0] == 200
     assert run_on_node_2(0) == (0, [YES])
     assert ask(pairs, node=1)[0] == 409
+
+
+@pytest.fixture
+def objections(monkeypatch):
+    """Return a list. The node's guests object until it is empty."""
+    objections = [Answer("no", "guests", "VM 100 is here")]
+    monkeypatch.setattr(ok_to_stop, "find_objection", lambda *_: next(iter(objections), None))
+    return objections
+
+
+def test_guests_prevent_the_yes_and_the_turn(pairs, run_on_node_2, objections):
+    assert run_on_node_2(0, ignore_guests=False) == (1, ["no: VM 100 is here"])
+    assert ask(pairs, node=1)[0] == 200
+    assert run_on_node_2(None, ignore_guests=True) == (0, [YES])
+
+
+def test_wait_ends_when_the_guests_have_left(pairs, run_on_node_2, objections):
+    result = run_on_node_2(60, lambda: None, objections.clear, ignore_guests=False)
+    assert result == (0, ["no: VM 100 is here", YES])
+    assert ask(pairs, node=1)[0] == 409
+
+
+def test_wait_for_guests_still_sees_a_lapse(pairs, run_on_node_2, objections):
+    ask(pairs, node=1, take=True)
+    _, lines = run_on_node_2(60, lambda: advance(pairs.server, TURN_S), ignore_guests=False)
+    assert lines[0] == "no: VM 100 is here"
+    assert lines[1].endswith("was not seen to shut down")
 
 
 def test_node_shows_the_local_time(pairs, run_on_node_2):

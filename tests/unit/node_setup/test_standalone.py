@@ -7,6 +7,7 @@ import pytest
 
 from thirdvote.core.portable.bootstrap_command import TOKEN_ENV_VAR
 from thirdvote.core.portable.join_url import Token
+from thirdvote.core.portable.stop_wait import REMEDY_HINT, SCOPE_TEXT, Answer
 from thirdvote.node_setup import standalone
 from thirdvote.node_setup.execution.console import DeclinedError
 from thirdvote.node_setup.execution.steps import Interrupted
@@ -61,11 +62,29 @@ def test_token_is_taken_out_of_the_environment(runner):
 @pytest.mark.parametrize(("options", "wait_s"), [([], None), (["--wait", "20m"], 1_200)])
 def test_ok_to_stop_exits_with_the_answers_status(runner, monkeypatch, options, wait_s):
     monkeypatch.setattr(standalone, "ask_arbitrator", runner.ask)
-    runner.ask.return_value = 75
+    runner.ask.return_value = Answer("not-yet")
 
     assert standalone.main("", ["ok-to-stop", *options]) == 75
     assert runner.ask.call_args.args[1] == wait_s
     assert standalone.main("", ["ok-to-stop", "--wait", "soon"]) == standalone.EXIT_USAGE
+
+
+@pytest.mark.parametrize(
+    ("options", "verdict", "note"),
+    [
+        ([], "yes", ""),
+        (["--ignore-guests"], "yes", SCOPE_TEXT),
+        ([], "no", f"hint: {REMEDY_HINT}"),
+    ],
+)
+def test_ok_to_stop_checks_guests_by_default(runner, monkeypatch, capsys, options, verdict, note):
+    monkeypatch.setattr(standalone, "ask_arbitrator", runner.ask)
+    runner.ask.return_value = Answer(verdict)
+
+    standalone.main("", ["ok-to-stop", *options])
+
+    assert runner.ask.call_args.kwargs == {"ignore_guests": bool(options)}
+    assert capsys.readouterr().err.split() == note.split()
 
 
 def test_only_joining_needs_a_token(runner, monkeypatch, capsys):

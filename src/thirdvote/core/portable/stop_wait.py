@@ -26,6 +26,7 @@ EXIT_STATUSES = {"yes": 0, "not-yet": 75, "no": 1}
 POLL_INTERVAL_S = 2.0
 
 SCOPE_TEXT = "a yes is about quorum, not guests, and applies to one machine at a time"
+REMEDY_HINT = "'Why the answer is no' in the manual says what to do"
 
 _NO_ANSWER = "no-answer"
 

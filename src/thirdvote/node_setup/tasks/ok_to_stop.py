@@ -1,6 +1,7 @@
 """`thirdvote-cluster ok-to-stop`: ask the arbitrator whether this node may be shut down now.
 
-A node asks this while the cluster may be in trouble, so it uses neither /etc/pve nor SSH.
+A node asks this while the cluster may be in trouble, so it uses no SSH, and gives up on /etc/pve
+after a few seconds.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import json
 import re
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from urllib.parse import unquote
 
 from thirdvote.core.portable import stop_wait
@@ -24,6 +26,7 @@ from thirdvote.node_setup.enrol.https_request import (
     sanitize,
 )
 from thirdvote.node_setup.execution.host import Host
+from thirdvote.node_setup.guests.guest_shutdown import find_objection
 from thirdvote.node_setup.nodes.network_path import find_daemon_peer, find_reachable_address
 from thirdvote.node_setup.nodes.running_cluster import query_quorum, read_cmap_value
 
@@ -36,8 +39,10 @@ _ERRORS_BY_STATUS = {
 }
 
 
-def ask_arbitrator(host: Host, wait_s: float | None, print_line: Callable[[str], None]) -> int:
-    """Print the answer for this node, and return the exit status. Only a wait takes the turn."""
+def ask_arbitrator(
+    host: Host, wait_s: float | None, print_line: Callable[[str], None], *, ignore_guests: bool
+) -> Answer:
+    """Print the answer for this node, and return it. Only a wait takes the turn."""
     node_id = query_quorum(host).node
     name = read_cmap_value(host, "quorum.device.net.host")
     if not name:
@@ -49,22 +54,28 @@ def ask_arbitrator(host: Host, wait_s: float | None, print_line: Callable[[str],
         # In a group, the leader can change during the wait. Only its ports are open.
         address = find_daemon_peer(host, vote_port)
         address = address or find_reachable_address(host, name, ENROLL_HTTPS_PORT)
-        body = json.dumps({"node": node_id, "take": wait_s is not None, "turn": turn}).encode()
+        # This comes before each question, because a turn cannot be given back.
+        objection = None if ignore_guests else find_objection(host, node_id)
+        takes_turn = wait_s is not None and objection is None
+        body = json.dumps({"node": node_id, "take": takes_turn, "turn": turn}).encode()
         try:
             path = stop_wait.HTTPS_PATH
             response = send_authenticated(address, ENROLL_HTTPS_PORT, credentials, path, body)
-            return _parse_answer(response, address)
+            answer = _parse_answer(response, address)
         except ArbitratorUnreachableError as error:
             if wait_s is None:
                 # The usual handler of this error would suggest other ways to connect a cluster.
                 raise UserError(str(error), error.hint) from None
             return stop_wait.build_refusal(error)
+        # The arbitrator's no comes first. The other node may be off, and then takes no guests.
+        if objection is None or answer.verdict == "no":
+            return answer
+        return replace(objection, turn=answer.turn)
 
     def show(answer: Answer) -> None:
         print_line(stop_wait.format_answer(answer, _format_wait))
 
-    answer = stop_wait.wait_for_yes(ask, show, wait_s or 0, time.monotonic, time.sleep)
-    return stop_wait.EXIT_STATUSES[answer.verdict]
+    return stop_wait.wait_for_yes(ask, show, wait_s or 0, time.monotonic, time.sleep)
 
 
 def _parse_answer(response: Response, address: str) -> Answer:
