@@ -43,6 +43,10 @@ class Replication:
         self._has_stopped = not self._schedules or (self._failures or 0) >= MAX_FAILURES
         # A node runs one job at a time, so this guest's job may be waiting for another's.
         self._transfer_s = now - source.replicating_since
+        # A job that waits for a suspended pool may never end, and then counts no failure.
+        hangs = source.replicating_since > 0 and self._transfer_s >= MAX_FIRST_TRANSFER_S
+        # Whether the jobs have failed for a day, or have hung for longer than any transfer takes.
+        self.is_stuck = bool(jobs) and (hangs or (self._failures or 0) >= MAX_FAILURES)
 
     @property
     def is_pending(self) -> bool:

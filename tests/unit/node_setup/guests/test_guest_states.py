@@ -1,6 +1,7 @@
 """Tests for the word that the guest check gives each HA guest, with recorded facts."""
 
 import json
+import re
 
 import pytest
 
@@ -228,3 +229,102 @@ def test_only_a_first_transfer_may_take_a_week(hours, state):
     assert judge_replica(aged(60), state=running) == state
     assert judge_replica(aged(60), other_state=running) == state
     assert judge_replica([], state=running) == "unknown"
+
+
+SHARED_DISK = "scsi1: nas:100/a.raw"
+FAILING = {"fail_count": 48}
+HANGING = {"pid": 4711, "last_try": NOW - 7 * 86400}
+
+
+def deactivate(pattern, **pve2):
+    """Return the resources with the matching storages inactive, and more facts about pve2."""
+    resources = {entry["id"]: entry for entry in make_resources()}
+    resources["node/pve2"] |= {"status": "online", "uptime": 86400} | pve2
+    for name, entry in resources.items():
+        if re.fullmatch(f"storage/{pattern}", name):
+            entry["status"] = "unknown"
+    return list(resources.values())
+
+
+@pytest.mark.parametrize(
+    ("lines", "storage", "state"),
+    [
+        (ZFS_DISK, "tank", "disk"),
+        (SHARED_DISK, "nas", "disk"),
+        ("scsi1: san:vm-100-disk-1", "san", "disk"),
+        ("", "ceph", "disk"),
+        ("ide2: nas:iso/a.iso,media=cdrom", "nas", "iso"),
+        ("ide2: tank:vm-100-cloudinit,media=cdrom", "tank", "other"),
+        ("hookscript: nas:snippets/a.sh", "nas", "other"),
+    ],
+)
+def test_storage_that_only_the_target_lacks_is_an_obstacle(lines, storage, state):
+    files = make_files(vm=lines)
+    assert judge(files, resources=deactivate(f"pve2/{storage}")) == state
+    assert judge(files, resources=deactivate(f"pve[12]/{storage}")) == "unknown"
+    assert judge(files, resources=deactivate("pve2/.*")) == "unknown"
+
+
+def test_storage_that_no_guest_needs_is_no_obstacle():
+    files = make_files(vm="unused0: nas:100/a.raw")
+    assert judge(files, resources=deactivate("pve2/nas")) == "ok"
+
+
+@pytest.mark.parametrize(("uptime_s", "state"), [(899, "unknown"), (900, "disk")])
+def test_node_gets_time_to_mount_after_its_boot(uptime_s, state):
+    resources = deactivate("pve2/nas", uptime=uptime_s)
+    assert judge(make_files(vm=SHARED_DISK), resources=resources) == state
+
+
+@pytest.mark.parametrize(("lock", "state"), [("migrate", "unknown"), ("backup", "disk")])
+def test_migration_may_be_leaving_the_inactive_storage(lock, state):
+    files = make_files(vm=f"{SHARED_DISK}\nlock: {lock}")
+    assert judge(files, resources=deactivate("pve2/nas")) == state
+
+
+@pytest.mark.parametrize(("status", "state"), [("online", "disk"), ("unknown", "unknown")])
+def test_node_without_local_can_lose_all_its_storages(status, state):
+    resources = deactivate("pve2/.*", status=status)
+    resources = [entry for entry in resources if not entry["id"].endswith("/local")]
+    assert judge(make_files(), resources=resources) == state
+
+
+@pytest.mark.parametrize("answer", ["unreadable", None])
+@pytest.mark.parametrize(("path", "state"), [("nas/films", "disk"), ("nas2", "unknown")])
+def test_bind_mount_is_lost_with_its_share(answer, path, state):
+    path = f"/mnt/pve/{path}"
+    files = make_files(ct=f"mp0: {path},mp=/films,shared=1")
+    facts = {"pve2": [f"{answer} {path}"]} if answer else {"without": [path]}
+    assert find_states(files, resources=deactivate("pve2/nas"), **facts) == {"ct:100": state}
+    assert find_states(files, resources=deactivate(".*/nas"), **facts) == {"ct:100": "unknown"}
+
+
+def judge_silent_pool(state, lines=ZFS_DISK, inactive="pve2/.*", **pve2):
+    """Return the word if `zfs list` hangs on pve2, and the guest's job has this state."""
+    files = make_files(vm=lines) | {"replication.cfg": section("local: 100-0", "target pve2")}
+    jobs = f"jobs {json.dumps({'100': {'local/pve2': state}})}"
+    return judge(files, pve1=[jobs], without=["zfs ."], resources=deactivate(inactive, **pve2))
+
+
+@pytest.mark.parametrize("inactive", ["pve2/.*", ""], ids=["pvestatd hangs", "only zfs hangs"])
+@pytest.mark.parametrize(
+    ("job", "state"),
+    [
+        (FAILING, "disk"),
+        (HANGING, "disk"),
+        ({"fail_count": 0}, "unknown"),
+        ({"fail_count": 47}, "unknown"),
+        (HANGING | {"last_try": NOW - 6 * 86400}, "unknown"),
+    ],
+)
+def test_silent_pool_is_an_obstacle_if_its_job_is_stuck(inactive, job, state):
+    assert judge_silent_pool(job, inactive=inactive) == state
+
+
+@pytest.mark.parametrize("lines", ["", "ide2: tank:vm-100-cloudinit,media=cdrom"])
+def test_old_failures_do_not_count_without_a_zfs_disk(lines):
+    assert judge_silent_pool(FAILING, lines) == "unknown"
+
+
+def test_stuck_job_does_not_count_during_a_boot():
+    assert judge_silent_pool(FAILING, uptime=60) == "unknown"
