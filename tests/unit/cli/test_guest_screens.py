@@ -101,6 +101,11 @@ def test_obstacle_changes_the_verdict_but_not_the_health():
     assert view.condition == build_view(build_checked_cluster("vm:100=ok")).condition
 
 
+def test_row_about_ha_first_says_to_save_the_disks():
+    note = find_row(build_checked_cluster("vm:1=disk vm:2=disk vm:3=disk vm:4=ha")).note
+    assert note.index("'Save data from a replicated disk'") < note.index("thirdvote-cluster check")
+
+
 def test_row_names_the_three_worst_and_counts_the_rest():
     cluster = build_checked_cluster("vm:1=old vm:2=old vm:3=disk ct:4=disk vm:5=iso vm:6=unknown")
     assert find_row(cluster).note == (

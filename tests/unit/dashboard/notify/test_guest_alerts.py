@@ -114,6 +114,16 @@ async def test_guests_with_the_same_word_share_a_sentence(inbox):
     assert "VM 200, VM 201, VM 202 and 16 more would start with old data" in alert.body
 
 
+@pytest.mark.parametrize(("word", "may_be_ignored"), [("ha", True), ("old", False)])
+async def test_alert_about_ha_first_says_to_save_the_disks(inbox, word, may_be_ignored):
+    cluster = build_checked_cluster(f"vm:100=disk ct:101={word}")
+    (alert,) = await inbox.run_with(cluster, seconds=92 * 60)
+
+    before_check, _ = alert.body.split("`thirdvote-cluster check`")
+    assert "CT 101" in before_check
+    assert ("Save data from a replicated disk" in before_check) == may_be_ignored
+
+
 async def test_recovery_names_only_obstacles_that_were_notified(inbox):
     await collect_titles(inbox, (build_checked_cluster("vm:100=disk ct:101=ha"), 92))
     afterwards = build_checked_cluster("vm:100=ok ct:101=ha vm:102=iso")

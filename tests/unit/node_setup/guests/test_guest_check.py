@@ -990,6 +990,15 @@ def test_ignored_guest_still_shows_its_local_disk():
     assert LOCAL in "".join(lines[1:])
 
 
+def test_ignored_replica_is_saved_before_it_is_started():
+    files = make_files(vm=DISK) | {
+        "ha/resources.cfg": section("vm: 100", "state ignored"),
+        "replication.cfg": section("local: 100-0", "target pve2", "disable"),
+    }
+    (line,) = run_check(files, pve2=[FRESH])["If pve1 fails:"]
+    assert line.index("'Save data from a replicated disk'") < line.index("--state started")
+
+
 def test_ignored_guest_lacks_no_disk_in_an_unlisted_pool():
     files = make_files(vm="scsi1: fast:vm-100-disk-1") | {
         "storage.cfg": section("zfspool: tank", "pool rpool/data") + section("zfspool: fast"),

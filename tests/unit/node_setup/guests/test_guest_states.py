@@ -20,9 +20,12 @@ from tests.support.samples.guests import (
 HOUR_S = 3600
 LOCAL_DISK = "scsi1: thin:vm-100-disk-1"
 ZFS_DISK = "scsi1: tank:vm-100-disk-1"
+SHARED_DISK = "scsi1: nas:100/a.raw"
 ISO = "ide2: local:iso/a.iso,media=cdrom"
 ISO_PATH = "/var/lib/vz/template/iso/a.iso"
 RUNNING = {"pid": 4711, "last_try": NOW - 3 * HOUR_S}
+HANGING = {"pid": 4711, "last_try": NOW - 7 * 86400}
+FAILING = {"fail_count": 48}
 PINNED = ("node-affinity: r", "strict 1", "nodes pve1")
 
 
@@ -143,6 +146,25 @@ def test_stopped_or_pinned_guest_is_always_exempt(settings, rules):
     assert judge(files) == "exempt"
 
 
+@pytest.mark.parametrize(
+    ("lines", "job", "state"),
+    [
+        (ZFS_DISK, ["local: 100-0", "disable"], "ha"),
+        (ZFS_DISK, ["local: 100-0"], "ha"),
+        (ZFS_DISK, ["local: 1000-0"], "exempt"),
+        (f"{ZFS_DISK}\ntemplate: 1", ["local: 100-0"], "exempt"),
+    ],
+)
+def test_ignored_guest_is_an_obstacle_if_it_has_a_job(lines, job, state):
+    files = make_files(vm=lines) | {
+        "ha/resources.cfg": section("vm: 100", "state ignored"),
+        "replication.cfg": section(*job),
+    }
+    assert judge(files, pve2=aged(720)) == state
+    # The owner has renamed the other node's disk to save it.
+    assert judge(files, pve1=[f"jobs {json.dumps({'100': {'local/pve2': FAILING}})}"]) == state
+
+
 def test_only_ha_resources_get_a_word():
     files = make_files() | {"nodes/pve1/qemu-server/101.conf": VM_CONF + LOCAL_DISK}
     assert find_states(files) == {"vm:100": "ok"}
@@ -229,11 +251,6 @@ def test_only_a_first_transfer_may_take_a_week(hours, state):
     assert judge_replica(aged(60), state=running) == state
     assert judge_replica(aged(60), other_state=running) == state
     assert judge_replica([], state=running) == "unknown"
-
-
-SHARED_DISK = "scsi1: nas:100/a.raw"
-FAILING = {"fail_count": 48}
-HANGING = {"pid": 4711, "last_try": NOW - 7 * 86400}
 
 
 def deactivate(pattern, **pve2):
