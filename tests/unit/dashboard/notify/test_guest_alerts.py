@@ -19,9 +19,7 @@ from thirdvote.dashboard.notify.alerting.messages import (
 from thirdvote.dashboard.notify.queue.outbox import Outbox
 from thirdvote.dashboard.notify.targets.parsing import parse_targets
 
-ALERT = (
-    "office: after a node failure, VM 100 would stay down, because a disk is not on the other node"
-)
+ALERT = "office: if a node failed, VM 100 would stay down, because a disk is not on the other node"
 RECOVERY = "office: the check no longer finds an obstacle for VM 100"
 
 CLEAR = build_checked_cluster("vm:100=ok ct:101=note")
