@@ -155,6 +155,35 @@ async def test_new_target_learns_of_the_obstacle(inbox):
     assert [item.title for item in message.items] == [ALERT]
 
 
+def repair_during_next_item(inbox, monkeypatch):
+    """Let a new result arrive at the first `await` for a message."""
+    build_items = inbox.service._build_items
+
+    async def repair_and_build(*arguments):
+        inbox.context.live_state.set_clusters([CLEAR], NOW)
+        return await build_items(*arguments)
+
+    monkeypatch.setattr(inbox.service, "_build_items", repair_and_build)
+
+
+async def test_obstacle_may_clear_while_its_alert_is_written(inbox, monkeypatch):
+    await collect_titles(inbox, (DISK, 89))
+    repair_during_next_item(inbox, monkeypatch)
+    assert await collect_titles(inbox, (DISK, 5)) == [ALERT, RECOVERY]
+
+
+async def test_obstacle_may_clear_while_a_new_target_is_told(inbox, monkeypatch):
+    await collect_titles(inbox, (DISK, 92))
+    urls = "json://127.0.0.1 json://127.0.0.1/new"
+    await inbox.start(notify=urls)
+    inbox.context.live_state.set_clusters([DISK], NOW)
+    repair_during_next_item(inbox, monkeypatch)
+    await inbox.service.catch_up()
+
+    (message,) = Outbox(inbox.context.data).get_queue(parse_targets(urls, "notify")[1])
+    assert [item.title for item in message.items] == [ALERT]
+
+
 def test_obstacles_never_share_a_message_with_an_outage():
     def build(cluster, topic):
         return MessageItem(cluster=cluster, is_urgent=False, is_well=False, title="", topic=topic)
