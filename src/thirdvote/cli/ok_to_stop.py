@@ -24,11 +24,12 @@ from thirdvote.cli.options import (
 )
 from thirdvote.common.system.formatting import format_time
 from thirdvote.control_client import ConnectionLost, ControlClient, NotRunning, TimedOut
-from thirdvote.core.model.cluster import NodeName
+from thirdvote.core.model.cluster import Absent, Cluster
 from thirdvote.core.model.node_names import find_nodes, format_node, names_by_id
 from thirdvote.core.portable import stop_wait
 from thirdvote.core.portable.stop_wait import EXIT_STATUSES, Answer
 from thirdvote.errors import UsageError, UserError, convert_os_error
+from thirdvote.explain.ok_to_stop import get_node_answers
 
 ARBITRATOR_WORD = "arbitrator"
 
@@ -77,6 +78,8 @@ def ok_to_stop(
         output.flush()
     if "yes" in verdicts and not wants_json:
         output.notice(stop_wait.SCOPE_TEXT)
+    if "no" in verdicts and not wants_json:
+        output.notice(f"hint: {stop_wait.REMEDY_HINT}")
     return EXIT_STATUSES[max(verdicts, key=list(EXIT_STATUSES).index)]
 
 
@@ -173,13 +176,15 @@ def _iter_nodes(client: ControlClient, name: str | None) -> Iterator[tuple[str, 
     """Yield the label and the answer of each node of a cluster, or of all clusters."""
     snapshot = client.request({"command": "snapshot", "cluster": name})["snapshot"]
     # A cluster that connects during the request can be in both lists.
-    clusters = {entry["name"]: entry for entry in (*snapshot["absent"], *snapshot["clusters"])}
+    clusters: dict[str, Cluster | Absent] = {
+        **{entry["name"]: from_json(Absent, entry) for entry in snapshot["absent"]},
+        **{entry["name"]: from_json(Cluster, entry) for entry in snapshot["clusters"]},
+    }
     for label, cluster in sorted(clusters.items()):
-        names = names_by_id(from_json(NodeName, entry) for entry in cluster["names"])
-        nodes = (*cluster["unconnected"], *cluster.get("nodes", ()))
-        for node_id, fields in sorted({node["node"]: node["ok_to_stop"] for node in nodes}.items()):
+        names = names_by_id(cluster.names)
+        for node_id, answer in sorted(get_node_answers(cluster).items()):
             text = f"{output.format_name(label)} {format_node(node_id, names)}"
-            yield text, _Machine(label, node_id), Answer(**fields)
+            yield text, _Machine(label, node_id), Answer(**asdict(answer))
 
 
 def _make_printer(print_line: Callable[[str], None]) -> Callable[[Answer], None]:

@@ -3,15 +3,19 @@
 import json
 import re
 import time
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
 from tests.support.command_line import run_thirdvote
+from tests.support.samples.clusters import build_cluster, build_node
 from tests.support.servers.settled_pairs import advance, serve_settled_pairs
+from tests.unit.arbitrator.control.helpers import add_offline_cluster
 from thirdvote.arbitrator.clusters.turns import TURN_S
 from thirdvote.cli import ok_to_stop
 from thirdvote.control_client import ControlClient
+from thirdvote.core.portable.stop_wait import REMEDY_HINT
 from thirdvote.errors import UsageError, UserError
 
 YES = "yes: the other machines keep quorum\n"
@@ -76,6 +80,25 @@ def test_list_has_the_status_of_the_worst_answer(run):
         ["arbitrator", "not yet"],
     ]
     assert [entry["node"] for entry in json.loads(run("--json")[1])] == [1, 2, None]
+
+
+@pytest.mark.parametrize("arguments", ["", "attic"])
+def test_list_includes_an_offline_cluster(pairs, run, arguments):
+    async def add():
+        add_offline_cluster(pairs.server, "attic", needed_vote=True)
+
+    pairs.https.run(add())
+    status, text = run(arguments)
+    assert status == 1
+    assert re.match("attic node 1 +no: no node is connected.*\nattic node 2 +no", text)
+    assert json.loads(run(f"{arguments} --json")[1])[-1]["why"] == "needs-vote"
+
+
+def test_no_points_to_the_remedies(pairs, capsys):
+    lone_node = build_node(1, [1], responsive=True, quorate=True)
+    pairs.server.voting.snapshot = lambda *_: replace(build_cluster(lone_node), name="c")
+    assert run_thirdvote("ok-to-stop", "c", "1", "--control", pairs.control) == 1
+    assert REMEDY_HINT in capsys.readouterr().err
 
 
 def test_wait_prints_each_reason_once(pairs, run):

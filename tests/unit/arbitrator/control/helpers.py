@@ -12,7 +12,7 @@ from pathlib import Path
 from tests.support.fakes.world import format_plain_reason
 from tests.support.servers.arbitrator import InProcessArbitrator, run_arbitrator
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
-from thirdvote.api.shapes import Holder
+from thirdvote.api.shapes import Absent, Holder
 from thirdvote.arbitrator.certificate_watch import CertificateManager, LoadedCertificates
 from thirdvote.arbitrator.clusters.fault_watch import FaultWatcher
 from thirdvote.arbitrator.control.commands import ControlServer
@@ -201,6 +201,15 @@ def stub_holders(server, *holders):
     # Node 1 has not really reported a ring, but must not count as failing to connect.
     contacts = {NodeId(1): Contact(server.now(), is_attempt=False)}
     server.voting.get_last_contacts = lambda name: contacts
+
+
+def add_offline_cluster(server, label, **fields):
+    """Make a cluster known whose two nodes have lost their connections."""
+    server.voting.snapshot_offline = lambda *_: Absent(name=label, nodes=(1, 2), **fields)
+    ring = EventDetails(members=(1, 2), configured=(1, 2))
+    server.emit(LogEvent(LogLevel.INFO, EventKind.JOINED, "", label, 1))
+    server.emit(LogEvent(LogLevel.INFO, EventKind.CHANGED, "", label, 1, details=ring))
+    server.emit(left_event(label, DisconnectKind.SILENT))
 
 
 def intercept_inputs(server):

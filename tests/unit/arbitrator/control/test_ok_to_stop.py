@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from tests.support.samples.clusters import build_cluster, build_node
-from tests.unit.arbitrator.control.helpers import join, left_event
+from tests.unit.arbitrator.control.helpers import add_offline_cluster, join, left_event
 from thirdvote.arbitrator.clusters.offline_clusters import OfflineClusters
 from thirdvote.arbitrator.clusters.turns import NOTICE_S, TURN_S
 from thirdvote.core.model.cluster import Peer
@@ -207,6 +207,12 @@ async def test_notice_during_the_arbitrators_request_counts(server, client, monk
 
     monkeypatch.setattr(OfflineClusters, "load_history", give_notice)
     assert await ask(client, ARBITRATOR) == "turn"
+
+
+@pytest.mark.parametrize(("needed_vote", "expected"), [(True, "needs-vote"), (False, "")])
+async def test_offline_cluster_counts_for_the_arbitrator(server, client, needed_vote, expected):
+    add_offline_cluster(server, "attic", needed_vote=needed_vote)
+    assert await ask(client, ARBITRATOR, take=True) == expected
 
 
 @pytest.mark.parametrize(
