@@ -173,6 +173,12 @@ RULES = {
         cluster(node(1), node(2, for_s=20.0), handover="stock"), "wait:ha wait:ha yes"),
     "7: HA is stopped": (
         cluster(node(1), node(2, is_ha_stopped=True), **HA), "no:ha-stopped no:ha-stopped yes"),
+    "7: a booting node has not started HA": (
+        cluster(node(1, for_s=20.0), node(2, for_s=20.0, is_ha_stopped=True), **HA),
+        "wait:ha wait:ha yes"),
+    "7: HA is stopped, and restarts elsewhere": (
+        cluster(node(1, ha_for_s=5.0), node(2, is_ha_stopped=True), **HA),
+        "no:ha-stopped no:ha-stopped yes"),
 
     "8: may be down": (cluster(node(1), unsure=(2,)), "no:not-connected " * 2 + "wait:unsettled"),
     "8: only a silent node vouches": (

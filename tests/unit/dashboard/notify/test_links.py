@@ -120,3 +120,11 @@ async def test_recovery_names_ha_wait_only_if_it_is_ahead(inbox, tmp_path, ends_
     (back,) = await inbox.run_with(replace(HEALTHY, migrate_not_before=ends_at), seconds=DUE_S)
     assert ("migrate" in back.body) == is_named
     assert ("With HA, migrate no VM before 00:43:10" in back.body) == is_named
+
+
+async def test_recovery_keeps_the_rule_while_ha_is_stopped(inbox):
+    await collect_titles(inbox, LOST)
+    nodes = [replace(node, is_ha_stopped=True, membership_for_s=900.0) for node in HEALTHY.nodes]
+    cluster = replace(HEALTHY, nodes=tuple(nodes), ha_guests="possible")
+    (back,) = await inbox.run_with(cluster, seconds=DUE_S)
+    assert "migrate no VM until" in back.body
