@@ -8,10 +8,12 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-from contextlib import asynccontextmanager
+from collections import Counter
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
 
 import pytest
+from paho.mqtt import client as paho
 
 from tests.support.fakes.node_pair import connect_fake_pairs
 from tests.support.loop_clock import wait_until
@@ -25,7 +27,7 @@ from tests.support.samples.clusters import (
 from tests.support.samples.tls_material import make_authority
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S, ArbitratorProcess
 from tests.support.servers.dashboard import NOW, STATUS, create_dashboard
-from tests.support.servers.mosquitto import run_mosquitto
+from tests.support.servers.mosquitto import PASSWORD, USER, run_mosquitto
 from thirdvote.api.shapes import Absent, GuestCheck, OkToStop, Verdict
 from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.explain.ok_to_stop import YES
@@ -242,6 +244,61 @@ async def test_old_yes_is_gone_before_the_arbitrator_is_online(broker, tmp_path,
     assert "wait_s" not in str(retained)
     before_online = dict(sent[: sent.index(("status", "online"))])
     assert {f"{name}/ok-to-stop" for name in ("office", "attic", "shed", "A")} <= set(before_online)
+
+
+@contextmanager
+def count_live_messages(broker):
+    """Subscribe to our values, and yield how many new messages each topic has had."""
+    counts = Counter()
+
+    def on_message(client, userdata, message):
+        if not message.retain:
+            counts[message.topic] += 1
+
+    client = paho.Client(paho.CallbackAPIVersion.VERSION2)
+    client.username_pw_set(USER, PASSWORD)
+    client.on_message = on_message
+    client.connect("127.0.0.1", broker.port)
+    client.subscribe("thirdvote/#")
+    client.loop_start()
+    try:
+        yield counts
+    finally:
+        client.disconnect()
+        client.loop_stop()
+
+
+async def test_values_are_renewed_unsaved_and_expire_after_blackout(tmp_path, monkeypatch):
+    async def wait_for_renewals():
+        """Let the arbitrator respond until every entity has had two more messages."""
+        counts.clear()
+        async with asyncio.timeout(WAIT_TIMEOUT_S):
+            while not all(counts[entity["state_topic"]] >= 2 for entity in entities):
+                dashboard.context.live_state.set_status(to_json(STATUS))
+                await asyncio.sleep(0.05)
+
+    monkeypatch.setattr(publisher, "RENEWAL_INTERVAL_S", 0)
+    with run_mosquitto(tmp_path, is_persistent=True) as broker:
+        dashboard = create_mqtt_dashboard(tmp_path, broker, build_answered_cluster(YES))
+        async with run_publisher(dashboard):
+            await wait_for_states(broker, lambda states: "office" in states)
+            entities = (await wait_for_retained(broker, bool, "homeassistant/#")).values()
+            with count_live_messages(broker) as counts:
+                await wait_for_renewals()
+                saved_at = broker.database.stat().st_mtime_ns
+                await wait_for_renewals()
+                assert broker.database.stat().st_mtime_ns == saved_at
+            broker.kill()
+
+        broker.start()
+        restored = await wait_for_retained(broker, bool)
+
+    (connection,) = (restored.pop(topic) for topic in list(restored) if "A_connection" in topic)
+    assert restored[connection["state_topic"]] == "online"
+    assert "'state': 'yes'" in str(restored)
+    assert connection["off_delay"] < 180
+    others = [config for topic, config in restored.items() if topic.endswith("/config")]
+    assert max(config["expire_after"] for config in others) < 180
 
 
 async def test_new_connection_replaces_stale_one(broker, tmp_path, monkeypatch):

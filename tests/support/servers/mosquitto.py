@@ -33,9 +33,10 @@ class MosquittoBroker:
     """A broker that requires `USER` and `PASSWORD`.
 
     `tls` is None, or the paths of the broker's certificate, its key and its CA certificate.
+    With `is_persistent`, the broker saves each change to `database`, and loads that when it starts.
     """
 
-    def __init__(self, directory, tls=None):
+    def __init__(self, directory, tls=None, *, is_persistent=False):
         self.port = free_port()
         self.tls = tls
         self._directory = directory
@@ -47,10 +48,15 @@ class MosquittoBroker:
             ["mosquitto_passwd", "-b", "-c", users, USER, PASSWORD], check=True, capture_output=True
         )
         tls_config = "" if tls is None else f"certfile {tls[0]}\nkeyfile {tls[1]}\n"
+        self.database = directory / "mosquitto.db"
+        persistence_config = (
+            f"persistence {str(is_persistent).lower()}\npersistence_location {directory}/\n"
+            "autosave_on_changes true\nautosave_interval 1\n"
+        )
         self._configuration = directory / "mosquitto.conf"
         self._configuration.write_text(
             f"user root\nlistener {self.port} 127.0.0.1\n{tls_config}"
-            f"allow_anonymous false\npassword_file {users}\n"
+            f"allow_anonymous false\npassword_file {users}\n{persistence_config}"
         )
 
     @property
@@ -67,6 +73,11 @@ class MosquittoBroker:
         if self._process is not None:
             self._process.terminate()
             self._process.wait(WAIT_TIMEOUT_S)
+
+    def kill(self):
+        """End the broker like a power cut, so that it publishes no last will."""
+        self._process.kill()
+        self._process.wait(WAIT_TIMEOUT_S)
 
     @property
     def _client_options(self):
@@ -102,9 +113,9 @@ def _parse_payload(payload):
 
 
 @contextmanager
-def run_mosquitto(directory, tls=None):
+def run_mosquitto(directory, tls=None, *, is_persistent=False):
     """Run a `MosquittoBroker` for the duration of the context. It may not listen yet at first."""
-    broker = MosquittoBroker(directory, tls)
+    broker = MosquittoBroker(directory, tls, is_persistent=is_persistent)
     broker.start()
     try:
         yield broker

@@ -225,6 +225,16 @@ def test_arbitrator_is_announced_as_device():
     assert "availability_topic" not in connection
 
 
+def test_connection_turns_off_and_other_entities_expire():
+    payloads = TOPICS.arbitrator_discovery("0.0.0")
+    payloads |= TOPICS.cluster_discovery("office", {1: "pve1"}, checks_guests=True)
+    connection, *others = map(json.loads, payloads.values())
+
+    assert 0 < connection["off_delay"] < 180
+    assert "expire_after" not in connection, "it would become unavailable"
+    assert {entity["expire_after"] for entity in others} == {connection["off_delay"]}
+
+
 async def test_missing_password_file_is_logged(tmp_path):
     dashboard = create_dashboard(
         tmp_path,
