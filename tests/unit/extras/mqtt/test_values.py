@@ -1,6 +1,7 @@
 """Home Assistant shows the same condition as the dashboard and the commands."""
 
 import json
+from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
@@ -11,6 +12,7 @@ from tests.support.samples.cluster_health import (
     connected_clusters,
     offline_clusters,
 )
+from tests.support.samples.clusters import build_checked_cluster, build_degraded_cluster, build_view
 from tests.support.samples.problems import STATUS_BY_FINDING
 from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Cluster, ClusterView, Status
@@ -19,6 +21,7 @@ from thirdvote.explain.cluster_health import (
     assess_cluster,
     assess_offline_cluster,
 )
+from thirdvote.explain.guests import summarize_obstacles
 from thirdvote.explain.steps import format_short_paragraph
 from thirdvote.extras.mqtt.messages import (
     MAX_STATE_LENGTH,
@@ -44,6 +47,41 @@ def test_cluster_values_match_its_condition(cluster):
     assert values["condition"] == truncate_state(health.sentence)
     assert values["to-do"] == (format_short_paragraph(health.steps, MAX_STATE_LENGTH) or "nothing")
     assert values["problem"] == ("ON" if has_problem else "OFF")
+
+
+def read_to_do(view):
+    return json.loads(build_cluster_state(view))["to-do"]
+
+
+def test_to_do_names_an_obstacle_and_its_remedy():
+    to_do = read_to_do(build_view(build_checked_cluster("vm:100=disk ct:101=ok")))
+
+    assert to_do.startswith("VM 100 would stay down")
+    assert "`thirdvote-cluster check`" in to_do
+    assert read_to_do(build_view(build_checked_cluster("vm:100=ok"))) == "nothing"
+
+
+def test_to_do_keeps_only_the_remedy_of_many_obstacles():
+    view = build_view(build_checked_cluster("vm:100=disk vm:101=iso vm:102=old vm:103=ha"))
+
+    assert read_to_do(view) == summarize_obstacles(view).hint
+
+
+def test_to_do_prefers_an_outage_to_an_obstacle():
+    outage = build_view(build_degraded_cluster())
+    obstructed = replace(outage, cluster=build_checked_cluster("vm:100=disk"))
+
+    assert read_to_do(obstructed) == format_short_paragraph(
+        outage.condition.steps, MAX_STATE_LENGTH
+    )
+
+
+def test_to_do_names_an_obstacle_while_a_node_may_be_off():
+    view = build_view(build_checked_cluster("vm:100=disk"))
+    alone = build_view(build_degraded_cluster()).condition
+    view = replace(view, condition=replace(alone, steps=()))
+
+    assert read_to_do(view) == summarize_obstacles(view).sentence
 
 
 @pytest.mark.parametrize("kind", STATUS_BY_FINDING)
