@@ -1,11 +1,12 @@
 """Create a data directory and two backups of it.
 
-It has tokens, history, queued notifications, a named target, a login with its time zone, and three
+It has tokens, history, queued notifications, a named target, a login with its time zone, and four
 clusters:
 
     office   Has votes, certificates, a timeout report, and a node that may be off.
     depot    Node 1 may be off, with a limit. Node 2 has sent its own report, and is unflushed.
     attic    Was revoked while its node was connected.
+    annex    Has a dead link and an obstacle for a guest. Both alerts are open, and still queued.
 
 To create them with the program in CHECKOUT:
 
@@ -20,6 +21,7 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+import time
 from functools import partial
 from pathlib import Path
 
@@ -33,6 +35,8 @@ from tests.support.servers.arbitrator_process import ArbitratorProcess, ring
 from tests.support.waiting import poll_until
 from thirdvote.control_client import ControlClient
 from thirdvote.core.settings import Settings
+from thirdvote.dashboard.notify.alerting.alerts import Alert, GuestKind, LinkKind
+from thirdvote.dashboard.notify.alerting.rules import OBSTACLE_DELAY_S, AlertState
 from thirdvote.dashboard.notify.queue.outbox import Outbox
 from thirdvote.dashboard.notify.targets.saved import add_target
 
@@ -45,7 +49,7 @@ NOTIFY_URL = "json://127.0.0.1:1"
 SAVED_URL = f"{NOTIFY_URL}/saved"
 SAVED_NAME = "Anna's phone"
 
-CLUSTER_COUNT = 3
+CLUSTER_COUNT = 4
 
 OFF_LIMIT_S = 50_400
 
@@ -90,6 +94,11 @@ NODE_REPORT = {
     "watchdog": True,
     "files": {},
 }
+
+# The result of the guest check in annex, and the alerts of that cluster.
+GUEST_RESULT = "vm:100=disk ct:101=ok"
+GUEST_ALERT = Alert(GuestKind.OBSTACLE, "annex", 100, "vm")
+LINK_ALERT = Alert(LinkKind.DOWN, "annex", 1)
 
 
 def thirdvote(*arguments, text=""):
@@ -142,6 +151,32 @@ def has_unflushed_node(arbitrator):
     return any(b'"unflushed"' in path.read_bytes() for path in arbitrator.data.glob("ledger.db*"))
 
 
+def backdate_obstacle(data):
+    """Store the guest's alert as begun long ago, so that it is due once a node reports it."""
+    since = time.time() - OBSTACLE_DELAY_S
+    Outbox(data).save({GUEST_ALERT: AlertState(since, (since,))}, since, items=(), targets=())
+
+
+def report_faults(arbitrator, guests=GUEST_RESULT):
+    """Send the reports of both nodes of annex, in which link 1 is down."""
+    for fields in ({"node": 1, "links_down": [[1, 2]], "guests": guests}, {"node": 2}):
+        request(arbitrator, "node-report", "annex", report=NODE_REPORT | {"ring": "1.1"} | fields)
+
+
+def are_fault_alerts_open(data):
+    open_alerts = {alert for alert, state in Outbox(data).load().items() if state.is_open}
+    return {GUEST_ALERT, LINK_ALERT} <= open_alerts
+
+
+async def raise_alerts_and_stop(arbitrator):
+    """Keep annex connected until the end, so that it has no other alert."""
+    async with connect_fake_pairs(arbitrator, "annex"):
+        report_faults(arbitrator)
+        are_open = partial(are_fault_alerts_open, arbitrator.data)
+        await asyncio.to_thread(poll_until, are_open, "both alerts are open")
+        await rejoin_and_stop(arbitrator)
+
+
 async def rejoin_and_stop(arbitrator):
     """Stop the arbitrator while node 2 still runs, because a shutdown would flush its disk."""
     async with connect_fake_pairs(arbitrator, "depot") as (pair,):
@@ -170,6 +205,8 @@ def main(output_dir):
             "THIRDVOTE_NOTIFY": NOTIFY_URL,
             "THIRDVOTE_NOTIFY_DELAY": "1s",
         }
+        arbitrator.data.mkdir(mode=0o700)
+        backdate_obstacle(arbitrator.data)
         arbitrator.start()
         arbitrator.wait_for_log("dashboard", "prints the link")
         arbitrator.wait_for_log("enrolment", "https listens")
@@ -186,7 +223,7 @@ def main(output_dir):
         cookie_file.write_text(log_in(arbitrator.environment["THIRDVOTE_DASHBOARD"]))
         add_target(Settings(str(arbitrator.data)), SAVED_URL, SAVED_NAME)
         asyncio.run(split_and_heal(arbitrator))
-        asyncio.run(rejoin_and_stop(arbitrator))
+        asyncio.run(raise_alerts_and_stop(arbitrator))
         passphrase_file = Path(temp_dir) / "passphrase"
         passphrase_file.write_text(PASSPHRASE)
         thirdvote("backup", output_dir / "backup.bin", *data)

@@ -21,7 +21,8 @@ from pathlib import Path
 from thirdvote.common.history.history_file import HistoryFile, HistoryQuery, read_events
 from thirdvote.core.model.event_details import EventDetails
 from thirdvote.core.model.events import LogEvent
-from thirdvote.dashboard.notify.delivery import Outbox, Target
+from thirdvote.dashboard.notify.queue.outbox import Outbox
+from thirdvote.dashboard.notify.targets.parsing import Target
 from thirdvote.dashboard.state.store_file import StoreFile
 from thirdvote.types import LogLevel
 

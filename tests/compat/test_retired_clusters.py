@@ -21,9 +21,9 @@ pytestmark = pytest.mark.slow
 
 READ_SCRIPT = """
 import pathlib, sys
-from thirdvote.arbitrator.metadata_file import _read_file
+from thirdvote.arbitrator.clusters.metadata_file import _read_file
 content = _read_file(pathlib.Path(sys.argv[1]))
-assert not content.is_corrupt and [cluster.name for cluster in content.clusters] == ["office"]
+assert not content.is_corrupt and [cluster.label for cluster, _ in content.lines] == ["office"]
 """
 
 

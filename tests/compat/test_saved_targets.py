@@ -18,10 +18,10 @@ pytestmark = pytest.mark.slow
 ROLLBACK_SCRIPT = """
 import sys
 from thirdvote.core.settings import Settings
-from thirdvote.dashboard.notify.apprise_client import send
-from thirdvote.dashboard.notify.messages import build_test_message
-from thirdvote.dashboard.notify.saved_targets import remove_target
-from thirdvote.dashboard.notify.targets import collect_targets
+from thirdvote.dashboard.notify.alerting.messages import build_test_message
+from thirdvote.dashboard.notify.targets.parsing import collect_targets
+from thirdvote.dashboard.notify.targets.saved import remove_target
+from thirdvote.dashboard.notify.transport.apprise_client import send
 
 settings, errors = Settings(sys.argv[1]), []
 targets = collect_targets(settings, errors)

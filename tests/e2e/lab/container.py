@@ -37,13 +37,13 @@ TEST_HOST_OPTIONS = (
     "--no-healthcheck",
 )
 
-# The image's base, and that of 0.11.0 and earlier. scripts/image-base makes stand-ins for both.
+# The image's base, and that of the first release. scripts/image-base makes stand-ins for both.
 (BASE_IMAGE,) = re.findall(
     r"^ARG BASE=(.+)$",
     (ROOT / "packaging/container/Containerfile").read_text(encoding="utf-8"),
     re.MULTILINE,
 )
-OLD_BASE_IMAGE = "debian:bookworm-slim"
+FIRST_BASE_IMAGE = "debian:bookworm-slim"
 
 # The options of `import` that give a stand-in the settings of the official image.
 BASE_IMPORT_OPTIONS = (
