@@ -1,8 +1,6 @@
 """A dead link causes one alert and one recovery, whatever happens to the reports in between."""
 
 import asyncio
-import sqlite3
-from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -18,7 +16,6 @@ from tests.support.servers.notification_service import Inbox
 from thirdvote.api.shapes import Peer
 from thirdvote.core.settings import NOTIFY_DELAY_S
 from thirdvote.dashboard.notify.alerting.messages import TITLE_PREFIX
-from thirdvote.dashboard.notify.queue.outbox import Outbox
 from thirdvote.dashboard.owner_time import record_login_zone
 
 DUE_S = NOTIFY_DELAY_S + 30
@@ -100,14 +97,6 @@ async def test_removed_node_brings_no_link_back(inbox):
     node = build_node(1, members=(1,), config_list=(Peer(node=1),), membership_for_s=900.0)
     alone = replace(HEALTHY, nodes=(node,), links=HEALTHY.links[:1])
     assert "office: link 1 was removed" in await collect_titles(inbox, DEAD, LOST, alone)
-
-
-async def test_alert_is_stored_where_version_0_11_expects_it(inbox):
-    await collect_titles(inbox, DEAD)
-    with closing(sqlite3.connect(Outbox(inbox.directory).path)) as database:
-        assert not database.execute(
-            "SELECT * FROM troubles UNION SELECT * FROM warnings"
-        ).fetchall()
 
 
 @pytest.mark.parametrize(

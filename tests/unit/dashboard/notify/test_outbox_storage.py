@@ -44,7 +44,7 @@ OPEN = AlertState(1.0, (1.0,), notified_at=2.0)
 REPORT = replace(build_item("r"), topic=DELIVERY_ALERT.topic)
 DAY_S = 86_400.0
 
-# Version 0.11.0 expects each kind in this table.
+# An alert is deleted only from the table of its kind, so every release must use the same one.
 TABLES_BY_KIND = {
     ProblemKind.LOST: "troubles",
     NotificationKind.GROUP: "troubles",

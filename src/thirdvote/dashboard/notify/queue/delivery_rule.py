@@ -63,7 +63,7 @@ OVERTAKEN_TEXT = "a later alert had to be sent first"
 
 
 class Turn(IntEnum):
-    """When a message is tried. The values are stored, and version 0.11.0 knows no others."""
+    """When a message is tried. The values are stored, and the last release knows no others."""
 
     IN_ORDER = 0
     # At once, because an earlier message keeps failing.

@@ -47,8 +47,8 @@ _SEPARATOR_RE = re.compile(r",?\s+|,(?=[A-Za-z][A-Za-z0-9+.-]{0,31}://)")
 # A misspelt filter, which is safe to quote. Any other word could be part of a secret URL.
 _FILTER_RE = re.compile(r"(only|clusters)(=[\w*?.,-]{0,40})?")
 
-# The Settings page stores a name in a comment, where version 0.11.0 reads it too. The line has the
-# target's key, so that it never names another target after the file was edited by hand.
+# The Settings page stores a name in a comment. The line has the target's key, so that it never
+# names another target after the file was edited by hand.
 NAME_LINE_RE = re.compile(r"^# name ([0-9a-f]{16}) (.+)$", re.MULTILINE)
 
 EXAMPLE_HINT = "example of a line: only=urgent clusters=office,branch-* ntfys://ntfy.sh/my-topic"
