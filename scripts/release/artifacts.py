@@ -55,7 +55,8 @@ The dashboard asks for a setup code from the container's log, \
 and then shows a command that connects a cluster. \
 Without a container, `thirdvote enroll open` prints this command.
 That command also installs the `*.conf` files, `thirdvote-report*`, \
-`thirdvote-start-after-upgrade` and `thirdvote-take-over` on the nodes that need them. \
+`thirdvote-shutdown.service`, `thirdvote-start-after-upgrade` and `thirdvote-take-over` \
+on the nodes that need them. \
 Download these only to install them by hand, as `docs/connecting-clusters.md` describes.
 
 `SHA256SUMS` lists the checksums of the files. Replace any earlier copy, \

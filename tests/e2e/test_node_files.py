@@ -13,6 +13,7 @@ from thirdvote.node_setup.nodes.node_files import (
     GUARD_FILES,
     PROXMOX_FILES,
     REPORT_TIMER,
+    SHUTDOWN_NOTICE,
     TAKE_OVER,
     UPGRADE_HOOK,
 )
@@ -89,7 +90,7 @@ def test_files_are_installed_updated_and_removed(real_nodes, tmp_path):
         assert second.property("InvocationID", "corosync-qdevice") == daemon_invocation_id
 
         # The commands in the manual install the same files.
-        second.run("rm", *(file.path for file in (*GUARD_FILES, *UPGRADE_HOOK)))
+        second.run("rm", *(file.path for file in (*GUARD_FILES, *UPGRADE_HOOK, *SHUTDOWN_NOTICE)))
         source_directory = ROOT / "src/thirdvote/node_setup/proxmox_files"
         for line in read_marked_blocks()["boot-guard-by-hand"].splitlines():
             command = line.removeprefix("node1# ")

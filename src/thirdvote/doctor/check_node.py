@@ -322,6 +322,7 @@ def _check_guard_files(node: NodeFacts) -> Iterator[Finding]:
         BOOT_GUARDS,
         CLUSTER_COMMAND,
         REPORT_FILES,
+        SHUTDOWN_NOTICE,
         TAKE_OVER,
         UPGRADE_HOOK,
     )
@@ -347,6 +348,8 @@ def _check_guard_files(node: NodeFacts) -> Iterator[Finding]:
         message = "the node lacks the timer that reports changed timeouts and dead links"
     elif node.outdated_guard_files:
         message = "a helper file is outdated, or has been changed"
+    elif any(file.path in node.missing_guard_files for file in SHUTDOWN_NOTICE):
+        message = "the shutdown notice is missing, so ok-to-stop can miss this node's shutdown"
     elif CLUSTER_COMMAND.path in node.missing_guard_files:
         message = "thirdvote-cluster is missing, which the hourly check of the guests needs"
     else:

@@ -70,7 +70,12 @@ from thirdvote.doctor.observations import (
 from thirdvote.errors import UserError
 from thirdvote.explain.arbitrator_health import ArbitratorProblem, parse_certificate_warnings
 from thirdvote.explain.findings import FindingKind, Severity, worst_severity
-from thirdvote.node_setup.nodes.node_files import GUARD_FILES, REPORT_FILES, UPGRADE_HOOK
+from thirdvote.node_setup.nodes.node_files import (
+    GUARD_FILES,
+    REPORT_FILES,
+    SHUTDOWN_NOTICE,
+    UPGRADE_HOOK,
+)
 from thirdvote.node_setup.nodes.sbd import SbdConfig
 from thirdvote.types import ClusterName
 
@@ -1582,7 +1587,7 @@ def test_node_with_timer_needs_no_tune_after_an_edit(has_timer):
 
 
 @pytest.mark.parametrize("field", ["missing_guard_files", "outdated_guard_files"])
-@pytest.mark.parametrize("file", [*GUARD_FILES, *UPGRADE_HOOK, *REPORT_FILES])
+@pytest.mark.parametrize("file", [*GUARD_FILES, *UPGRADE_HOOK, *SHUTDOWN_NOTICE, *REPORT_FILES])
 def test_missing_or_outdated_guard_file_is_noted(field, file):
     assert "boot-guard-files" not in get_problem_ids(diagnose_node())
     assert "boot-guard-files" in get_problem_ids(diagnose_node(**{field: (file.path,)}))

@@ -46,7 +46,13 @@ FILES_CHECKSUM = compute_files_checksum(_SOURCES)
 # Nodes do not report the files for a VPN, which only some of them need.
 _DIGESTS = {name: sha256(text).hexdigest() for name, text in _SOURCES.items() if "vpn" not in name}
 # `tune` updates these only on Proxmox VE.
-_PROXMOX_NAMES = {"stop-after-guests.conf", "wait-for-sync.conf", "thirdvote-take-over"}
+_PROXMOX_NAMES = {
+    "report-shutdown.conf",
+    "stop-after-guests.conf",
+    "thirdvote-shutdown.service",
+    "thirdvote-take-over",
+    "wait-for-sync.conf",
+}
 # A drop-in that is masked with a link to /dev/null has this digest.
 _EMPTY_DIGEST = sha256().hexdigest()
 # The boot guard of the first version with the timer. A node with the timer has no older one.

@@ -33,6 +33,7 @@ from thirdvote.node_setup.nodes.node_files import (
     PROXMOX_FILES,
     REPORT_FILES,
     REPORT_SCRIPT,
+    SHUTDOWN_NOTICE,
     SHUTDOWN_ORDER,
     TAKE_OVER,
     UPGRADE_HOOK,
@@ -52,6 +53,7 @@ UP_TO_DATE = {
     **{guard: (guard.content, 0o644) for guard in BOOT_GUARDS},
     TAKE_OVER: (TAKE_OVER.content, 0o755),
     **{file: (file.content, 0o644 if file.is_drop_in else 0o755) for file in UPGRADE_HOOK},
+    **{file: (file.content, 0o644) for file in SHUTDOWN_NOTICE},
     **{file: (file.content, 0o755 if file == REPORT_SCRIPT else 0o644) for file in REPORT_FILES},
 }
 
@@ -167,7 +169,7 @@ def test_join_lists_installs_and_reports_the_files(cluster, reports):
 
     steps = [step.description for step in plan.steps]
     daemon_start = steps.index("n1: start corosync-qdevice, now and at each boot")
-    assert steps[:daemon_start].count("n2: write 11 helper files") == 1
+    assert steps[:daemon_start].count("n2: write 13 helper files") == 1
     assert not any(file.path in line for file in PROXMOX_FILES for line in output)
     assert node_files.describe_changes(plan.file_changes, in_detail=False) == [
         "helper files will be installed, which restarts nothing; --dry-run lists them"
@@ -207,7 +209,7 @@ def test_remove_keeps_only_foreign_drop_ins(cluster):
     foreign.write_text("[Unit]\n")
     plan, output = run_task(cluster.running_cluster, remove.plan, *REMOVE_ARGUMENTS)
 
-    assert "n1: delete 11 helper files" in output
+    assert "n1: delete 13 helper files" in output
     listing = node_files.describe_changes(plan.file_changes, in_detail=True)
     assert "will be deleted" in listing[0]
     assert f"  {TAKE_OVER.path} on n1, n2" in listing
