@@ -24,6 +24,7 @@ REMAINING_S = 40
 
 
 def ask(node, *options):
+    options = ("--ignore-guests", *options)
     result = node.run_unchecked("/usr/local/sbin/thirdvote-cluster", "ok-to-stop", *options)
     print(node.name, *options, result.returncode, result.stdout, result.stderr)
     return result.returncode, result.stdout
@@ -44,7 +45,8 @@ def test_node_waits_for_ha_and_takes_the_turn(real_nodes, tmp_path):
         pve1.shell("mkdir -p /etc/pve/ha; echo 'vm: 100' > /etc/pve/ha/resources.cfg")
         lab.paste()
         lab.wait_for_votes(3)
-        # The command needs neither this file, which `pvecm` puts on only one node, nor /etc/pve.
+        # The command does not need this file, which `pvecm` puts on only one node. With
+        # --ignore-guests, it does not need /etc/pve either.
         pve1.shell(f"systemctl stop copy-conf; rm /etc/pve {PKCS12_PATH}")
         assert all(0 <= age_s < 200 for age_s in report(lab))
         status, text = ask(pve1)

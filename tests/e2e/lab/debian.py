@@ -240,6 +240,9 @@ class DebianHost:
     def shut_down(self):
         """Shut down cleanly, and wait until the host is off."""
         self.run_unchecked("systemctl", "poweroff")
+        self.wait_until_off()
+
+    def wait_until_off(self):
         self._unshare.wait(SHUTDOWN_TIMEOUT_S)
 
     def end(self):

@@ -181,12 +181,20 @@ class ProxmoxNode(DebianHost):
         """Cut the power, or shut down first. The next boot finds the `PERSISTENT_PATHS`."""
         if not self.is_on:
             return
+        self.save_disk()
+        if shut_down:
+            self.shut_down()
+        self.unplug()
+
+    def save_disk(self):
+        """Keep the `PERSISTENT_PATHS` for the next boot, as before a node powers itself off."""
         disk = tempfile.mkdtemp(prefix=f"{self.name}-disk-", dir=self._shared)
         Path(disk).chmod(0o755)
         self.run("cp", "--archive", "--parents", *PERSISTENT_PATHS, disk)
         self._layers = f"{disk}:{self._root}"
-        if shut_down:
-            self.shut_down()
+
+    def unplug(self):
+        """Cut the network and the power, without saving anything."""
         # After a shutdown, the kernel may already have deleted the interface.
         with suppress(LabCommandError):
             self._switch.disconnect(self.name)
