@@ -30,13 +30,17 @@ def ask(node, *options):
     return result.returncode, result.stdout
 
 
+def read_nodes(lab):
+    with lab.arbitrator.control_client() as client:
+        (cluster,) = client.request({"command": "snapshot"})["snapshot"]["clusters"]
+    return sorted(cluster["nodes"], key=lambda node: node["node"])
+
+
 def report(lab):
     """Run the report script as its timer would, and return the ages that the arbitrator has."""
     for node in lab.nodes:
         node.run("systemctl", "start", "thirdvote-report.service")
-    with lab.arbitrator.control_client() as client:
-        (cluster,) = client.request({"command": "snapshot"})["snapshot"]["clusters"]
-    return [node["ha_for_s"] for node in sorted(cluster["nodes"], key=lambda node: node["node"])]
+    return [node["ha_for_s"] for node in read_nodes(lab)]
 
 
 def test_node_waits_for_ha_and_takes_the_turn(real_nodes, tmp_path):
@@ -48,6 +52,8 @@ def test_node_waits_for_ha_and_takes_the_turn(real_nodes, tmp_path):
         # The command does not need this file, which `pvecm` puts on only one node. With
         # --ignore-guests, it does not need /etc/pve either.
         pve1.shell(f"systemctl stop copy-conf; rm /etc/pve {PKCS12_PATH}")
+        # On a busy machine, the setup's guest check interrupts the first report, which then pauses.
+        poll_until(lambda: None not in report(lab), "both nodes have reported", 90, interval_s=5)
         assert all(0 <= age_s < 200 for age_s in report(lab))
         status, text = ask(pve1)
         assert (status, text.partition(" (")[0]) == (
@@ -57,7 +63,9 @@ def test_node_waits_for_ha_and_takes_the_turn(real_nodes, tmp_path):
 
         pve2.run("systemctl", "stop", "pve-ha-lrm")
         report(lab)
-        assert ask(pve1) == (1, "no: pve-ha-lrm is not running on pve2\n")
+        assert [node["is_ha_stopped"] for node in read_nodes(lab)] == [False, True]
+        # Within five minutes of meeting pve1, pve2 may still be booting, so this is no "no" yet.
+        assert ask(pve1)[1].startswith("not yet: HA needs")
         # This lab has no pmxcfs, for which the boot guard would wait.
         pve2.write_unit_file("pve-ha-lrm.service.d/zz.conf", "[Service]\nExecStartPre=\n")
         pve2.run("systemctl", "start", "pve-ha-lrm")
