@@ -1,7 +1,8 @@
 """Tests for each decision of `thirdvote-start-after-upgrade`, with fake programs and a fake clock.
 
 systemd runs the hook without arguments whenever corosync-qdevice has stopped. During an upgrade,
-the hook then runs itself with `--start`. tests/e2e/test_package_upgrade.py uses the real programs.
+the hook then runs itself with `--start`. test_package_upgrade.py and test_outdated_node.py in
+tests/e2e use the real programs.
 """
 
 import os
@@ -14,6 +15,11 @@ from thirdvote.node_setup.nodes.node_files import UPGRADE_HOOK
 
 HOOK = "thirdvote-start-after-upgrade"
 PROGRAM = "usr/sbin/corosync-qdevice"
+CONF = "etc/corosync/corosync.conf"
+PID_FILE = "run/corosync.pid"
+
+AFTER_REPAIR = "--start-after-repair"
+CONFLICTS = "Conflicts=corosync-qdevice.service thirdvote-node.service"
 
 RESET = "systemctl reset-failed corosync-qdevice"
 # An ordinary job would wait for pve-ha-lrm to stop, which in turn waits for quorum.
@@ -34,7 +40,15 @@ corosync-cmapctl() {
     ! is votes unset && echo "quorum.device.votes (u32) = $(get votes)"
 }
 
+journalctl() {
+    [[ $* == "--quiet _SYSTEMD_INVOCATION_ID=last-run" ]] || unexpected journalctl "$@"
+    get last_log
+}
+
 systemd-run() { record systemd-run "$@"; }
+
+# systemd tells the hook why the daemon has stopped.
+SERVICE_RESULT=$(get result)
 
 systemctl() {
     local unit=${!#}
@@ -43,6 +57,7 @@ systemctl() {
         "is-active --quiet "*) is "$unit" active ;;
         "is-active "*) get "$unit"; is "$unit" active ;;
         "show --property=MainPID --value corosync-qdevice") get pid ;;
+        "show --property=InvocationID --value corosync") echo last-run ;;
         "reset-failed "*) record systemctl "$@"; is reset works ;;
         "start "* | "restart "*) record systemctl "$@"; run_fake_job ;;
         *) unexpected systemctl "$@" ;;
@@ -73,7 +88,7 @@ def host(tmp_path):
     host.write(PROGRAM, "").chmod(0o755)
     host.write("proc/1/cmdline", "/sbin/init\0")
     (tmp_path / "proc/42").mkdir()
-    host.set(package="installed", votes=1, job="works", reset="works", pid=0)
+    host.set(package="installed", votes=1, job="works", reset="works", pid=0, result="success")
     host.set(corosync="active", corosync_qdevice="inactive", thirdvote_node="inactive")
     return host
 
@@ -157,6 +172,73 @@ class TestAfterStop:
         host.run("--help")
 
         assert host.get_calls() == []
+
+
+class TestOutdatedConf:
+    @pytest.fixture(autouse=True)
+    def meet_newer_node(self, host):
+        host.write(CONF, "totem {\n  config_version: 8\n  version: 2\n}\n")
+        message = "Received config version (9) is different than my config version (8)! Exiting"
+        host.set(result="exit-code", last_log=f"[CMAP  ] {message}")
+
+    def test_temporary_service_cancels_the_restart(self, host):
+        assert host.run().returncode == 0
+
+        options = f"--quiet --collect --no-block --property={CONFLICTS}"
+        assert host.get_timed_calls() == [(0, f"systemd-run {options} /{HOOK} {AFTER_REPAIR}")]
+
+    @pytest.mark.parametrize(
+        "state",
+        [
+            pytest.param({"result": "success"}, id="stopped by hand or for a shutdown"),
+            pytest.param({"last_log": "[MAIN  ] Completed service synchronization"}, id="crash"),
+            pytest.param({"last_log": ""}, id="no journal"),
+        ],
+    )
+    def test_other_stops_are_left_to_systemd(self, host, state):
+        host.set(**state)
+
+        result = host.run()
+
+        assert (result.returncode, result.stdout) == (0, "")
+        assert host.get_calls() == []
+
+    @pytest.mark.parametrize(
+        "conf", ["config_version: 9", "config_version: 80", "# config_version: 8", ""]
+    )
+    def test_file_that_was_replaced_since_gets_an_attempt(self, host, conf):
+        host.write(CONF, f"totem {{\n\t{conf}\n}}\n")
+
+        host.run()
+
+        assert host.get_calls() == []
+
+    def test_path_unit_waits_for_the_file_or_for_corosync(self, host):
+        result = host.run(AFTER_REPAIR)
+
+        assert result.returncode == 0
+        assert "another node has a newer" in result.stdout
+        (call,) = host.get_calls()
+        command, *properties = call.split(" --path-property=")
+        assert command.startswith("systemd-run --quiet --unit=corosync-qdevice ")
+        assert properties == [CONFLICTS, f"PathChanged=/{CONF}", f"PathExists=/{PID_FILE}"]
+
+    @pytest.mark.parametrize(("exit_second", "start_second"), [(2, 2), (60, 10)])
+    def test_path_unit_starts_after_corosync_has_exited(self, host, exit_second, start_second):
+        host.write(PID_FILE, "7\n")
+        host.schedule(exit_second, f"rm $ROOT/{PID_FILE}")
+
+        host.run(AFTER_REPAIR)
+
+        assert [second for second, _ in host.get_timed_calls()] == [start_second]
+
+    def test_repair_before_the_path_unit_is_not_missed(self, host):
+        host.write(PID_FILE, "7\n")
+        host.schedule(1, f"echo config_version: 9 > $ROOT/{CONF}; rm $ROOT/{PID_FILE}")
+
+        host.run(AFTER_REPAIR)
+
+        assert host.get_calls()[-1] == "systemctl start --no-block corosync-qdevice"
 
 
 class TestStart:
