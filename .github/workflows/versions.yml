@@ -20,7 +20,7 @@ jobs:
       volumes: [/tmp, /var/lib/containers]
     timeout-minutes: 120
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           fetch-depth: 0
