@@ -407,6 +407,39 @@ def test_each_mail_recipient_gets_own_retries(outbox, recipients):
     assert (state.waiting, state.problem, state.dropped) == (0, None, None)
 
 
+@pytest.mark.parametrize("field", ["to", "cc", "bcc"])
+def test_each_mail_recipient_has_a_stable_id_of_its_own(outbox, field):
+    def send_and_hang(url, message):
+        apprise_client.send(url, message)
+        return Failure(Cause.NO_RESPONSE, "timed out")
+
+    others = "first@example.org,second@example.org"
+    recipients = "to=admin@example.org" + ("," if field == "to" else f"&{field}=") + others
+    with FakeSmtpServer() as smtp:
+        targets = enqueue(outbox, smtp.url().replace("to=admin@example.org", recipients), ROUTINE)
+        deliver(outbox, targets, send_and_hang)
+        # An ID must not depend on who else gets the mail.
+        smtp.unknown_recipients = {"admin@example.org"}
+        retry(outbox, targets)
+
+    copies = [
+        (address, mail["mail"]["Message-ID"])
+        for mail in smtp.messages
+        for address in mail["recipients"]
+    ]
+    assert len(copies) == 5
+    assert len(set(copies)) == len({message_id for _, message_id in copies}) == 3
+    assert not any(address.partition("@")[0] in message_id for address, message_id in copies)
+
+
+def test_test_mails_share_no_id(outbox):
+    with FakeSmtpServer() as smtp:
+        targets = parse_targets(f"{smtp.url()}&cc=other@example.org", "notify")
+        for _ in range(2):
+            list(delivery.send_test_to_all(outbox, targets, "", apprise_client.send))
+    assert len({mail["mail"]["Message-ID"] for mail in smtp.messages}) == 4
+
+
 def test_wrong_mail_login_gets_one_attempt(outbox):
     offers = []
     targets = enqueue(outbox, "json://127.0.0.1:1", LONG_PROBLEM_ITEM, ROUTINE)

@@ -30,6 +30,9 @@ _LOGIN_REQUIRED_CODE = 530
 # The client announces a message's size, so a server can send this reply before it has the text.
 _TOO_LARGE_CODE = 552
 
+# Matches a mail's ID up to its @. The header may be folded.
+_MESSAGE_ID_RE = re.compile(r"^Message-ID:\s+<[^@]*", re.MULTILINE)
+
 
 def patch_smtplib() -> None:
     smtplib.SMTP = _SMTP  # type: ignore[misc]
@@ -80,10 +83,10 @@ class _SMTP(smtplib.SMTP):
     def sendmail(
         self, from_addr: str, to_addrs: Any, msg: Any, *args: Any, **kwargs: Any
     ) -> dict[str, tuple[int, bytes]]:
-        """Send to those recipients who still need the message, and record who has got it."""
+        """Send a copy to each recipient who still needs the message, and record who has got it."""
         attempt = get_attempt()
         due = {
-            address: recipient
+            recipient: address
             for address in to_addrs
             if attempt.is_for(recipient := _identify(address))
             if not attempt.is_reached.setdefault(recipient, False)
@@ -93,13 +96,23 @@ class _SMTP(smtplib.SMTP):
         if self.sock is None:
             # The server has hung up on an earlier recipient, whose error is the one to report.
             raise smtplib.SMTPServerDisconnected
-        if attempt.message_id:
-            # apprise makes up a new ID for each attempt, and offers no way to choose one.
-            msg = re.sub(r"(?m)(?<=^Message-ID:)\s+<[^@]*", f" <{attempt.message_id}", msg, count=1)
+
+        refused: dict[str, tuple[int, bytes]] = {}
         with _record(self._find_rejection_cause):
-            refused = super().sendmail(from_addr, list(due), msg, *args, **kwargs)
-        attempt.is_reached |= {due[address]: True for address in due.keys() - refused.keys()}
-        # smtplib raises this only if all recipients are refused. apprise 1 ignores the others.
+            # apprise adds Cc and Bcc to the mail for each To. One transaction has only one ID.
+            for recipient, address in due.items():
+                copy = _replace_message_id(msg, attempt.message_id, recipient)
+                try:
+                    super().sendmail(from_addr, [address], copy, *args, **kwargs)
+                except smtplib.SMTPRecipientsRefused as refusal:
+                    refused |= refusal.recipients
+                else:
+                    attempt.is_reached[recipient] = True
+                if self.sock is None:
+                    break
+            if not any(attempt.is_reached[recipient] for recipient in due):
+                raise smtplib.SMTPRecipientsRefused(refused)
+        # Like smtplib, we raise this only if all recipients are refused. apprise 1 ignores others.
         if refused:
             error = smtplib.SMTPRecipientsRefused(refused)
             attempt.errors.append(
@@ -173,6 +186,22 @@ class _SMTPS(smtplib.SMTP_SSL, _SMTP):
 def _identify(address: str) -> str:
     """Return the ID under which the outbox stores a recipient."""
     return hashlib.sha256(parseaddr(address)[1].lower().encode()).hexdigest()[:16]
+
+
+def _replace_message_id(mail: str, message_id: str, recipient: str) -> str:
+    """Return the mail with an ID that depends only on the message and the recipient.
+
+    apprise makes up a new ID for each attempt, and offers no way to choose one. Recipients must not
+    share an ID, because a mailbox may discard a mail whose ID its server has already seen.
+    """
+
+    def build_header(match: re.Match[str]) -> str:
+        # A test message has no ID and is never retried, so apprise's random one will do.
+        origin = message_id or match[0]
+        digest = hashlib.sha256(f"{origin} {recipient}".encode()).hexdigest()[:32]
+        return f"Message-ID: <thirdvote-{digest}"
+
+    return _MESSAGE_ID_RE.sub(build_header, mail, count=1)
 
 
 def _create_ssl_context() -> ssl.SSLContext:
