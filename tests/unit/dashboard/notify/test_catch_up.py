@@ -3,16 +3,18 @@
 import io
 import sqlite3
 from contextlib import closing
+from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
 
-from tests.support.deliveries import record_attempt, record_failure
+from tests.support.deliveries import build_item, record_attempt, record_failure
 from tests.support.samples.clusters import build_cluster, build_degraded_cluster
 from tests.support.samples.notifications import HEALTHY_ITEM
 from tests.support.servers.dashboard import NOW, create_dashboard
 from thirdvote.backup import archive
 from thirdvote.backup.restore import restore
+from thirdvote.dashboard.notify.alerting.alerts import DELIVERY_ALERT
 from thirdvote.dashboard.notify.queue.failures import Cause, Failure
 from thirdvote.dashboard.notify.queue.outbox import Outbox
 from thirdvote.dashboard.notify.service import NotificationService
@@ -21,6 +23,7 @@ from thirdvote.dashboard.state.live_state import Change
 
 OLD, NEW = parse_targets("json://127.0.0.1:1/old json://127.0.0.1:1/new", "notify")
 ALERT_TITLE = "office: node 2 is offline; node 1 keeps running"
+UNCONFIRMED = Failure(Cause.MAY_HAVE_ARRIVED, "a redirect")
 
 
 class Office:
@@ -44,11 +47,11 @@ class Office:
             await service.queue_due_messages()
             await service.catch_up()
 
-    def receive(self, target):
+    def receive(self, target, failure=None):
         outbox = Outbox(self.directory)
         messages = outbox.get_queue(target)
         for message in messages:
-            outbox.record_attempt(target, message, None, self.now)
+            outbox.record_attempt(target, message, failure, self.now)
         return [item.title for message in messages for item in message.items]
 
 
@@ -85,6 +88,46 @@ async def test_dropped_alert_is_repeated_when_the_target_works(office):
     outbox.record_test(OLD, None, office.now)
     await office.run(OLD)
     assert office.receive(OLD) == [ALERT_TITLE]
+
+
+@pytest.mark.parametrize("target", [OLD, NEW], ids=["old", "new"])
+@pytest.mark.parametrize("proof", ["test", "message"])
+@pytest.mark.parametrize("response", [None, UNCONFIRMED], ids=["confirmed", "unconfirmed"])
+async def test_unconfirmed_alert_is_repeated_once(office, target, proof, response):
+    outbox = Outbox(office.directory)
+    await office.run(target)
+    assert office.receive(target, UNCONFIRMED) == [ALERT_TITLE]
+    outbox.record_test(target, UNCONFIRMED.text, office.now)
+    await office.run(target)
+    assert office.receive(target) == []
+
+    for expected_titles in ([ALERT_TITLE], []):
+        if proof == "test":
+            outbox.record_test(target, None, office.now)
+        else:
+            outbox.save({}, office.now, [build_item("a")], [target])
+            office.receive(target)
+        await office.run(target)
+        assert office.receive(target, response) == expected_titles
+
+
+async def test_unconfirmed_alert_that_has_ended_is_not_repeated(office):
+    office.receive(OLD, UNCONFIRMED)
+    await office.run(OLD, build=build_cluster)
+    assert office.receive(OLD, UNCONFIRMED) == ["office is healthy again"]
+    Outbox(office.directory).record_test(OLD, None, office.now)
+    await office.run(OLD, build=build_cluster)
+    assert office.receive(OLD) == []
+
+
+def test_unconfirmed_failure_report_is_followed_by_its_end(tmp_path):
+    outbox = Outbox(tmp_path)
+    report = replace(build_item("a"), topic=DELIVERY_ALERT.topic)
+    outbox.save({}, 1.0, [report], [OLD])
+    record_attempt(outbox, OLD, 2.0, UNCONFIRMED)
+    outbox.record_test(OLD, None, 3.0)
+    outbox.save({}, 4.0, [replace(report, is_well=True)], [OLD])
+    assert outbox.get_state(OLD).waiting == 1
 
 
 async def test_target_of_an_earlier_version_is_not_new(office):

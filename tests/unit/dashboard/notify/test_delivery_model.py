@@ -1,12 +1,14 @@
 """Check the promises of the delivery rule in random histories, with a real outbox and a fake clock.
 
 The model knows nothing of how the rule works. It only sees what each target is offered, and decides
-how the target responds. A *poison* is a message that even a working target never accepts. Times are
-in seconds of true time, from which the arbitrator's clock differs after a step.
+how the target responds. A *poison* is a message that even a working target never accepts. A *doubt*
+is a response that leaves open whether the message has arrived. Times are in seconds of true time,
+from which the arbitrator's clock differs after a step.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass, field
 from datetime import datetime
 from math import inf
@@ -34,6 +36,11 @@ OUTAGES = (
 )
 HANG = OUTAGES[-1]
 POISON = Failure(Cause.UNKNOWN, "not this one")
+# The first stands for a redirect, `"ok": false` and a proxy's empty response.
+DOUBTS = (Failure(Cause.MAY_HAVE_ARRIVED, "302"), Failure(Cause.RELAY_FAILED, "424"))
+
+# How often a target may get one item, apart from the repeats that overtaking causes.
+MAX_COPIES = 2
 
 
 @dataclass(frozen=True)
@@ -222,6 +229,99 @@ def test_promises_hold_in_a_random_history(seed, tmp_path, monkeypatch):
     # Only a later message that arrives shows that a poison is one.
     world.queue_news(may_be_poison=False)
     world.pass_time(12 * HOUR_S)
+
+    for receiver in world.receivers:
+        world.check_result(receiver)
+
+
+class DoubtfulWorld(World):
+    """A world in which targets also respond with doubts, and are told what they have missed."""
+
+    def __init__(self, seed, directory, monkeypatch):
+        super().__init__(seed, directory, monkeypatch)
+        self.doubts = {}
+        # For each target, the messages that it may have got, as pairs of an ID and its news.
+        self.copies = {target: [] for target in self.targets}
+        # Pairs of a target and news, if the target has confirmed anything since it got that news.
+        self.confirmed = set()
+
+    def get_latest_news(self):
+        return {news.item.topic: news for news in self.news}
+
+    def change_doubt(self):
+        target = self.rng.choice(self.targets)
+        if self.doubts.pop(target, None) is None:
+            self.doubts[target] = self.rng.choice(DOUBTS)
+
+    def send_test(self):
+        for receiver in self.receivers:
+            failure = receiver.outage or self.doubts.get(receiver.target)
+            self.outbox.record_test(receiver.target, failure and failure.text, self.clock)
+            if failure is None:
+                self.on_confirmed(receiver.target)
+        self.catch_up()
+
+    def on_confirmed(self, target):
+        self.confirmed |= {(target, news) for _, news in self.copies[target]}
+
+    def catch_up(self):
+        """Tell the targets of the problems that last, as the service does."""
+        for target, topics in self.outbox.find_missed_topics(self.targets).items():
+            for topic, news in self.get_latest_news().items():
+                if topic in topics and not news.item.is_well:
+                    self.outbox.catch_up(target, self.clock, [news.item])
+
+    def attempt(self, receiver, message):
+        target = receiver.target
+        news = self.news[int(message.items[0].title)]
+        failure = receiver.outage or (POISON if news.is_poison else self.doubts.get(target))
+        if failure is None or failure in DOUBTS:
+            self.copies[target].append((message.id, news))
+            self.check_copies(target, news)
+        if failure is None:
+            receiver.accepted.append(news)
+            self.on_confirmed(target)
+        self.outbox.record_attempt(target, message, failure, self.clock)
+        self.catch_up()
+
+    def check_copies(self, target, news):
+        copies = Counter(id_ for id_, other in self.copies[target] if other is news)
+        limit = MAX_COPIES if (target, news) in self.confirmed else 1
+        assert len(copies) <= limit, "the target is flooded"
+        # Each earlier message can cause a repeat when it arrives, or one as the proof that it is a
+        # poison. So can its copy.
+        assert max(copies.values()) <= 1 + MAX_COPIES * news.number, "a message is repeated"
+
+    def check_deadlines(self):
+        """Check nothing, because a doubt ends a message without delivering it."""
+
+    def check_result(self, receiver):
+        assert self.outbox.get_state(receiver.target).waiting == 0
+        for news in self.get_latest_news().values():
+            if news.item.is_well or news.is_poison or news in receiver.accepted:
+                continue
+            ids = {id_ for id_, other in self.copies[receiver.target] if other is news}
+            assert len(ids) == MAX_COPIES, "a repaired target is not told of a problem"
+
+
+@pytest.mark.parametrize("seed", range(scale_examples(40)))
+def test_doubtful_target_is_told_but_not_flooded(seed, tmp_path, monkeypatch):
+    world = DoubtfulWorld(seed, tmp_path, monkeypatch)
+    events = (world.queue_news, world.change_doubt, world.change_outage, world.send_test)
+    for event in world.rng.choices(events, weights=(12, 6, 3, 2), k=EVENT_COUNT):
+        event()
+        world.pass_time(world.rng.choice((5.0, 600.0, 2 * HOUR_S)))
+
+    world.doubts.clear()
+    for receiver in world.receivers:
+        receiver.outage = None
+    if world.rng.random() < 0.5:
+        world.send_test()
+        world.pass_time(2 * HOUR_S)
+    # A poison, or the copy of one, leaves the queue only after a later message has arrived.
+    for _ in range(2):
+        world.queue_news(may_be_poison=False)
+        world.pass_time(6 * HOUR_S)
 
     for receiver in world.receivers:
         world.check_result(receiver)

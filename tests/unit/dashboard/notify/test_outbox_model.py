@@ -75,6 +75,7 @@ class World:
         self.last_id = 0
         self.queues = defaultdict(lambda: Queue([]))
         self.missed = defaultdict(set)
+        self.unconfirmed = defaultdict(set)
         self.drops = defaultdict(list)
 
     @property
@@ -95,15 +96,21 @@ class World:
             )
             self.queues[target].on_queued()
 
-    def expect_told(self, targets, items):
+    def expect_told(self, items):
         self.collect_drops()
-        for target in targets:
-            self.missed[target] -= {item.topic for item in items}
+        for topics in (*self.missed.values(), *self.unconfirmed.values()):
+            topics.difference_update(item.topic for item in items)
+
+    def expect_confirmation(self, target):
+        for member in list_family(target):
+            if member.key.startswith(target.key):
+                self.missed[member] |= self.unconfirmed.pop(member, set())
 
     def collect_drops(self):
         for target, queue in self.queues.items():
             for drop in queue.drops:
                 self.missed[target] |= drop.missed_topics
+                self.unconfirmed[target] |= drop.unconfirmed_topics
                 self.drops[target.url].append(f"{self.now}: {drop.reason}")
             queue.drops.clear()
 
@@ -112,14 +119,16 @@ class World:
         self.outbox.save({}, self.now, items, TARGETS)
         for message_items in split_into_messages(items):
             self.expect_message(self.now, message_items, TARGETS)
-        self.expect_told(QUEUES, items)
+        self.expect_told(items)
 
     def catch_up(self):
         target = self.rng.choice(TARGETS)
         items = [build_item(min(self.missed[target], default="a"))]
         self.outbox.catch_up(target, self.now, items)
-        self.expect_message(self.now, [replace(item, topic="") for item in items], [target])
-        self.expect_told([target], items)
+        self.missed[target] -= {item.topic for item in items}
+        if self.queues[target].sent_at is not None:
+            items = [replace(item, topic="") for item in items]
+        self.expect_message(self.now, items, [target])
 
     def bypass(self):
         item = build_item(self.rng.choice("abcABC"))
@@ -133,7 +142,7 @@ class World:
                 self.expect_message(
                     queued_at, self.queues[target].on_bypassed({item: queued_at}), [target]
                 )
-        self.expect_told(QUEUES, [item])
+        self.expect_told([item])
 
     def attempt(self):
         target = self.rng.choice(QUEUES)
@@ -149,6 +158,9 @@ class World:
     def expect_attempt(self, target, message, failure):
         if self.queues[target].on_attempt(message.id, failure, self.now):
             return None
+        if failure is None:
+            self.unconfirmed[target] -= message.topics
+            self.expect_confirmation(target)
         error = failure and failure.text
         if not delivery_rule.has_reached_somebody(failure):
             return DeliveryResult(target.name, error)
@@ -177,6 +189,7 @@ class World:
             )
         self.queues[target].sent_at = self.now
         self.drops[target.url].clear()
+        self.expect_confirmation(target)
 
     def fail_test(self):
         target = self.rng.choice(TARGETS)
@@ -192,6 +205,7 @@ class World:
         for member in list_family(removed):
             self.queues[member] = Queue([])
             self.missed[member].clear()
+            self.unconfirmed[member].clear()
 
     def check_queues(self):
         outbox = self.outbox

@@ -66,6 +66,10 @@ def drop(reason, topics=""):
     return Drop(reason, frozenset(topics))
 
 
+def unconfirmed(topics):
+    return Drop("maybe", unconfirmed_topics=frozenset(topics))
+
+
 OUTDATED = drop(OVERTAKEN_TEXT)
 
 # The messages, the results, the expected log, and the drops. Each queue is empty in the end.
@@ -77,7 +81,14 @@ STORIES = {
     "service demands at most an hour": ("a", "lLd.", "1 500s 1 3600s 1 240s 1", []),
     "demand also delays a substitute": ("a b", "eel..", "1 60s 1 120s 1> 500s 2 1", []),
     "refused headline restores the text": ("a", "ttt.", "1> 1* 60s 1> 1*", []),
-    "possible arrival is not repeated": ("a b", "m.", "1 2", [drop("maybe")]),
+    "possible arrival is not repeated": ("a b", "m.", "1 2", [unconfirmed("a")]),
+    "possible arrival is replaced": ("ab a", "m.", "1 2", [unconfirmed("b")]),
+    "unconfirmed proof misses nothing": (
+        "a b",
+        "eee. e eeeeeeee m e",
+        "1 60s 1 120s 1> 2 1 60s 1 120s 1 240s 1 480s 1 900s 1 900s 1 900s 1 900s 1> 2 1",
+        [unconfirmed(""), drop("error", "a")],
+    ),
     "missed recipient is no drop": ("a b", "p.", "1 2", []),
     "held message yields": ("a b", "r.", "1 60s 2", [drop("request", "a")]),
     "held message is replaced": ("ab a", "r.", "1 60s 2", [drop("request", "b")]),

@@ -14,6 +14,8 @@ A duplicate is better than a loss, so an outage of a target drops nothing:
 - A target that hangs may only be slow, and take every attempt. Its pauses grow to an hour, and it
   is then offered only its newest message.
 - An emergency that arrives drops the older routine news on its topic, which is no longer true.
+- A message that somebody may have got is not retried. Its topics are *unconfirmed*, and count as
+  missed once the target has confirmed another message or a test.
 - A mail recipient who misses a message that others get continues in a queue of their own.
 
 This module reads no clock and does no I/O. `outbox.py` loads a `Queue`, calls it, and stores it.
@@ -140,6 +142,8 @@ class Drop(NamedTuple):
 
     reason: str
     missed_topics: frozenset[str] = frozenset()
+    # These take the place of `missed_topics` if somebody may have got the news.
+    unconfirmed_topics: frozenset[str] = frozenset()
 
 
 @dataclass(slots=True)
@@ -213,10 +217,14 @@ class Queue:
         # The queue's limit may have dropped the message during the attempt.
         message = next((queued for queued in self.messages if queued.id == message_id), None)
         if has_reached_somebody(failure):
+            topics: frozenset[str] = frozenset()
             if message is not None:
+                # A repeat that only tests the target has no news that it could miss.
+                if message.arrival is not Arrival.EARLY:
+                    topics = self._find_last_topics(message)
                 self._on_arrived(message)
             if failure is not None and not failure.missed_recipients:
-                self.drops.append(Drop(failure.text))
+                self.drops.append(Drop(failure.text, unconfirmed_topics=topics))
             self.outage = Outage()
             self.sent_at = now
             return False
@@ -358,10 +366,14 @@ class Queue:
 
     def _drop(self, message: Message, reason: str) -> None:
         self.messages.remove(message)
+        self.drops.append(Drop(reason, self._find_last_topics(message)))
+        self.remove_finished()
+
+    def _find_last_topics(self, message: Message) -> frozenset[str]:
+        """Return those of a message's topics that no later message has."""
         later = [other for other in self.messages if other.id > message.id]
         covered = {""}.union(*(other.topics for other in later))
-        self.drops.append(Drop(reason, frozenset(message.topics - covered)))
-        self.remove_finished()
+        return frozenset(message.topics - covered)
 
     def _find_least_needed(self) -> Message:
         """Return the oldest routine message, if possible one that later ones have replaced."""
