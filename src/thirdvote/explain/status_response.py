@@ -41,6 +41,8 @@ class StatusResponse(TypedDict, total=False):
     connections: int
     connections_before_init: int
     connections_max: int
+    refused_connections: int
+    tls_failures: int
     clusters: int
     has_had_clusters: bool
     ledger: dict[str, Any]

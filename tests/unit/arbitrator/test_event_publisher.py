@@ -1,6 +1,7 @@
 """Tests for the events that reach the history although the log's rate limit drops them."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
@@ -60,3 +61,15 @@ async def test_only_the_log_limits_owners_and_joined_nodes(event):
 )
 async def test_other_peers_are_limited_everywhere(event):
     assert publish_repeatedly(event) == (Limits().log_burst, Limits().log_burst)
+
+
+def test_repeated_refusal_reaches_the_history_as_rarely_as_the_log():
+    lines = []
+    received = []
+    clock = SimpleNamespace(now=0.0, time=lambda: clock.now, call_later=lambda *_: None)
+    publisher = EventPublisher(clock, EventLog(lines.append, format_json, LogLevel.INFO, Limits()))
+    publisher.subscribe(received.append, LogLevel.INFO)
+    for second in range(3_601):
+        clock.now = float(second)
+        publisher.publish(LogEvent(LogLevel.WARNING, EventKind.REFUSED, "", address=ADDRESS))
+    assert len(received) == len(lines) <= Limits().log_burst + 6

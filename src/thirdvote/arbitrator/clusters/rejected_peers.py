@@ -29,7 +29,13 @@ from thirdvote.arbitrator.clusters.known_clusters import KnownClusters
 from thirdvote.common.system.deployment import previous_data_hint
 from thirdvote.core.model import cluster as models
 from thirdvote.core.model.events import EventKind, LogEvent
-from thirdvote.core.model.reasons import REJECTED_BY_PEER, Reason, ReasonCode, free_text_reason
+from thirdvote.core.model.reasons import (
+    REJECTED_BY_PEER,
+    TLS_FAILURES,
+    Reason,
+    ReasonCode,
+    free_text_reason,
+)
 from thirdvote.core.portable.quoting import escape_unprintable
 from thirdvote.explain.causes import advise_reenrolment, offer_reenrolment
 from thirdvote.explain.cluster_state import STATE_EVENTS
@@ -133,9 +139,16 @@ def summarize_unauthenticated(
 
 
 class RejectionTracker:
-    """Collects rejections from the event stream, using bounded time and memory."""
+    """Collects rejections from the event stream, using bounded time and memory.
+
+    Attributes:
+        refusal_count: The refused connections since the start. Few of them reach the history.
+        tls_failure_count: Those among them whose cause is a handshake or a certificate.
+    """
 
     def __init__(self, known: KnownClusters, is_removed: Callable[[str | None], bool]) -> None:
+        self.refusal_count = 0
+        self.tls_failure_count = 0
         self._known = known
         self._is_removed = is_removed
         # Both are ordered by the time of the latest rejection, oldest first.
@@ -147,6 +160,9 @@ class RejectionTracker:
 
         `is_certified` means that the peer has presented a certificate from our CA.
         """
+        if event.event == EventKind.REFUSED:
+            self.refusal_count += 1
+            self.tls_failure_count += _get_reason_code(event) in TLS_FAILURES
         if event.event == EventKind.JOINED:
             self._on_joined(event)
         elif event.event == EventKind.ENROLMENT:

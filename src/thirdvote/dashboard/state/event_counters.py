@@ -12,7 +12,6 @@ from datetime import datetime
 
 from thirdvote.api.shapes import Cluster, Event
 from thirdvote.core.model.events import EventKind
-from thirdvote.core.model.reasons import TLS_FAILURES
 from thirdvote.dashboard.state.live_state import Change, LiveState, is_grant
 
 # Histogram bounds, in seconds.
@@ -43,8 +42,6 @@ class EventCounters:
 
     def __init__(self, state: LiveState) -> None:
         self.decisions = 0
-        self.refused = 0
-        self.tls_failures = 0
         self.waits = Histogram(WAIT_BUCKETS)
         self.round_trips = Histogram(ROUND_TRIP_BUCKETS)
 
@@ -80,10 +77,6 @@ class EventCounters:
     def _on_event(self, event: Event) -> None:
         if event.event == EventKind.DECIDED:
             self.decisions += 1
-        elif event.event == EventKind.REFUSED:
-            self.refused += 1
-            if event.why in TLS_FAILURES:
-                self.tls_failures += 1
         elif event.cluster is not None and event.event == EventKind.HELD_BACK:
             self._waiting_since.setdefault(event.cluster, _timestamp(event))
         elif event.cluster in self._waiting_since and is_grant(event):

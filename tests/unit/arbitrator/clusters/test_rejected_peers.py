@@ -82,6 +82,16 @@ def credentials_for(*clusters):
     return ServerCredentials(last_use_by_cluster=dict.fromkeys(clusters, -inf))
 
 
+async def test_refusals_beyond_the_logs_limit_are_counted(tmp_path):
+    async with run_control_server(tmp_path) as harness:
+        for code in [ReasonCode.TLS_FAILED] * 100 + [ReasonCode.INIT_TIMEOUT]:
+            event = LogEvent(LogLevel.WARNING, EventKind.REFUSED, "", address="192.0.2.1:1")
+            harness.server.emit(replace(event, details=EventDetails(reason=Reason(code))))
+        rejections = harness.server.rejections
+
+    assert (rejections.refusal_count, rejections.tls_failure_count) == (101, 100)
+
+
 def issue_forged(authority, directory):
     """Return an expired certificate that names our CA but is signed by another key."""
     return make_authority(directory / "forged", "Test CA").issue("office", EXPIRED)

@@ -34,7 +34,6 @@ from thirdvote.api.shapes import (
     Level,
     OwnCertificate,
 )
-from thirdvote.core.model.reasons import ReasonCode
 from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.dashboard.state.event_counters import EventCounters
 from thirdvote.dashboard.state.live_state import LiveState
@@ -136,19 +135,14 @@ def test_wait_without_a_vote_is_not_counted():
     assert counters._waiting_since == {}
 
 
-def test_round_trips_and_rejections_are_counted():
+def test_round_trips_are_counted():
     live_state = LiveState()
     counters = EventCounters(live_state)
     live_state.set_cluster("web", build_cluster(name="web"), NOW)
-    emit_event(live_state, "refused", cluster=None, why=ReasonCode.INIT_TIMEOUT)
-    emit_event(live_state, "refused", cluster=None, why=ReasonCode.TLS_FAILED)
-    emit_event(live_state, "refused", why=ReasonCode.CERTIFICATE_OF_ANOTHER)
     values = counter_values(counters)
 
     assert values["round_trip_seconds_count"] == 2
     assert round(values["round_trip_seconds_sum"], 6) == 0.0024
-    assert values["refused_connections_total"] == 3
-    assert values["tls_failures_total"] == 2
 
 
 def sample_values(metrics):
@@ -159,6 +153,14 @@ def sample_values(metrics):
             key = (sample.name, *sample.labels.values()) if sample.labels else sample.name
             values[key] = sample.value
     return values
+
+
+def test_refusals_are_counted_by_the_arbitrator():
+    status = replace(STATUS, refused_connections=3, tls_failures=2)
+    values = sample_values(arbitrator_metrics(status, problem_count=0))
+
+    assert values["thirdvote_refused_connections_total"] == 3
+    assert values["thirdvote_tls_failures_total"] == 2
 
 
 def cluster_samples(*clusters, limit=1_000):
