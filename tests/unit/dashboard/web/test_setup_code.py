@@ -273,6 +273,7 @@ def test_code_is_logged_in_the_format_of_the_journal(harness, monkeypatch):
         ({}, " logs thirdvote</code>"),
         ({"ARBITRATOR_CONTAINER": "second"}, " logs second</code>"),
         ({"KUBERNETES_SERVICE_HOST": "192.0.2.1"}, "kubectl logs deploy/thirdvote"),
+        ({"SUPERVISOR_SOCKET": "x"}, "Log tab"),
         ({"SUPERVISOR_TOKEN": "x"}, "Log tab"),
     ],
 )
