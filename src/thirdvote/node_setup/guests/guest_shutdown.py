@@ -15,7 +15,7 @@ from thirdvote.core.portable.stop_wait import Answer
 from thirdvote.errors import UserError
 from thirdvote.node_setup.conf.cluster import parse_cluster
 from thirdvote.node_setup.execution.host import Host
-from thirdvote.node_setup.guests.guest_config import Guest, parse_guests, parse_sections
+from thirdvote.node_setup.guests.guest_config import Guest, list_disks, parse_guests, parse_sections
 from thirdvote.node_setup.guests.guest_facts import read_files
 from thirdvote.node_setup.guests.guest_ha import HaManager
 
@@ -47,16 +47,30 @@ def _find_replicated_guests(files: Mapping[str, str], others: Collection[str]) -
     """Return the replicated guests that HA would move to one of the other nodes."""
     if _SAFE_POLICY_RE.search(files.get("datacenter.cfg", "")):
         return []
+    guests = parse_guests(files)
     # HA's status is left out, because an upgrade freezes the guests for only a few seconds.
-    ha = HaManager({**files, "ha/manager_status": ""})
+    ha_files = {**files, "ha/manager_status": ""}
+    managers = {
+        node: HaManager(ha_files, {guest.service for guest in guests if guest.node == node})
+        for node in others
+    }
+    storages = parse_sections(files, "storage.cfg")
+    unreplicable = {storage.name for storage in storages if storage.kind != "zfspool"}
     # A disabled or failing job counts, because its replica is older still. Its target is no guide,
     # because that names the guest's own node for a while after a failover.
     replicated = {job.name.partition("-")[0] for job in parse_sections(files, "replication.cfg")}
     return [
         guest
-        for guest in parse_guests(files)
+        for guest in guests
         # This errs on the safe side if corosync.conf has another name for a node than /etc/pve.
         if guest.node not in others
         and str(guest.vmid) in replicated
-        and any(ha.would_move(guest.service, node) for node in others)
+        and not _has_disks_only_on(guest, unreplicable)
+        and any(ha.would_move(guest.service, node) for node, ha in managers.items())
     ]
+
+
+def _has_disks_only_on(guest: Guest, storages: set[str]) -> bool:
+    """Return whether all disks are there. A job remains after they have moved to shared storage."""
+    used = {volume.partition(":")[0] for _, volume, _ in list_disks(guest.active_settings)}
+    return bool(used) and used <= storages

@@ -33,6 +33,19 @@ def rule(*settings):
     return {"ha/rules.cfg": section("node-affinity: a", "resources ct:100", *settings)}
 
 
+def apart_from_guest_on(node):
+    return {
+        f"nodes/{node}/lxc/101.conf": "hostname: other\n",
+        "ha/resources.cfg": section("ct: 100") + section("ct: 101"),
+        "ha/rules.cfg": section(
+            "resource-affinity: a", "resources ct:100,ct:101", "affinity negative"
+        ),
+    }
+
+
+THREE_NODES = PROXMOX.replace(
+    "nodelist {", "nodelist {\n  node {\n    nodeid: 3\n    ring0_addr: 10.0.0.3\n  }"
+)
 FROZEN = '{"service_status": {"ct:100": {"state": "freeze"}}}'
 AT_RISK = {
     "running": {},
@@ -43,6 +56,9 @@ AT_RISK = {
     "policy conditional": policy("conditional"),
     "policy failover": policy("failover"),
     "preferred node": rule("nodes pve1"),
+    "apart from a guest on the same node": apart_from_guest_on("pve1"),
+    "apart, with a free node": apart_from_guest_on("pve2") | {"corosync.conf": THREE_NODES},
+    "one disk is shared": {CT_PATH: f"{REPLICATED_CT}mp0: nas:100/a.raw,mp=/a\n"},
     "renamed node": {"corosync.conf": PROXMOX.replace("name: pve1", "name: pve1.lan")},
 }
 SAFE = {
@@ -52,6 +68,8 @@ SAFE = {
     "disabled": resource("disabled"),
     "no HA": {"ha/resources.cfg": ""},
     "another guest's job": job("1000-0", "target pve2"),
+    "apart from a guest on the survivor": apart_from_guest_on("pve2"),
+    "disks have moved to shared storage": {CT_PATH: "rootfs: nas:100/a.raw\n"},
     "strict rule": rule("nodes pve1", "strict 1"),
     "strict rule, old job": rule("nodes pve1", "strict 1") | job("100-0", "target pve1"),
 }
