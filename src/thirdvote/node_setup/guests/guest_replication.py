@@ -44,7 +44,10 @@ class Replication:
         # A node runs one job at a time, so this guest's job may be waiting for another's.
         self._transfer_s = now - source.replicating_since
         # A job that waits for a suspended pool may never end, and then counts no failure.
-        hangs = source.replicating_since > 0 and self._transfer_s >= MAX_FIRST_TRANSFER_S
+        # If this guest was replicated since that job began, a crash has only left its state behind.
+        synced_at = source.synced_at.get(str(vmid), 0)
+        limit_s = MAX_TRANSFER_S if synced_at else MAX_FIRST_TRANSFER_S
+        hangs = synced_at < source.replicating_since and self._transfer_s >= limit_s
         # Whether the jobs have failed for a day, or have hung for longer than any transfer takes.
         self.is_stuck = bool(jobs) and (hangs or (self._failures or 0) >= MAX_FAILURES)
 

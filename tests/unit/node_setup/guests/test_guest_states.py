@@ -332,6 +332,9 @@ def judge_silent_pool(state, lines=ZFS_DISK, inactive="pve2/.*", **pve2):
         ({"fail_count": 0}, "unknown"),
         ({"fail_count": 47}, "unknown"),
         (HANGING | {"last_try": NOW - 6 * 86400}, "unknown"),
+        (HANGING | {"last_try": NOW - 2 * 86400, "last_sync": NOW - 3 * 86400}, "disk"),
+        (HANGING | {"last_try": NOW - 86400, "last_sync": NOW - 3 * 86400}, "unknown"),
+        (HANGING | {"last_sync": NOW - 60}, "unknown"),
     ],
 )
 def test_silent_pool_is_an_obstacle_if_its_job_is_stuck(inactive, job, state):
