@@ -41,7 +41,7 @@ corosync-cmapctl() {
 }
 
 journalctl() {
-    [[ $* == "--quiet _SYSTEMD_INVOCATION_ID=last-run" ]] || unexpected journalctl "$@"
+    [[ $* == "--quiet --lines=1000 _SYSTEMD_INVOCATION_ID=last-run" ]] || unexpected journalctl "$@"
     get last_log
 }
 
