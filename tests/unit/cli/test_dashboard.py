@@ -246,7 +246,7 @@ def test_password_is_read_from_standard_input(tmp_path, monkeypatch):
 
 def test_short_password_is_rejected(tmp_path, monkeypatch):
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"short\n")))
-    with pytest.raises(UserError, match="12 to 128"):
+    with pytest.raises(UserError, match=r"too short\. Use 12 to 128"):
         run_thirdvote("dashboard", "--data", tmp_path, "password")
 
 
@@ -260,7 +260,7 @@ def test_short_password_fails_before_confirmation(tmp_path, monkeypatch):
     prompts = []
     monkeypatch.setattr("thirdvote.cli.output.can_ask", lambda: True)
     monkeypatch.setattr("getpass.getpass", lambda prompt: prompts.append(prompt) or "short")
-    with pytest.raises(UserError, match="12 to 128"):
+    with pytest.raises(UserError, match=r"too short\. Use 12 to 128"):
         run_thirdvote("dashboard", "password", "--data", tmp_path)
 
     assert len(prompts) == 1

@@ -21,7 +21,7 @@ from starlette.routing import Route
 
 from thirdvote.common.system.deployment import find_log_hint, run_command_hint
 from thirdvote.common.system.rate_limit import RateLimiter, get_source_key
-from thirdvote.core.settings.options import MIN_SECRET_LENGTH, parse_secret
+from thirdvote.core.settings.options import MIN_SECRET_LENGTH, InvalidPasswordError, parse_secret
 from thirdvote.core.settings.text import explain_untypable
 from thirdvote.dashboard.access.cookies import READ_COOKIE, SESSION_COOKIE
 from thirdvote.dashboard.access.credentials import SETUP_PATH, set_password
@@ -435,8 +435,8 @@ def _find_password_error(fields: dict[str, str]) -> str:
     password = fields.get("password", "")
     try:
         parse_secret(password)
-    except ValueError as error:
-        return f"this is not {error}"
+    except InvalidPasswordError as error:
+        return error.advice
     return "" if fields.get("again") == password else "the two passwords differ"
 
 

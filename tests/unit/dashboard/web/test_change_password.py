@@ -66,7 +66,10 @@ def test_own_read_access_still_outlasts_the_session(admin):
     [
         ({"current": ""}, "the current password is wrong"),
         ({"again": "something else"}, "the two passwords differ"),
-        ({"password": "short", "again": "short"}, "not a password of 12"),
+        ({"password": "short"}, "is too short. Use 12 to 128 characters"),
+        ({"password": "x" * 129}, "is too long. Use 12 to 128 characters"),
+        ({"password": " " * 12}, "only of spaces. Use other characters"),
+        ({"password": "correct\u200bhorse"}, "zero width space). Enter it without"),
         ({"csrf": "wrong"}, "belongs to an earlier login"),
     ],
 )
