@@ -19,6 +19,8 @@ class EnrolmentProgress:
     opened: OpenedWindow
     # The clusters that were listed when the window was opened, by name.
     previous_views: Mapping[str, ClusterView]
+    # The serial numbers of the certificates that enrolment had signed by then.
+    previous_serials: frozenset[str]
     # The cluster that has received its certificate through this window.
     cluster: str | None = None
     is_open: bool = True
@@ -34,19 +36,39 @@ class EnrolmentProgress:
         if window is not None and window.done:
             self.cluster = window.taken_by or window.cluster
 
-    def find_connected(self, views: Mapping[str, ClusterView]) -> ClusterView | None:
-        """Return the enrolled cluster once all its nodes have the vote, or else None."""
+    @property
+    def is_outcome_unknown(self) -> bool:
+        """Whether the window has closed, and was never seen used. A hidden tab is not refreshed."""
+        return not self.is_open and self.cluster is None
+
+    def find_connected(
+        self, views: Mapping[str, ClusterView], enrolled: Mapping[str, str]
+    ) -> ClusterView | None:
+        """Return the enrolled cluster once all its nodes have the vote, or else None.
+
+        Args:
+            enrolled: The result of `inventory.load_enrolled`. It is used only if the outcome is
+                unknown.
+        """
         if self.cluster is not None:
             names = {self.cluster}
         elif self.is_open:
             return None
-        elif self.opened.window.cluster is not None:
-            names = {self.opened.window.cluster}
         else:
-            # A hidden tab is not refreshed, so it may have missed which cluster used the window.
-            names = views.keys() - self.previous_views.keys()
+            names = self._infer_users(views, enrolled)
         candidates = (views[name] for name in sorted(names) if name in views)
         return next(filter(self._has_new_vote, candidates), None)
+
+    def _infer_users(
+        self, views: Mapping[str, ClusterView], enrolled: Mapping[str, str]
+    ) -> set[str]:
+        """Return the clusters that may have used the window before it closed."""
+        window = self.opened.window
+        names = {enrolled[serial] for serial in enrolled.keys() - self.previous_serials}
+        # A Reconnect needs a new certificate. Restarted daemons also connect with their old one.
+        if not window.replace:
+            names |= views.keys() - self.previous_views.keys()
+        return names if window.cluster is None else names & {window.cluster}
 
     def _has_new_vote(self, view: ClusterView) -> bool:
         if view.cluster is None or view.cluster.missing:

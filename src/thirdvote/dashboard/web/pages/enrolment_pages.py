@@ -11,10 +11,11 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from thirdvote.api.codec import from_json
-from thirdvote.api.shapes import Enrolment
+from thirdvote.api.shapes import ClusterView, Enrolment
 from thirdvote.certificates import inventory, paths
 from thirdvote.core.model.reasons import ReasonCode
 from thirdvote.dashboard.context import DashboardContext, get_session
+from thirdvote.dashboard.state.enrolment_progress import EnrolmentProgress
 from thirdvote.dashboard.web.pages import certificate_list, lists, rendering
 from thirdvote.dashboard.web.pages.targets import load_notification_targets
 from thirdvote.errors import UserError
@@ -103,10 +104,9 @@ class EnrolmentPages:
                 session.enrolment = None
                 progress = None
 
-        views = self._context.live_state.clusters
         connected = None
         if progress is not None:
-            connected = progress.find_connected(views)
+            connected = await self._find_connected(progress)
             progress.is_announced = connected is not None
         opened = None
         if progress is not None and progress.is_open:
@@ -127,3 +127,10 @@ class EnrolmentPages:
             connected=connected,
             notification_targets=await load_notification_targets(self._context),
         )
+
+    async def _find_connected(self, progress: EnrolmentProgress) -> ClusterView | None:
+        enrolled = {}
+        if progress.is_outcome_unknown:
+            pki_dir = paths.pki_layout(self._context.data).path
+            enrolled = await asyncio.to_thread(inventory.load_enrolled, pki_dir)
+        return progress.find_connected(self._context.live_state.clusters, enrolled)

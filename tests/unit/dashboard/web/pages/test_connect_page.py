@@ -1,13 +1,17 @@
 """Tests for the Connect page, from its first button to the announcement of the vote."""
 
 import html
+from dataclasses import replace
+from datetime import UTC, datetime
 
 import pytest
 from starlette.testclient import TestClient
 
 from tests.support.fakes.dashboard_services import FakeContainerEnrolment
+from tests.support.samples.certificate_requests import make_issued_certificate
 from tests.support.samples.clusters import build_cluster, build_node
 from tests.support.servers.dashboard import NOW, create_dashboard, log_in
+from thirdvote.certificates import inventory, paths
 from thirdvote.dashboard.context import DashboardContext
 from thirdvote.dashboard.web.app import make_app
 from thirdvote.explain.node_commands import ADDRESS_PLACEHOLDER
@@ -143,6 +147,44 @@ def test_tab_that_was_hidden_still_announces_success(tmp_path, enrolment):
     connect(dashboard)
     enrolment.windows.clear()
     assert "<bdi>home</bdi></a> has its third vote" in refresh(browser)
+
+
+def record_certificate(dashboard, serial_number, cluster, way="https"):
+    pki_dir = paths.pki_layout(dashboard.context.data).path
+    pki_dir.mkdir(mode=0o700, exist_ok=True)
+    entry = replace(make_issued_certificate(serial_number, cluster), way=way)
+    inventory.add(pki_dir, [entry], datetime.now(UTC))
+
+
+@pytest.mark.parametrize("window_cluster", ["home", ""], ids=["named", "unnamed"])
+@pytest.mark.parametrize(
+    ("new_certificate", "is_confirmed"),
+    [
+        pytest.param(None, False, id="never pasted"),
+        pytest.param(("lab", "https"), False, id="another cluster enrols"),
+        pytest.param(("home", "seen"), False, id="old certificate is recorded"),
+        pytest.param(("home", "https"), True, id="pasted while the tab was hidden"),
+        pytest.param(("home", "ssh"), True, id="password used while the tab was hidden"),
+    ],
+)
+def test_closed_reconnect_needs_a_new_certificate(
+    tmp_path, enrolment, window_cluster, new_certificate, is_confirmed
+):
+    dashboard = create_dashboard(tmp_path)
+    record_certificate(dashboard, "a1", "home")
+    connect(dashboard)
+    browser = TestClient(make_app(dashboard.context))
+    form = {"csrf": log_in(browser, dashboard), "cluster": window_cluster, "replace": "on"}
+    browser.post("/act/open-window", data=form)
+
+    if new_certificate:
+        record_certificate(dashboard, "a2", *new_certificate)
+    enrolment.windows.clear()
+    connect(dashboard, *(build_node(node, address=f"192.0.2.{node}:50000") for node in (1, 2)))
+
+    page = refresh(browser)
+    assert (CONNECTED in page) == is_confirmed
+    assert ("the command no longer works" in page) != is_confirmed
 
 
 @pytest.mark.parametrize(
