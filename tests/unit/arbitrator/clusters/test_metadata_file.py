@@ -11,12 +11,13 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from tests.support.loop_clock import settle, wait_until
+from tests.support.loop_clock import advance_loop_clock, settle, wait_until
 from tests.support.servers.arbitrator import run_arbitrator
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from thirdvote.arbitrator.clusters import metadata_file
 from thirdvote.arbitrator.clusters.metadata_file import MetadataPersister
 from thirdvote.common.storage.database import BROKEN_SUFFIX
+from thirdvote.control_client import CONTROL_TIMEOUT_S
 from thirdvote.core.model.node_names import SOURCE_ADMINISTRATOR, SOURCE_CLUSTER, names_by_id
 from thirdvote.core.portable.quorum_device import Dependency
 from thirdvote.core.portable.reported_timeouts import ReportedTimeouts
@@ -132,7 +133,7 @@ async def test_save_warns_that_names_will_be_lost(path, monkeypatch):
         with monkeypatch.context() as patch:
             patch.setattr(metadata_file, "write_atomically", raise_disk_full)
             warning = await harness.arbitrator.records.save()
-        assert "are lost at the next restart" in warning
+        assert "is lost at the next restart" in warning
 
         warning = await harness.arbitrator.records.save()
         assert warning == ""
@@ -338,6 +339,21 @@ async def test_slow_write_does_not_undo_a_later_change(path, is_cancelled):
 
         assert await second == ""
         assert read_json_lines(path)[1]["may_be_off"] == [1, 2]
+
+
+async def test_changes_on_a_stalled_disk_are_saved_later(path):
+    async with run_persister(path) as harness:
+        executor = install_gated_executor()
+        requests = [await start_change(harness, node) for node in (1, 2)]
+
+        await advance_loop_clock(CONTROL_TIMEOUT_S - 1)
+        await settle()
+        warnings = [request.result() for request in requests if request.done()]
+        executor.gate.set()
+
+        assert len(warnings) == 2
+        assert all("applies, but is not saved yet" in warning for warning in warnings)
+        await wait_until(lambda: path.exists() and read_json_lines(path)[1]["may_be_off"] == [1, 2])
 
 
 async def test_stop_waits_for_a_write_that_is_under_way(path):

@@ -212,7 +212,7 @@ def test_name_node_through_api(harness):
     # An empty name removes the name, even while the cluster is offline.
     harness.live_state.set_cluster("attic", None, NOW)
     result = harness.call_api("POST", path, {"node": 2, "name": ""})
-    assert result == {"names": []}
+    assert result == {"names": [], "warnings": []}
     assert harness.dashboard.context.history.node_names["attic"] == ()
 
 

@@ -1,15 +1,20 @@
 """Tests for how the dashboard sets and shows that a node may be off."""
 
+import asyncio
 import re
 
 import pytest
 
 from tests.support.admin_browser import AdminBrowser
 from tests.support.samples.clusters import build_cluster, build_node, build_node_names
+from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.support.servers.dashboard import DASHBOARD_PASSWORD, NOW
 from thirdvote.api.shapes import Absent, KnownNode
+from thirdvote.arbitrator.clusters.metadata_file import NOT_SAVED_YET_TEXT
 from thirdvote.dashboard.access.credentials import create_write_token
 from thirdvote.dashboard.state.arbitrator_client import AsyncControlClient
+from thirdvote.dashboard.state.store import Store
+from thirdvote.dashboard.web import actions
 from thirdvote.dashboard.web.badge import draw_cluster
 from thirdvote.errors import UserError
 from thirdvote.explain.cluster_health import is_off_as_planned
