@@ -249,7 +249,7 @@ def clusters_headline(
     if awaited:
         return f"Waiting for {format_count(awaited, 'cluster')}"
     if not views:
-        return "No cluster has connected yet"
+        return "No cluster is connected"
     if len(views) == 1:
         return "The cluster is healthy"
     return f"All {len(views):,} clusters are healthy"

@@ -172,7 +172,7 @@ def test_search_appears_for_long_or_filtered_list():
         ([SPLIT_VIEW, DEGRADED_VIEW], "2 clusters have warnings"),
         ([HEALTHY_VIEW], "The cluster is healthy"),
         ([HEALTHY_VIEW, HEALTHY_VIEW], "All 2 clusters are healthy"),
-        ([], "No cluster has connected yet"),
+        ([], "No cluster is connected"),
     ],
 )
 def test_headline_shows_most_severe_state(views, headline):

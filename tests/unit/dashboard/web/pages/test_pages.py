@@ -133,7 +133,7 @@ def test_empty_overview_links_to_enrolment(tmp_path):
     dashboard.context.live_state.clusters.clear()
     page = TestClient(make_app(dashboard.context)).get("/").text
 
-    assert "No cluster has connected yet" in page
+    assert "No cluster is connected" in page
     assert 'href="/enrol">Connect the first cluster' in page
     assert " demo --dashboard" in page
     assert "Replacing a lost arbitrator?</a>" in page
@@ -156,7 +156,7 @@ def test_known_cluster_is_awaited_after_a_restart(tmp_path):
     browser = TestClient(make_app(dashboard.context))
     page = browser.get("/").text
     assert ">Waiting for 2 clusters</h1>" in page
-    assert "No cluster has connected yet" not in page
+    assert "No cluster is connected" not in page
     assert "2 clusters have not connected again yet" in page
 
     for name in ("office", HOSTILE_NAME):
