@@ -173,6 +173,7 @@ def test_page_has_only_one_guests_row(tmp_path):
         create_test_client(make_app(create_dashboard(tmp_path, OBSTRUCTED).context)).get("/").text
     )
     assert page.count(">Guests<") == 1
+    assert 'href="/help/high-availability#check-your-guests">How to fix' in page
     assert "<code>thirdvote-cluster check</code>" in page
 
 
