@@ -15,7 +15,7 @@ from thirdvote.sim.schedule import ARBITRATOR
 NODES = (1, 2)
 HOSTS = (ARBITRATOR, *NODES)
 
-# The node that is shut down at night, and that has the switch "May be off" in some stories.
+# The node that is shut down at night, and that may be off in some stories.
 SPARE_NODE = 2
 
 FIRST_EVENT_AT = 90

@@ -54,6 +54,7 @@ def submit(admin, **fields):
 def test_form_turns_the_switch_on_and_off(admin):
     before = admin.browser.get(PAGE).text
     assert before.count('name="allowed"') == 3
+    assert 'aria-label="Shutdown alert: on, for node 2"' in before
     assert before.count("failed reboots of node 2 then send no alert") == 2
 
     page = submit(admin, allowed="on")
@@ -73,10 +74,10 @@ def test_form_turns_the_switch_on_and_off(admin):
 def test_form_sets_and_removes_a_limit(admin):
     page = submit(admin, allowed="on", for_s="5400")
     assert "Node 2 can now be shut down without an alert for up to 1 h 30 min" in page
-    assert "May be off: 1 h 30 min" in page
+    assert "Shutdown alert: after 1 h 30 min" in page
     assert '<option value="5400" selected>' in page
 
-    assert "May be off: yes" in submit(admin, allowed="on", for_s="")
+    assert "Shutdown alert: off" in submit(admin, allowed="on", for_s="")
 
 
 def read_steps(page):
@@ -168,4 +169,26 @@ def test_offline_cluster_keeps_its_switches(admin, may_be_off, is_planned):
     live_state.set_cluster("office", None, NOW, offline)
 
     assert is_off_as_planned(live_state.clusters["office"], 2) is is_planned
-    assert 'aria-label="node 2 may be off: yes"' in admin.browser.get(PAGE).text
+    assert 'aria-label="Shutdown alert: off, for node 2"' in admin.browser.get(PAGE).text
+
+
+@pytest.mark.parametrize(
+    ("action", "fields"), [("may-be-off", {"allowed": "on"}), ("name-node", {"name": "pve2"})]
+)
+def test_form_reports_a_change_that_is_not_saved_yet(admin, monkeypatch, action, fields):
+    async def respond(self, request):
+        return {"may_be_off": [2], "names": [], "warnings": [NOT_SAVED_YET_TEXT]}
+
+    async def stall(self, cluster, names):
+        await asyncio.sleep(WAIT_TIMEOUT_S)
+        pytest.fail("the form has waited for the history")
+
+    monkeypatch.setattr(AsyncControlClient, "request", respond)
+    monkeypatch.setattr(Store, "set_node_names", stall)
+    monkeypatch.setattr(actions, "STORE_TIMEOUT_S", 0.0)
+    form = {"csrf": admin.csrf, "next": PAGE, "cluster": "office", "node": "2", **fields}
+
+    page = admin.browser.post(f"/act/{action}", data=form).text
+
+    assert "The change applies, but is not saved yet" in page
+    assert "The name is saved" not in page

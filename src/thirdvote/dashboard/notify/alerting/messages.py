@@ -340,7 +340,7 @@ def _describe_good_news(name: str, changes: AlertChanges, view: ClusterView) -> 
     if not planned.issuperset((alert.kind, alert.number) for alert in changes.resolved):
         state = f": {describe_situation(view)}" if changes.has_dead_link else " is healthy again"
         return f"{name}{state}"
-    # Nothing has recovered. Somebody has turned on "May be off".
+    # Nothing has recovered. Somebody has allowed the node to be off.
     nodes = view.may_be_off
     return f"{name}: {format_nodes_of(view, nodes)} {is_or_are(nodes)} now allowed to be off"
 
