@@ -149,10 +149,10 @@ def test_tab_that_was_hidden_still_announces_success(tmp_path, enrolment):
     assert "<bdi>home</bdi></a> has its third vote" in refresh(browser)
 
 
-def record_certificate(dashboard, serial_number, cluster, way="https"):
+def record_certificate(dashboard, serial_number, cluster, way="https", revoked_at=None):
     pki_dir = paths.pki_layout(dashboard.context.data).path
     pki_dir.mkdir(mode=0o700, exist_ok=True)
-    entry = replace(make_issued_certificate(serial_number, cluster), way=way)
+    entry = replace(make_issued_certificate(serial_number, cluster), way=way, revoked_at=revoked_at)
     inventory.add(pki_dir, [entry], datetime.now(UTC))
 
 
@@ -163,6 +163,7 @@ def record_certificate(dashboard, serial_number, cluster, way="https"):
         pytest.param(None, False, id="never pasted"),
         pytest.param(("lab", "https"), False, id="another cluster enrols"),
         pytest.param(("home", "seen"), False, id="old certificate is recorded"),
+        pytest.param(("home", "https", datetime(2026, 1, 1, tzinfo=UTC)), False, id="given back"),
         pytest.param(("home", "https"), True, id="pasted while the tab was hidden"),
         pytest.param(("home", "ssh"), True, id="password used while the tab was hidden"),
     ],
