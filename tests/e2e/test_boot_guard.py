@@ -19,7 +19,7 @@ from tests.e2e.lab.proxmox_boot import (
 )
 from tests.support.doc_commands import read_doc_commands
 from tests.support.openssh_client import needs_openssh
-from thirdvote.explain.pmxcfs_divergence import HA_SERVICE_COMMAND
+from thirdvote.explain.advice.pmxcfs_divergence import HA_SERVICE_COMMAND
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_200), needs_openssh]
 

@@ -13,7 +13,7 @@ import pytest
 from tests.e2e.lab.joining import CLUSTER_NAME, joining_lab
 from tests.e2e.lab.ssh import HOME, SshUser, run_on
 from tests.support.fakes.pvecm import FakePvecm
-from thirdvote.explain.node_commands import timeout_commands
+from thirdvote.explain.phrases.node_commands import timeout_commands
 from thirdvote.node_setup.conf import conf_edit
 from thirdvote.node_setup.conf.cluster import choose_device, parse_cluster
 

@@ -13,7 +13,7 @@ from tests.support.servers.arbitrator_process import arbitrator_process
 from thirdvote.arbitrator.ledger.file import LedgerFile
 from thirdvote.common.system import mounts
 from thirdvote.common.system.storage import MEMORY_OVERLAY, detect_memory_storage
-from thirdvote.explain.arbitrator_health import find_problems
+from thirdvote.explain.health.arbitrator_health import find_problems
 
 pytestmark = [
     pytest.mark.slow,

@@ -16,7 +16,7 @@ from tests.e2e.lab.slow_link import delay_packets
 from tests.support.waiting import poll_until
 from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Cluster
-from thirdvote.explain.cluster_health import assess_cluster
+from thirdvote.explain.health.cluster_health import assess_cluster
 
 pytestmark = [
     pytest.mark.slow,

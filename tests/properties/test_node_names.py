@@ -22,7 +22,7 @@ from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.core.protocol.messages import NodeList
 from thirdvote.core.settings import ClusterSettings, Settings
 from thirdvote.core.voting.interface import ReportConfig
-from thirdvote.explain.reasons import format_reason
+from thirdvote.explain.phrases.reasons import format_reason
 from thirdvote.types import Algorithm, ClusterName, NodeId
 
 pytestmark = pytest.mark.slow

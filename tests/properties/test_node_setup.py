@@ -22,8 +22,8 @@ from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.dashboard.web.app import make_app
 from thirdvote.doctor import check_clusters
 from thirdvote.explain.findings import FindingKind, Severity
-from thirdvote.explain.node_commands import build_tune_command, stock_setup_commands
-from thirdvote.explain.problems import build_view, classify_problem
+from thirdvote.explain.health.problems import build_view, classify_problem
+from thirdvote.explain.phrases.node_commands import build_tune_command, stock_setup_commands
 
 COMMAND = build_tune_command("", 5443, "KEY")
 STATUS = HEALTHY_STATUS | {"tune_command": COMMAND}

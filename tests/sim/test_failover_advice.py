@@ -4,8 +4,8 @@ from itertools import groupby
 
 import pytest
 
-from thirdvote.explain.cluster_health import assess_cluster
-from thirdvote.explain.steps import format_list
+from thirdvote.explain.advice.steps import format_list
+from thirdvote.explain.health.cluster_health import assess_cluster
 from thirdvote.sim.daemon import CLUSTER
 from thirdvote.sim.faults import apply
 from thirdvote.sim.schedule import PowerCut, Schedule, Setup, Split

@@ -10,7 +10,7 @@ from thirdvote.control_client import ControlClient
 from thirdvote.core.settings import ENROLMENT_SOCKET, ENROLMENT_TIMEOUT_S
 from thirdvote.enrolment.token_store import close_dashboard_tokens
 from thirdvote.errors import UserError
-from thirdvote.explain import password_reset
+from thirdvote.explain.phrases import password_reset
 
 
 def close_dashboard_enrolments(data: Path) -> None:

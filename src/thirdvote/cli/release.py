@@ -41,7 +41,7 @@ from thirdvote.core.model.node_names import NodeNames, authoritative_names, join
 from thirdvote.core.model.reasons import HA_GUEST_REASONS
 from thirdvote.core.portable.grammar import is_or_are
 from thirdvote.errors import UsageError, UserError
-from thirdvote.explain.pmxcfs_divergence import (
+from thirdvote.explain.advice.pmxcfs_divergence import (
     LOST_CHANGES_WARNING,
     advise_after_release,
     recommend_take_over,

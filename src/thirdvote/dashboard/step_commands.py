@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from thirdvote.common.system.deployment import format_host_command, get_public_container_name
-from thirdvote.explain.steps import Steps
+from thirdvote.explain.advice.steps import Steps
 
 
 def adapt_commands(steps: Steps) -> Steps:

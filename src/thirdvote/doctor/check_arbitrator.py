@@ -31,7 +31,8 @@ from thirdvote.doctor.observations import (
     ControlSocketState,
 )
 from thirdvote.doctor.remedies import hint_to_remedy
-from thirdvote.explain.arbitrator_health import (
+from thirdvote.explain.findings import Finding, FindingKind
+from thirdvote.explain.health.arbitrator_health import (
     OPEN_FILES_HINT,
     ArbitratorProblem,
     advise_on_addresses,
@@ -40,9 +41,8 @@ from thirdvote.explain.arbitrator_health import (
     inode_problem,
     memory_problem,
 )
-from thirdvote.explain.findings import Finding, FindingKind
-from thirdvote.explain.leader import describe_leader
-from thirdvote.explain.problems import ADVICE_SEVERITY
+from thirdvote.explain.health.problems import ADVICE_SEVERITY
+from thirdvote.explain.phrases.leader import describe_leader
 
 LOOPBACK_PREFIXES = ("127.", "::1", "localhost")
 

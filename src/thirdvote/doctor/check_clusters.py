@@ -30,19 +30,19 @@ from thirdvote.doctor.observations import (
     StockCluster,
 )
 from thirdvote.doctor.remedies import hint_to_remedy
-from thirdvote.explain.cluster_health import assess_cluster
+from thirdvote.explain.advice.pmxcfs_divergence import REJOINED_TEXT, remind_of_replication
 from thirdvote.explain.findings import Finding, FindingKind
-from thirdvote.explain.guests import summarize_obstacles
-from thirdvote.explain.pmxcfs_divergence import REJOINED_TEXT, remind_of_replication
-from thirdvote.explain.problems import (
+from thirdvote.explain.health.cluster_health import assess_cluster
+from thirdvote.explain.health.guests import summarize_obstacles
+from thirdvote.explain.health.problems import (
     ADVICE_SEVERITY,
     SEVERITIES,
     build_view,
     classify_problem,
     is_awaited,
 )
-from thirdvote.explain.readiness import advise_on_setup
-from thirdvote.explain.risks import find_risks
+from thirdvote.explain.plan.risks import find_risks
+from thirdvote.explain.screens.readiness import advise_on_setup
 from thirdvote.types import format_cluster_name, strip_port
 
 MAX_LISTED_CLUSTERS = 4

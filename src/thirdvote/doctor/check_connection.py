@@ -30,7 +30,7 @@ from thirdvote.doctor.observations import (
 )
 from thirdvote.doctor.remedies import ON_ARBITRATOR_COMMENT, RECONNECT_STEP, RELOAD_STEP
 from thirdvote.explain.findings import Finding, FindingKind
-from thirdvote.explain.risks import MAX_ROUND_TRIP_S
+from thirdvote.explain.plan.risks import MAX_ROUND_TRIP_S
 from thirdvote.node_setup.execution.host import QDEVICE_UNIT
 from thirdvote.node_setup.nodes.certificates import CERTUTIL, DATABASE_PATH, NICKNAME
 from thirdvote.node_setup.nodes.network_path import (

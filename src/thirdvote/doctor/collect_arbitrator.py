@@ -58,9 +58,9 @@ from thirdvote.doctor.observations import (
 from thirdvote.doctor.probe import summarize_certificate
 from thirdvote.doctor.remote import run_with_timeout
 from thirdvote.errors import UserError
-from thirdvote.explain.arbitrator_health import ArbitratorProblem, parse_certificate_warnings
 from thirdvote.explain.findings import FindingKind
-from thirdvote.explain.problems import parse_offline_clusters
+from thirdvote.explain.health.arbitrator_health import ArbitratorProblem, parse_certificate_warnings
+from thirdvote.explain.health.problems import parse_offline_clusters
 from thirdvote.node_setup.execution.host import EXIT_TIMEOUT, Host
 from thirdvote.types import TLS_NAMES, ClusterName, format_cluster_name, strip_port
 

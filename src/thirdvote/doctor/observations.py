@@ -24,7 +24,7 @@ from thirdvote.node_setup.nodes.sbd import SbdConfig
 
 # `thirdvote status` imports this module on nodes, where it has no use for this import.
 if TYPE_CHECKING:
-    from thirdvote.explain.arbitrator_health import ArbitratorProblem
+    from thirdvote.explain.health.arbitrator_health import ArbitratorProblem
 
 # The value of `DaemonFacts.state` while the daemon is connected to the arbitrator.
 CONNECTED = "Connected"

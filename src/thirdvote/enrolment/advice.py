@@ -15,7 +15,7 @@ from thirdvote.core.model.cluster import Cluster
 from thirdvote.core.portable.bootstrap_command import format_outdated_settings
 from thirdvote.core.portable.outlook import NO_RISKS, Promise
 from thirdvote.errors import UserError
-from thirdvote.explain.risks import advise_on_proxy, assess_outlook
+from thirdvote.explain.plan.risks import advise_on_proxy, assess_outlook
 
 
 def get_join_advice(control: Path, cluster: str) -> str:

@@ -25,7 +25,7 @@ from thirdvote.core.model.node_names import join_words
 from thirdvote.core.model.offers import RECONNECT, Offer, OfferError
 from thirdvote.core.portable.quoting import format_command, quoted
 from thirdvote.errors import UserError
-from thirdvote.explain.causes import CLUSTER_PLACEHOLDER
+from thirdvote.explain.phrases.causes import CLUSTER_PLACEHOLDER
 
 TIMEOUT_S = 10.0
 

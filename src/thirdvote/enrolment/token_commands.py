@@ -28,8 +28,8 @@ from thirdvote.enrolment.tokens import (
 )
 from thirdvote.enrolment.window_manager import WindowManager, parse_cluster_name
 from thirdvote.errors import UserError
-from thirdvote.explain import node_commands
-from thirdvote.explain.node_commands import JOIN_PATH
+from thirdvote.explain.phrases import node_commands
+from thirdvote.explain.phrases.node_commands import JOIN_PATH
 
 
 class TokenCommands:

@@ -4,7 +4,7 @@ import re
 
 from tests.e2e.lab.joining import CLUSTER_NAME
 from tests.e2e.lab.terminal import Terminal
-from thirdvote.explain.node_commands import ADDRESS_PLACEHOLDER
+from thirdvote.explain.phrases.node_commands import ADDRESS_PLACEHOLDER
 
 CONFIRMATION_PROMPT = "Type y or n: "
 

@@ -4,7 +4,7 @@ import threading
 import time
 
 from tests.e2e.lab.group import query_arbitrator
-from thirdvote.explain.leader import describe_leader
+from thirdvote.explain.phrases.leader import describe_leader
 
 POLL_INTERVAL_S = 0.3
 NO_LEADER_TEXT = "the arbitrators have no leader"

@@ -29,7 +29,7 @@ from tests.sim.reports.periods import (
 from tests.sim.reports.player import FINAL_RESTART_S
 from tests.sim.reports.stories import NODES
 from thirdvote.api.shapes import Health
-from thirdvote.explain.banner import State
+from thirdvote.explain.screens.banner import State
 
 # The truth and the history both round a brief loss of quorum to whole seconds.
 DROPOUT_TOLERANCE_S = 2

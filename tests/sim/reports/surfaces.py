@@ -15,9 +15,9 @@ from thirdvote.cli import history as history_command
 from thirdvote.dashboard.web.pages.history_view import IncidentRow
 from thirdvote.dashboard.web.pages.node_rows import build_node_rows
 from thirdvote.dashboard.web.pages.timeline import Span
-from thirdvote.explain import banner
-from thirdvote.explain.problems import assess_snapshot, is_awaited, needs_attention
-from thirdvote.explain.readiness import assess_readiness
+from thirdvote.explain.health.problems import assess_snapshot, is_awaited, needs_attention
+from thirdvote.explain.screens import banner
+from thirdvote.explain.screens.readiness import assess_readiness
 from thirdvote.extras.mqtt.messages import build_cluster_state
 from thirdvote.extras.mqtt.publisher import IncidentCache
 

@@ -2,7 +2,7 @@
 
 from tests.support.servers.dashboard import NOW
 from thirdvote.errors import UserError
-from thirdvote.explain.node_commands import (
+from thirdvote.explain.phrases.node_commands import (
     ADDRESS_PLACEHOLDER,
     join_command,
     join_command_without_curl,

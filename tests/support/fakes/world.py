@@ -42,7 +42,7 @@ from thirdvote.core.voting.interface import (
     TimerExpired,
 )
 from thirdvote.core.voting.state_machine import VotingStateMachine
-from thirdvote.explain.reasons import format_reason
+from thirdvote.explain.phrases.reasons import format_reason
 from thirdvote.types import (
     Algorithm,
     ClusterName,

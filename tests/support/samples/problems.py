@@ -16,8 +16,8 @@ from tests.support.samples.groups import (
 from thirdvote.certificates.expiry_warning import CertificateWarning
 from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.dashboard.notify.alerting.alerts import find_arbitrator_alerts
-from thirdvote.explain.arbitrator_health import find_problems
 from thirdvote.explain.findings import FindingKind
+from thirdvote.explain.health.arbitrator_health import find_problems
 
 HEALTHY_STATUS: dict[str, Any] = STATUS | {"connections": 4, "clusters": 1}
 

@@ -24,7 +24,7 @@ from thirdvote.dashboard.context import HeartbeatResult
 from thirdvote.dashboard.notify.queue.outbox import Outbox
 from thirdvote.dashboard.notify.targets.parsing import load_targets
 from thirdvote.dashboard.state.store_file import StoredHistory
-from thirdvote.explain.node_commands import join_command, join_command_without_curl
+from thirdvote.explain.phrases.node_commands import join_command, join_command_without_curl
 
 FOUR_NODE_IDS = (1, 2, 3, 4)
 NODE_NAMES = {node: f"pve{node}" for node in FOUR_NODE_IDS}

@@ -9,7 +9,7 @@ from tests.support.samples.certificate_requests import fake_arbitrator_socket
 from thirdvote.common.system.formatting import format_datetime, format_time_or_date
 from thirdvote.core.portable.join_url import JoinUrl, Token
 from thirdvote.errors import UsageError
-from thirdvote.explain.node_commands import STOCK_TOOLS_TEXT, WITHOUT_CURL_TEXT
+from thirdvote.explain.phrases.node_commands import STOCK_TOOLS_TEXT, WITHOUT_CURL_TEXT
 
 UNTIL = "2020-01-31T12:00:00+00:00"
 HOST_KEYS = {"ED25519": "SHA256:abc"}

@@ -27,7 +27,12 @@ from thirdvote.dashboard.web.app import make_app
 from thirdvote.dashboard.web.pages import lists
 from thirdvote.doctor import check_clusters
 from thirdvote.explain.findings import Severity, worst_severity
-from thirdvote.explain.readiness import Mark, assess_readiness, needs_pasted_check, rate_readiness
+from thirdvote.explain.screens.readiness import (
+    Mark,
+    assess_readiness,
+    needs_pasted_check,
+    rate_readiness,
+)
 from thirdvote.extras.mqtt.messages import build_cluster_state
 
 status_on_terminal = cli_fixtures.status_on_terminal

@@ -34,10 +34,10 @@ from thirdvote.dashboard.web.pages.cluster import forecast_failures
 from thirdvote.doctor import check_clusters, check_conf
 from thirdvote.doctor.node_status import build_status
 from thirdvote.enrolment import advice
-from thirdvote.explain.failover_estimates import describe_next_failure
 from thirdvote.explain.plan.plan_json import plan_to_json
-from thirdvote.explain.readiness import assess_readiness
-from thirdvote.explain.risks import assess_outlook, collect_facts, is_behind_proxy
+from thirdvote.explain.plan.risks import assess_outlook, collect_facts, is_behind_proxy
+from thirdvote.explain.screens.failover_estimates import describe_next_failure
+from thirdvote.explain.screens.readiness import assess_readiness
 from thirdvote.extras.mqtt.messages import build_cluster_state
 from thirdvote.node_setup.conf.cluster import parse_cluster
 from thirdvote.node_setup.enrol.authenticated_requests import parse_outlook

@@ -11,7 +11,7 @@ import pytest
 from tests.style.tree import ROOT
 from thirdvote.cli import options
 from thirdvote.dashboard.context import DashboardContext
-from thirdvote.explain import node_commands
+from thirdvote.explain.phrases import node_commands
 from thirdvote.node_setup.enrol import https_request
 
 # How long the arbitrator or its enrolment process needs to start on a host that is 50 times slower,

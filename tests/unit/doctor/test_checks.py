@@ -68,8 +68,8 @@ from thirdvote.doctor.observations import (
     SystemdUnit,
 )
 from thirdvote.errors import UserError
-from thirdvote.explain.arbitrator_health import ArbitratorProblem, parse_certificate_warnings
 from thirdvote.explain.findings import FindingKind, Severity, worst_severity
+from thirdvote.explain.health.arbitrator_health import ArbitratorProblem, parse_certificate_warnings
 from thirdvote.node_setup.nodes.node_files import (
     GUARD_FILES,
     REPORT_FILES,

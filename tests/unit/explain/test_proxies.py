@@ -11,7 +11,7 @@ from tests.support.samples.clusters import (
     build_proxied_cluster,
 )
 from thirdvote.core.portable.bootstrap_command import TUNE_HINT
-from thirdvote.explain.risks import advise_on_proxy
+from thirdvote.explain.plan.risks import advise_on_proxy
 from thirdvote.node_setup.enrol.https_request import MAX_TEXT_LENGTH
 
 

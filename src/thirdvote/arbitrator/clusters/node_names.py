@@ -47,7 +47,7 @@ from thirdvote.core.model.reasons import ReasonCode, convert_times
 from thirdvote.core.settings import Settings
 from thirdvote.core.voting.interface import EmitEvent
 from thirdvote.errors import UserError
-from thirdvote.explain.reasons import format_reason, names_without_node, render_event
+from thirdvote.explain.phrases.reasons import format_reason, names_without_node, render_event
 from thirdvote.types import format_cluster_name
 
 # The event that announces new names.

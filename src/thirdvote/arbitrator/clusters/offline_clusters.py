@@ -25,7 +25,7 @@ from thirdvote.core.model.cluster import Absent, Refused
 from thirdvote.core.model.event_details import DisconnectKind
 from thirdvote.core.settings import RECONNECT_GRACE_S
 from thirdvote.errors import UserError
-from thirdvote.explain.rejections import VOTE
+from thirdvote.explain.phrases.rejections import VOTE
 from thirdvote.types import ClusterName, format_cluster_name
 
 # How many clusters are described before yielding to the event loop.

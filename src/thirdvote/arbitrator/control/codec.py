@@ -21,7 +21,7 @@ from thirdvote.core.model.node_names import NodeNames
 from thirdvote.core.model.reasons import Reason
 from thirdvote.core.voting.state_machine import VotingStateMachine
 from thirdvote.errors import UserError
-from thirdvote.explain.reasons import format_reason
+from thirdvote.explain.phrases.reasons import format_reason
 from thirdvote.types import ClusterName, format_cluster_name
 
 MAX_REQUESTER_LENGTH = 200

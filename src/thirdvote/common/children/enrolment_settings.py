@@ -15,7 +15,7 @@ from thirdvote.common.net.local_addresses import get_local_addresses
 from thirdvote.common.system.deployment import runs_on_host
 from thirdvote.core.settings import OFF, Settings
 from thirdvote.core.settings.options import parse_listen, specific_address
-from thirdvote.explain.node_commands import ADDRESS_PLACEHOLDER as ADDRESS_PLACEHOLDER
+from thirdvote.explain.phrases.node_commands import ADDRESS_PLACEHOLDER as ADDRESS_PLACEHOLDER
 
 # Addresses reserved for documentation (RFC 5737, RFC 3849). Nothing is sent to them: connecting a
 # UDP socket only makes the kernel choose a source address.

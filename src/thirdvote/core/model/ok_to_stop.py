@@ -1,4 +1,4 @@
-"""The answer to "may this machine be shut down now?", which `explain/ok_to_stop.py` finds."""
+"""The answer to "may this machine be shut down now?", which `explain/shutdown` finds."""
 
 from __future__ import annotations
 

@@ -41,12 +41,12 @@ from thirdvote.core.model.events import EventKind
 from thirdvote.core.model.ok_to_stop import NOT_ASSESSED
 from thirdvote.core.model.reasons import ReasonCode
 from thirdvote.explain import LEDGER_FAILING_TEXT
-from thirdvote.explain.arbitrator_health import ArbitratorProblem, find_problems
-from thirdvote.explain.cluster_health import (
+from thirdvote.explain.health.arbitrator_health import ArbitratorProblem, find_problems
+from thirdvote.explain.health.cluster_health import (
     list_nodes_by_id,
 )
-from thirdvote.explain.ok_to_stop import combine_for_arbitrator
-from thirdvote.explain.problems import build_view
+from thirdvote.explain.health.problems import build_view
+from thirdvote.explain.shutdown.ok_to_stop import combine_for_arbitrator
 from thirdvote.explain.status_response import StatusResponse
 
 # The status is polled every 5 s, and this allows for one slow response. It cannot be much longer:

@@ -29,8 +29,8 @@ from thirdvote.dashboard.web.auth_middleware import BADGE_PREFIX
 from thirdvote.dashboard.web.pages.rendering import HEALTH_WORDS
 from thirdvote.dashboard.web.pages.svg import element
 from thirdvote.errors import UserError
-from thirdvote.explain.node_commands import ADDRESS_PLACEHOLDER
-from thirdvote.explain.risks import assess_outlook
+from thirdvote.explain.phrases.node_commands import ADDRESS_PLACEHOLDER
+from thirdvote.explain.plan.risks import assess_outlook
 
 # 128 bits, in hexadecimal.
 KEY_DIGITS = 32

@@ -39,7 +39,7 @@ from thirdvote.dashboard.web.auth import OPERATOR_PRINCIPAL_NAME, Authenticator,
 from thirdvote.dashboard.web.pages.rendering import render_public
 from thirdvote.dashboard.web.setup_code import SetupCode
 from thirdvote.errors import UserError
-from thirdvote.explain import password_reset
+from thirdvote.explain.phrases import password_reset
 
 LOGIN_PATH = "/login"
 LOGOUT_PATH = "/logout"

@@ -24,7 +24,7 @@ from thirdvote.dashboard.web.auth_middleware import (
 )
 from thirdvote.dashboard.web.pages.manual import is_manual_path, manual_response
 from thirdvote.dashboard.web.pages.rendering import render_public, static_response
-from thirdvote.explain.leader import describe_leader
+from thirdvote.explain.phrases.leader import describe_leader
 
 STANDBY_STATUS = HTTPStatus.SERVICE_UNAVAILABLE
 

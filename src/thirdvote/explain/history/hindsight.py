@@ -27,7 +27,7 @@ from dataclasses import replace
 from itertools import zip_longest
 
 from thirdvote.core.settings import RECONNECT_GRACE_S
-from thirdvote.explain.cluster_state import MAX_DAEMON_START_S, MAX_SHUTDOWN_S, OutageCause
+from thirdvote.explain.evidence.cluster_state import MAX_DAEMON_START_S, MAX_SHUTDOWN_S, OutageCause
 from thirdvote.explain.history.states import (
     IN_RING,
     MIN_REPORTED_OUTAGE_S,

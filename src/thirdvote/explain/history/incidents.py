@@ -16,7 +16,7 @@ from math import inf
 from typing import NamedTuple
 
 from thirdvote.core.model.event_details import OperatorAction
-from thirdvote.explain.cluster_state import JOIN_GRACE_S
+from thirdvote.explain.evidence.cluster_state import JOIN_GRACE_S
 from thirdvote.explain.history.states import (
     IN_RING,
     MIN_REPORTED_OUTAGE_S,

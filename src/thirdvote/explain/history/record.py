@@ -21,7 +21,7 @@ from operator import itemgetter
 
 from thirdvote.core.model.event_details import DisconnectKind, OperatorAction
 from thirdvote.core.model.events import FAULT_EVENTS, EventKind, LogEvent
-from thirdvote.explain.cluster_state import (
+from thirdvote.explain.evidence.cluster_state import (
     MAX_DETECTION_S,
     LastKnownCluster,
     OutageCause,

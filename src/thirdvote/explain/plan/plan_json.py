@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from thirdvote.core.model.node_names import NodeNames, format_node
+from thirdvote.explain.phrases.reasons import format_reason
 from thirdvote.explain.plan import plans
 from thirdvote.explain.plan.failures import (
     FailureTable,
@@ -30,7 +31,6 @@ from thirdvote.explain.plan.quorum import (
     count_votes,
     is_quorate,
 )
-from thirdvote.explain.reasons import format_reason
 
 # The ID of the first scene. The scenes that follow from it are 0.1, 0.2 and so on.
 ROOT_SCENE_ID = "0"

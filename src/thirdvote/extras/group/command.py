@@ -30,7 +30,7 @@ from thirdvote.core.portable.quoting import quoted
 from thirdvote.core.settings.etcd_url import is_etcd, loopback_hosts, parse_etcd_url
 from thirdvote.core.settings.options import ENVIRONMENT_PREFIX
 from thirdvote.errors import UsageError, UserError
-from thirdvote.explain.arbitrator_health import (
+from thirdvote.explain.health.arbitrator_health import (
     COMPACT_HINT,
     MEMBER_HINT,
     format_arbitrator_name,

@@ -22,7 +22,7 @@ from thirdvote.common.system.formatting import format_datetime
 from thirdvote.control_client import ControlClient, NotRunning
 from thirdvote.core.settings import GROUP_FILE
 from thirdvote.errors import UserError
-from thirdvote.explain.leader import describe_etcd_members, describe_leader
+from thirdvote.explain.phrases.leader import describe_etcd_members, describe_leader
 
 # The text and style for each state of an arbitrator.
 STATE_LABELS = {

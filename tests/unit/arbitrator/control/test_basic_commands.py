@@ -15,7 +15,7 @@ from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.core.settings import Limits
 from thirdvote.errors import UserError
-from thirdvote.explain.rejections import UNKNOWN_MACHINE_HINT
+from thirdvote.explain.phrases.rejections import UNKNOWN_MACHINE_HINT
 from thirdvote.types import (
     LogLevel,
 )

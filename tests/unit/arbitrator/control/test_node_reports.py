@@ -25,7 +25,7 @@ from thirdvote.core.protocol.messages import NodeList
 from thirdvote.core.protocol.options import NodeListType
 from thirdvote.core.voting.interface import Received
 from thirdvote.core.voting.node_reports import MAX_REPORT_AGE_S
-from thirdvote.explain.links import find_silent_nodes
+from thirdvote.explain.advice.links import find_silent_nodes
 from thirdvote.node_setup.nodes import node_files
 from thirdvote.types import NodeInfo, RingId
 

@@ -23,7 +23,7 @@ from thirdvote.core.model.event_details import DisconnectKind, EventDetails
 from thirdvote.core.model.events import FAULT_EVENTS, EventKind, LogEvent
 from thirdvote.core.settings import RECONNECT_GRACE_S
 from thirdvote.errors import UserError
-from thirdvote.explain.links import find_dead_links
+from thirdvote.explain.advice.links import find_dead_links
 from thirdvote.types import ClusterName, LogLevel
 
 DEAD = build_reporting_cluster([(1, 1), (2, 1)], age_s=5.0)

@@ -17,7 +17,7 @@ from thirdvote.core.model.reasons import (
     is_equivalent,
     make_reason,
 )
-from thirdvote.explain.reasons import (
+from thirdvote.explain.phrases.reasons import (
     find_remedy,
     format_reason,
     format_with_remedy,

@@ -18,7 +18,7 @@ from tests.support.samples.ha_pairs import (
 from thirdvote.core.protocol.messages import VoteInfo
 from thirdvote.core.protocol.server_session import TlsState
 from thirdvote.core.voting.interface import ConnectionEnd, RecoveredState, ReleaseNodes
-from thirdvote.explain.cluster_health import assess_cluster
+from thirdvote.explain.health.cluster_health import assess_cluster
 from thirdvote.types import Heuristics, NodeId, Vote
 
 

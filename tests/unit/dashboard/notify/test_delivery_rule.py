@@ -56,8 +56,8 @@ from thirdvote.dashboard.notify.targets.parsing import parse_targets
 from thirdvote.dashboard.notify.transport import apprise_client
 from thirdvote.dashboard.owner_time import record_login_zone
 from thirdvote.dashboard.web.app import make_app
-from thirdvote.explain.arbitrator_health import find_problems
 from thirdvote.explain.findings import FindingKind
+from thirdvote.explain.health.arbitrator_health import find_problems
 
 DASHBOARD_URL = "https://nas.example.org"
 FULL_BODY = render([LONG_PROBLEM_ITEM], "").body

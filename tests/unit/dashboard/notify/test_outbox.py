@@ -49,8 +49,8 @@ from thirdvote.dashboard.notify.targets.parsing import parse_targets
 from thirdvote.dashboard.notify.transport import apprise_client
 from thirdvote.dashboard.owner_time import load_time_formatter
 from thirdvote.errors import UserError
-from thirdvote.explain.arbitrator_health import ArbitratorProblem
 from thirdvote.explain.findings import FindingKind
+from thirdvote.explain.health.arbitrator_health import ArbitratorProblem
 
 UNFILTERED, URGENT, BRANCH = parse_targets(
     "json://h/secret-one\nonly=urgent json://h/secret-two\nclusters=branch json://h/three", "x"

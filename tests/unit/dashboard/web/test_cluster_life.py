@@ -18,7 +18,7 @@ from thirdvote.certificates.arbitrator_client import (
 from thirdvote.control_client import ControlClient
 from thirdvote.dashboard.notify.alerting.alerts import find_arbitrator_alerts
 from thirdvote.dashboard.web.app import make_app
-from thirdvote.explain.problems import parse_offline_clusters
+from thirdvote.explain.health.problems import parse_offline_clusters
 
 pytestmark = pytest.mark.slow
 

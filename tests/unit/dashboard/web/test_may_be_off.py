@@ -17,7 +17,7 @@ from thirdvote.dashboard.state.store import Store
 from thirdvote.dashboard.web import actions
 from thirdvote.dashboard.web.badge import draw_cluster
 from thirdvote.errors import UserError
-from thirdvote.explain.cluster_health import is_off_as_planned
+from thirdvote.explain.health.cluster_health import is_off_as_planned
 
 SHUT_DOWN = KnownNode(node=2, ending="stopped", stopped_cleanly=True)
 PAGE = "/clusters/office"

@@ -25,7 +25,7 @@ from tests.support.servers.dashboard import NOW, STATUS, create_dashboard
 from thirdvote.api.shapes import Absent, Certificates, ClusterView, OwnCertificate
 from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.errors import UserError
-from thirdvote.explain.cluster_health import assess_cluster, assess_offline_cluster
+from thirdvote.explain.health.cluster_health import assess_cluster, assess_offline_cluster
 from thirdvote.explain.history.incidents import Incident, IncidentKind, TimelineEntry
 from thirdvote.extras.mqtt import publisher
 from thirdvote.extras.mqtt.messages import (

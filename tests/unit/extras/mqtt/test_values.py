@@ -16,13 +16,13 @@ from tests.support.samples.clusters import build_checked_cluster, build_degraded
 from tests.support.samples.problems import STATUS_BY_FINDING
 from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Cluster, ClusterView, Status
-from thirdvote.explain.arbitrator_health import find_problems
-from thirdvote.explain.cluster_health import (
+from thirdvote.explain.advice.steps import format_short_paragraph
+from thirdvote.explain.health.arbitrator_health import find_problems
+from thirdvote.explain.health.cluster_health import (
     assess_cluster,
     assess_offline_cluster,
 )
-from thirdvote.explain.guests import summarize_obstacles
-from thirdvote.explain.steps import format_short_paragraph
+from thirdvote.explain.health.guests import summarize_obstacles
 from thirdvote.extras.mqtt.messages import (
     MAX_STATE_LENGTH,
     build_arbitrator_state,

@@ -27,16 +27,17 @@ from thirdvote.api.shapes import (
 from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.core.settings import EXPIRY_WARNING_DAYS
 from thirdvote.dashboard.names import truncate
-from thirdvote.explain import ProblemText, guests
-from thirdvote.explain.arbitrator_health import ArbitratorProblem, find_group_problems
-from thirdvote.explain.cluster_health import is_failing_over, list_nodes_by_id
-from thirdvote.explain.cluster_state import find_shut_down_nodes
+from thirdvote.explain import ProblemText
+from thirdvote.explain.advice.links import find_dead_links, is_link_repaired
+from thirdvote.explain.advice.pmxcfs_divergence import find_awaited_holders, must_shut_down_first
+from thirdvote.explain.evidence.cluster_state import find_shut_down_nodes
 from thirdvote.explain.findings import FindingKind
+from thirdvote.explain.health import guests
+from thirdvote.explain.health.arbitrator_health import ArbitratorProblem, find_group_problems
+from thirdvote.explain.health.cluster_health import is_failing_over, list_nodes_by_id
 from thirdvote.explain.history.incidents import LOSSES, Incident, IncidentKind
-from thirdvote.explain.leader import describe_leader
-from thirdvote.explain.links import find_dead_links, is_link_repaired
-from thirdvote.explain.pmxcfs_divergence import find_awaited_holders, must_shut_down_first
-from thirdvote.explain.rejections import ENROLMENT, describe_rejection, drop_dismissed
+from thirdvote.explain.phrases.leader import describe_leader
+from thirdvote.explain.phrases.rejections import ENROLMENT, describe_rejection, drop_dismissed
 
 
 class NotificationKind(StrEnum):

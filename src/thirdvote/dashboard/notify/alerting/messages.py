@@ -27,25 +27,26 @@ from thirdvote.dashboard.notify.alerting.alerts import (
 )
 from thirdvote.dashboard.notify.alerting.rules import DELAYS_S, AlertChanges, AlertState, is_urgent
 from thirdvote.dashboard.owner_time import TimeFormatter
-from thirdvote.explain import ProblemText, manual
-from thirdvote.explain.arbitrator_health import EXPOSURE_KEYS, format_arbitrator_name
-from thirdvote.explain.cluster_health import list_nodes_by_id
-from thirdvote.explain.failover_estimates import describe_next_failure
-from thirdvote.explain.findings import FindingKind
-from thirdvote.explain.history.incidents import FAILURES, QUORUM_LOSSES, Incident, TimelineEntry
-from thirdvote.explain.links import REPAIR_LINK_STEP, find_dead_links
-from thirdvote.explain.node_advice import HA_RESTART_TEXT, may_have_ha
-from thirdvote.explain.node_lists import format_nodes_of
-from thirdvote.explain.offline_texts import OUTAGE_PREFIX
-from thirdvote.explain.pmxcfs_divergence import (
+from thirdvote.explain import ProblemText
+from thirdvote.explain.advice import manual
+from thirdvote.explain.advice.links import REPAIR_LINK_STEP, find_dead_links
+from thirdvote.explain.advice.node_advice import HA_RESTART_TEXT, may_have_ha
+from thirdvote.explain.advice.offline_texts import OUTAGE_PREFIX
+from thirdvote.explain.advice.pmxcfs_divergence import (
     advise_on_newer_disks,
     find_stale_nodes,
     is_proxmox,
     remind_of_replication,
 )
-from thirdvote.explain.problems import build_view
-from thirdvote.explain.situation import describe_situation, has_quorum, is_probably_down
-from thirdvote.explain.steps import StepAction, capitalize
+from thirdvote.explain.advice.steps import StepAction, capitalize
+from thirdvote.explain.findings import FindingKind
+from thirdvote.explain.health.arbitrator_health import EXPOSURE_KEYS, format_arbitrator_name
+from thirdvote.explain.health.cluster_health import list_nodes_by_id
+from thirdvote.explain.health.problems import build_view
+from thirdvote.explain.history.incidents import FAILURES, QUORUM_LOSSES, Incident, TimelineEntry
+from thirdvote.explain.phrases.node_lists import format_nodes_of
+from thirdvote.explain.screens.failover_estimates import describe_next_failure
+from thirdvote.explain.screens.situation import describe_situation, has_quorum, is_probably_down
 
 # An item loses details beyond these limits, so its message fits 500 characters and 70 words.
 MAX_ITEM_LENGTH = 390

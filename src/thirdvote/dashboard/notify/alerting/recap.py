@@ -9,13 +9,13 @@ from thirdvote.api.shapes import ClusterView
 from thirdvote.core.model.node_names import names_by_id
 from thirdvote.core.portable.grammar import is_or_are
 from thirdvote.dashboard.owner_time import TimeFormatter
-from thirdvote.explain.cluster_health import list_nodes_by_id
+from thirdvote.explain.advice.offline_texts import was_or_were
+from thirdvote.explain.health.cluster_health import list_nodes_by_id
 from thirdvote.explain.history import incidents
 from thirdvote.explain.history.incidents import IncidentKind, TimelineEntry
 from thirdvote.explain.history.states import SETTLE_TIME_S
 from thirdvote.explain.history.texts import IMMEDIATE_THRESHOLD_S, format_length, format_title
-from thirdvote.explain.node_lists import format_nodes_of
-from thirdvote.explain.offline_texts import was_or_were
+from thirdvote.explain.phrases.node_lists import format_nodes_of
 
 Timeline = Sequence[TimelineEntry]
 

@@ -17,18 +17,18 @@ from thirdvote.dashboard.step_commands import adapt_commands
 from thirdvote.dashboard.web.pages.history_view import ClusterHistory
 from thirdvote.dashboard.web.pages.timeline import Lane, LaneState
 from thirdvote.errors import UserError
-from thirdvote.explain.cluster_advice import advise_early_release, has_releasable_holder
-from thirdvote.explain.history.incidents import IncidentKind
-from thirdvote.explain.node_lists import format_nodes_of
-from thirdvote.explain.pmxcfs_divergence import (
+from thirdvote.explain.advice.cluster_advice import advise_early_release, has_releasable_holder
+from thirdvote.explain.advice.pmxcfs_divergence import (
     LOST_CHANGES_TEXT,
     advise_on_resuming_replication,
     find_awaited_holders,
     is_newest_copy_unknown,
     is_proxmox,
 )
-from thirdvote.explain.readiness import Link
-from thirdvote.explain.steps import StepAction, Steps
+from thirdvote.explain.advice.steps import StepAction, Steps
+from thirdvote.explain.history.incidents import IncidentKind
+from thirdvote.explain.phrases.node_lists import format_nodes_of
+from thirdvote.explain.screens.readiness import Link
 
 # How long the page reminds of a takeover after the node's return. The owner may be away for days.
 TAKEOVER_REMINDER_S = 7 * DAY_S

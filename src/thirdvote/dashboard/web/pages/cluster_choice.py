@@ -9,7 +9,7 @@ from thirdvote.api.shapes import ClusterView
 from thirdvote.core.model.node_names import names_by_id
 from thirdvote.dashboard.names import resolve_cluster_key
 from thirdvote.dashboard.web.pages.lists import MAX_QUERY_LENGTH
-from thirdvote.explain.cluster_health import list_nodes_by_id
+from thirdvote.explain.health.cluster_health import list_nodes_by_id
 
 # More links than this are harder to use than a search.
 MAX_OFFERED_CLUSTERS = 10

@@ -25,7 +25,8 @@ from thirdvote.core.model.node_names import (
 from thirdvote.dashboard.state.store_file import DAY_S, HistoryGap
 from thirdvote.dashboard.web.pages.timeline import Lane, LaneState, Span, Timeline
 from thirdvote.dashboard.web.pages.window import TimeWindow
-from thirdvote.explain.cluster_health import list_nodes_by_id
+from thirdvote.explain.advice.steps import capitalize
+from thirdvote.explain.health.cluster_health import list_nodes_by_id
 from thirdvote.explain.history.incidents import (
     ARBITRATOR_ABSENCES,
     INTERVENTIONS,
@@ -41,8 +42,7 @@ from thirdvote.explain.history.texts import (
     format_seconds,
     format_title,
 )
-from thirdvote.explain.may_be_off import format_limit
-from thirdvote.explain.steps import capitalize
+from thirdvote.explain.phrases.may_be_off import format_limit
 
 # The number of bars in the cluster list. Each covers 24 hours, and the last one ends now.
 DAY_BARS = 7

@@ -21,12 +21,12 @@ from thirdvote.dashboard.names import cluster_key, truncate
 from thirdvote.dashboard.web.pages.cluster import build_diagram
 from thirdvote.dashboard.web.pages.svg import draw_small
 from thirdvote.dashboard.web.pages.text import MAX_HEADLINE_NAME_LENGTH
-from thirdvote.explain import banner
-from thirdvote.explain.banner import State, rate_cluster
-from thirdvote.explain.problems import needs_attention, rank_problem
-from thirdvote.explain.readiness import Check, ReadinessRating, rate_readiness
-from thirdvote.explain.situation import describe_situation
-from thirdvote.explain.steps import capitalize
+from thirdvote.explain.advice.steps import capitalize
+from thirdvote.explain.health.problems import needs_attention, rank_problem
+from thirdvote.explain.screens import banner
+from thirdvote.explain.screens.banner import State, rate_cluster
+from thirdvote.explain.screens.readiness import Check, ReadinessRating, rate_readiness
+from thirdvote.explain.screens.situation import describe_situation
 
 # Longer search texts are truncated.
 MAX_QUERY_LENGTH = 200

@@ -29,8 +29,9 @@ from thirdvote.core.model.reasons import ReasonCode
 from thirdvote.dashboard.notify.alerting.alerts import Alert, find_cluster_alerts
 from thirdvote.dashboard.notify.alerting.messages import CHECK_GUESTS_TEXT, build_items
 from thirdvote.dashboard.notify.alerting.rules import AlertChanges, AlertState
-from thirdvote.explain import banner, manual
-from thirdvote.explain.problems import build_view
+from thirdvote.explain.advice import manual
+from thirdvote.explain.health.problems import build_view
+from thirdvote.explain.screens import banner
 
 # The names have digits, which is how `manual_headlines` recognizes them.
 _CLUSTER = "cluster0"

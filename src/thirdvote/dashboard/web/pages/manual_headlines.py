@@ -12,7 +12,7 @@ from itertools import chain, groupby
 from typing import NamedTuple
 
 from thirdvote.dashboard.web.pages.manual_words import SYNONYMS, WORD_RE, extract_keywords
-from thirdvote.explain import manual
+from thirdvote.explain.advice import manual
 
 # The parts of an example that vary: a duration, and any names and numbers. Further clauses can be
 # inserted at its punctuation.

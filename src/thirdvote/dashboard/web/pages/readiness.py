@@ -1,4 +1,4 @@
-"""The checks for `explain/readiness.py` that need the dashboard's own data. They do no I/O."""
+"""The checks for `explain/screens/readiness.py` that need the dashboard's data. They do no I/O."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from thirdvote.common.system.formatting import format_iso
 from thirdvote.core.model.durations import duration
 from thirdvote.dashboard.context import HeartbeatResult
 from thirdvote.dashboard.web.pages.history_view import ClusterHistory
-from thirdvote.explain.readiness import Check, Link, Mark, is_safe_to_disturb
+from thirdvote.explain.screens.readiness import Check, Link, Mark, is_safe_to_disturb
 
 TEST_LINK = Link("How to test", "/help/high-availability#test-failover")
 HEARTBEAT_TEXT = "lets another service alert you if the arbitrator is down"

@@ -13,7 +13,7 @@ from markupsafe import Markup, escape
 from thirdvote.common.system.deployment import rewrite_commands_for_host
 from thirdvote.core.model.node_names import NodeNames
 from thirdvote.core.portable.wrapping import quote_final_command
-from thirdvote.explain.steps import capitalize
+from thirdvote.explain.advice.steps import capitalize
 
 MAX_HEADLINE_NAME_LENGTH = 40
 

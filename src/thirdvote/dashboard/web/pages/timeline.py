@@ -22,7 +22,7 @@ from typing import NamedTuple
 from thirdvote.api.shapes import DeadLink
 from thirdvote.core.model.events import LogEvent
 from thirdvote.dashboard.state.store_file import DAY_S, HistoryGap, StoredHistory
-from thirdvote.explain.cluster_state import OutageCause
+from thirdvote.explain.evidence.cluster_state import OutageCause
 from thirdvote.explain.history.dead_links import list_link_outages
 from thirdvote.explain.history.incidents import (
     MAX_FAILOVER_S,

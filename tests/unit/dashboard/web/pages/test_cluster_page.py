@@ -25,9 +25,9 @@ from thirdvote.api.shapes import (
 from thirdvote.dashboard.web.pages.cluster import ClusterDiagram, build_diagram, forecast_failures
 from thirdvote.dashboard.web.pages.node_rows import build_node_rows
 from thirdvote.dashboard.web.pages.svg import draw
-from thirdvote.explain.banner import headline
-from thirdvote.explain.cluster_health import assess_offline_cluster
-from thirdvote.explain.failover_estimates import describe_next_failure
+from thirdvote.explain.health.cluster_health import assess_offline_cluster
+from thirdvote.explain.screens.banner import headline
+from thirdvote.explain.screens.failover_estimates import describe_next_failure
 
 NOW = datetime(2026, 1, 31, 12, tzinfo=UTC)
 OFFLINE_VIEW = ClusterView(

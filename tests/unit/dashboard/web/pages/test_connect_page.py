@@ -14,7 +14,7 @@ from tests.support.servers.dashboard import NOW, create_dashboard, log_in
 from thirdvote.certificates import inventory, paths
 from thirdvote.dashboard.context import DashboardContext
 from thirdvote.dashboard.web.app import make_app
-from thirdvote.explain.node_commands import ADDRESS_PLACEHOLDER
+from thirdvote.explain.phrases.node_commands import ADDRESS_PLACEHOLDER
 
 CONNECTED = 'id="connected" role="status"'
 

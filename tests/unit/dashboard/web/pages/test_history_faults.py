@@ -14,7 +14,7 @@ from thirdvote.dashboard.state.store_file import StoredHistory
 from thirdvote.dashboard.web.pages.history_view import ClusterHistory
 from thirdvote.dashboard.web.pages.timeline import build_timeline
 from thirdvote.dashboard.web.pages.window import parse_window
-from thirdvote.explain.problems import build_view
+from thirdvote.explain.health.problems import build_view
 from thirdvote.types import LogLevel
 
 START_AT = 1_800_000_000

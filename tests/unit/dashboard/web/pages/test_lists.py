@@ -42,8 +42,8 @@ from thirdvote.dashboard.web.pages.lists import (
     parse_cluster_filter,
     summarize,
 )
-from thirdvote.explain import problems
-from thirdvote.explain.cluster_health import assess_offline_cluster
+from thirdvote.explain.health import problems
+from thirdvote.explain.health.cluster_health import assess_offline_cluster
 
 AT = "2026-01-31T12:00:00+00:00"
 

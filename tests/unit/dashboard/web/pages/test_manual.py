@@ -14,7 +14,7 @@ from tests.support.servers.dashboard import create_dashboard
 from thirdvote.api.shapes import ManualSection
 from thirdvote.dashboard.web.app import make_app
 from thirdvote.dashboard.web.pages.manual_markdown import load_page
-from thirdvote.explain import manual
+from thirdvote.explain.advice import manual
 
 ORIGIN = "https://example.com"
 PAGES = ["CHANGELOG", *sorted(path.stem for path in (ROOT / "docs").glob("*.md"))]

@@ -20,8 +20,8 @@ from thirdvote.dashboard.state.arbitrator_client import ArbitratorClient
 from thirdvote.dashboard.web.app import make_app
 from thirdvote.dashboard.web.pages.reconnect import refer_to_button
 from thirdvote.enrolment.tokens import InvalidTokenError, TokenList
-from thirdvote.explain.causes import advise_reenrolment, offer_reenrolment
-from thirdvote.explain.reasons import find_offer, find_remedy
+from thirdvote.explain.phrases.causes import advise_reenrolment, offer_reenrolment
+from thirdvote.explain.phrases.reasons import find_offer, find_remedy
 
 TOKEN = Token(bytes(8), bytes(16), bytes(32))
 

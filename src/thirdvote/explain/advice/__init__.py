@@ -1,0 +1,1 @@
+"""Choose the steps that solve a problem."""

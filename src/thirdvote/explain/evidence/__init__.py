@@ -1,0 +1,1 @@
+"""Decide what is known about nodes and links. These modules word nothing."""

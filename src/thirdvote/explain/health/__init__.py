@@ -1,0 +1,1 @@
+"""Decide what is wrong with a cluster or the arbitrator, and how urgent it is."""

@@ -1,0 +1,1 @@
+"""Decide whether a machine may be shut down, and when a VM may be migrated."""
