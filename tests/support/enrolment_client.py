@@ -12,8 +12,7 @@ from typing import Any, NamedTuple
 
 from tests.support.samples.certificate_requests import make_csr
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
-from thirdvote.certificates import paths
-from thirdvote.enrolment import tokens
+from thirdvote.certificates import paths, tokens
 
 RECEIPT = "a secret of the node"
 

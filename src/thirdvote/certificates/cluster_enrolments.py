@@ -69,6 +69,6 @@ def _request_close(data_dir: Path, cluster: str) -> dict[str, Any]:
             return client.request({"command": "close-cluster", "cluster": cluster})
     except NotRunning:
         # The arbitrator is stopped, or enrolment is off. The tokens would work again later.
-        from thirdvote.enrolment.token_store import close_cluster_tokens
+        from thirdvote.certificates.token_store import close_cluster_tokens
 
         return close_cluster_tokens(data_dir, cluster)

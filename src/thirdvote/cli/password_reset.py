@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+from thirdvote.certificates.token_store import close_dashboard_tokens
 from thirdvote.cli import options, output
 from thirdvote.control_client import ControlClient
 from thirdvote.core.settings import ENROLMENT_SOCKET, ENROLMENT_TIMEOUT_S
-from thirdvote.enrolment.token_store import close_dashboard_tokens
 from thirdvote.errors import UserError
 from thirdvote.explain.phrases import password_reset
 

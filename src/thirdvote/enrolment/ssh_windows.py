@@ -30,11 +30,11 @@ from hmac import compare_digest
 from itertools import pairwise
 from typing import NamedTuple
 
+from thirdvote.certificates.tokens import IssuedToken, TokenList
 from thirdvote.common.system.rate_limit import RateLimiter, get_source_key
 from thirdvote.core.model.offers import OPEN_ENROLMENT, Offer, OfferError
 from thirdvote.core.portable.join_url import SECRET_BYTES
 from thirdvote.core.settings.text import strip_quotes
-from thirdvote.enrolment.tokens import IssuedToken, TokenList
 from thirdvote.errors import UserError
 
 # Each address may try five wrong passwords at once, and then one per minute.

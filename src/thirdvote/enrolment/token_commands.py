@@ -12,6 +12,12 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from thirdvote.certificates import paths, signing, x509_utils
+from thirdvote.certificates.tokens import (
+    DEFAULT_TTL_S,
+    MAX_TOKENS_PER_REQUEST,
+    IssuedToken,
+    validate_ttl,
+)
 from thirdvote.common.children.enrolment_settings import get_configured_address
 from thirdvote.common.net.unix_socket import Request as ControlRequest
 from thirdvote.common.system.deployment import setting_hint
@@ -20,12 +26,6 @@ from thirdvote.core.portable.join_url import JoinUrl, Token, format_url_host
 from thirdvote.core.portable.quoting import quoted
 from thirdvote.core.settings.etcd_url import loopback_hosts
 from thirdvote.enrolment.context import CommandHandler, EnrolmentContext
-from thirdvote.enrolment.tokens import (
-    DEFAULT_TTL_S,
-    MAX_TOKENS_PER_REQUEST,
-    IssuedToken,
-    validate_ttl,
-)
 from thirdvote.enrolment.window_manager import WindowManager, parse_cluster_name
 from thirdvote.errors import UserError
 from thirdvote.explain.phrases import node_commands

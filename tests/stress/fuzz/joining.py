@@ -32,13 +32,12 @@ from tests.stress.fuzz.records import Record, Scenario, parse, scenario_mutator,
 from tests.support.ports import free_port
 from tests.support.samples.certificate_requests import make_csr
 from tests.support.servers.enrolment_https import extract_join_url
-from thirdvote.certificates import cluster_certificates, server_certificates, signing
+from thirdvote.certificates import cluster_certificates, server_certificates, signing, tokens
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.common.children.enrolment_settings import EnrolmentSettings
 from thirdvote.common.children.enrolment_sockets import open_socket
 from thirdvote.common.net.accept_queue import AcceptQueue
 from thirdvote.core.portable import join_url
-from thirdvote.enrolment import tokens
 from thirdvote.enrolment.context import EnrolmentContext
 from thirdvote.enrolment.https import HttpsService
 from thirdvote.enrolment.window_manager import WindowManager

@@ -15,10 +15,10 @@ from thirdvote.certificates import (
     revocation_list,
     server_certificates,
 )
+from thirdvote.certificates.token_store import TokenStore
 from thirdvote.control_client import ControlClient
 from thirdvote.core.portable.join_url import Token
 from thirdvote.core.settings import ENROLMENT_SOCKET, ENROLMENT_TIMEOUT_S, TOKENS_FILE
-from thirdvote.enrolment.token_store import TokenStore
 
 
 @pytest.fixture

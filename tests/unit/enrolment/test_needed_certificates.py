@@ -9,8 +9,9 @@ from tests.support.servers.enrolment_https import (
     run_https_service,
     unrevoked_clusters,
 )
+from thirdvote.certificates import tokens
 from thirdvote.core.settings import TOKENS_FILE
-from thirdvote.enrolment import https, tokens
+from thirdvote.enrolment import https
 
 
 @pytest.fixture

@@ -6,6 +6,7 @@ Windows are numbered from 1. A login returns its *access*: the set of windows th
 import asyncssh
 import pytest
 
+from thirdvote.certificates.tokens import MAX_CERTIFICATES_PER_TOKEN, TokenList
 from thirdvote.core.portable.join_url import TOKEN_ID_BYTES, Token
 from thirdvote.enrolment.ssh_windows import (
     AUTH_BURST,
@@ -23,7 +24,6 @@ from thirdvote.enrolment.ssh_windows import (
     normalize_password,
     parse_fingerprints,
 )
-from thirdvote.enrolment.tokens import MAX_CERTIFICATES_PER_TOKEN, TokenList
 from thirdvote.errors import UserError
 
 PASSWORD = "abcd-efgh-jkmn-pqrs"

@@ -215,7 +215,7 @@ class LoginViews:
         if not self._context.is_enrolment_off:
             return await self._context.enrolment.request(password_reset.CLOSE_REQUEST)
         # The tokens would work again once enrolment is turned on.
-        from thirdvote.enrolment.token_store import close_dashboard_tokens
+        from thirdvote.certificates.token_store import close_dashboard_tokens
 
         return await asyncio.to_thread(close_dashboard_tokens, self._data)
 

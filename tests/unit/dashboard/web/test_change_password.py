@@ -9,11 +9,11 @@ from starlette.testclient import TestClient
 
 from tests.support.servers.dashboard import DASHBOARD_PASSWORD, create_dashboard, log_in
 from thirdvote.certificates import files, server_certificates
+from thirdvote.certificates.token_store import TokenStore
 from thirdvote.core.portable.join_url import Token
 from thirdvote.dashboard.access import credentials
 from thirdvote.dashboard.web.app import make_app
 from thirdvote.dashboard.web.login import AUTH_BURST
-from thirdvote.enrolment.token_store import TokenStore
 from thirdvote.errors import UserError
 
 NEW_PASSWORD = "neue Wörter & mehr"

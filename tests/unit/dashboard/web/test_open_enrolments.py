@@ -11,10 +11,10 @@ from tests.support.command_line import run_thirdvote
 from tests.support.servers.dashboard import DASHBOARD_PASSWORD, log_in, serve_dashboard
 from tests.support.servers.dashboard_actions import run_action_harness
 from thirdvote.api.shapes import MakeToken
+from thirdvote.certificates.token_store import TokenStore
 from thirdvote.client import Client
 from thirdvote.control_client import ControlClient
 from thirdvote.core.settings import ENROLMENT_SOCKET
-from thirdvote.enrolment.token_store import TokenStore
 
 pytestmark = pytest.mark.slow
 

@@ -38,12 +38,12 @@ from thirdvote.certificates import (
     unknown_certificates,
     x509_utils,
 )
+from thirdvote.certificates.token_store import TokenStore
 from thirdvote.cli import rotate_keys
 from thirdvote.core.portable.join_url import JoinUrl, Token
 from thirdvote.core.settings import TOKENS_FILE
 from thirdvote.dashboard.access import credentials
 from thirdvote.dashboard.access.credentials import Credentials
-from thirdvote.enrolment.token_store import TokenStore
 from thirdvote.errors import UserError
 from thirdvote.extras.group import group_join, shared_files
 from thirdvote.extras.group.etcd_operations import Group, Put, Transaction

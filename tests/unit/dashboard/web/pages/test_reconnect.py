@@ -9,6 +9,7 @@ from starlette.testclient import TestClient
 from tests.support.fakes.cluster_records import TrackerWithRecords
 from tests.support.fakes.dashboard_services import FakeContainerEnrolment
 from tests.support.servers.dashboard import STATUS, create_dashboard, log_in
+from thirdvote.certificates.tokens import InvalidTokenError, TokenList
 from thirdvote.common.children import supervisor
 from thirdvote.common.children.child_process import EventReporter
 from thirdvote.core.model.cluster import Refused
@@ -19,7 +20,6 @@ from thirdvote.dashboard.context import DashboardContext
 from thirdvote.dashboard.state.arbitrator_client import ArbitratorClient
 from thirdvote.dashboard.web.app import make_app
 from thirdvote.dashboard.web.pages.reconnect import refer_to_button
-from thirdvote.enrolment.tokens import InvalidTokenError, TokenList
 from thirdvote.explain.phrases.causes import advise_reenrolment, offer_reenrolment
 from thirdvote.explain.phrases.reasons import find_offer, find_remedy
 

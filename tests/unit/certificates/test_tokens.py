@@ -5,15 +5,15 @@ import json
 
 import pytest
 
-from thirdvote.core.portable.join_url import Token
-from thirdvote.enrolment import tokens
-from thirdvote.enrolment.tokens import (
+from thirdvote.certificates import tokens
+from thirdvote.certificates.tokens import (
     MAX_ACTIVE_TOKENS,
     MAX_STORED_TOKENS,
     RETENTION_S,
     InvalidTokenError,
     TokenList,
 )
+from thirdvote.core.portable.join_url import Token
 from thirdvote.errors import UserError
 
 # 2027-01-15 08:00 UTC

@@ -19,10 +19,10 @@ from thirdvote.certificates import (
     rollover,
     server_certificates,
 )
+from thirdvote.certificates.token_store import TokenStore
+from thirdvote.certificates.tokens import MAX_ACTIVE_TOKENS
 from thirdvote.core.portable.join_url import Token
 from thirdvote.core.settings import TOKENS_FILE
-from thirdvote.enrolment.token_store import TokenStore
-from thirdvote.enrolment.tokens import MAX_ACTIVE_TOKENS
 from thirdvote.errors import UserError
 
 TOKEN = Token(number=bytes(8), secret=bytes(16), fingerprint=bytes(32))

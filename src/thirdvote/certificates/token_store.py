@@ -12,11 +12,10 @@ from pathlib import Path
 from threading import RLock
 from typing import Any
 
-from thirdvote.certificates import files, server_certificates
+from thirdvote.certificates import files, server_certificates, tokens
+from thirdvote.certificates.tokens import TokenList, describe_token
 from thirdvote.common.storage.database import stat_signature
 from thirdvote.core.settings import TOKENS_FILE
-from thirdvote.enrolment import tokens
-from thirdvote.enrolment.tokens import TokenList, describe_token
 from thirdvote.errors import UserError
 
 _DESCRIPTION = "list of tokens"
