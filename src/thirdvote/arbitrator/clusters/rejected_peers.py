@@ -39,7 +39,7 @@ from thirdvote.core.model.reasons import (
 from thirdvote.core.portable.quoting import escape_unprintable
 from thirdvote.explain.evidence.cluster_state import STATE_EVENTS
 from thirdvote.explain.phrases.causes import advise_reenrolment, offer_reenrolment
-from thirdvote.explain.phrases.reasons import find_offer, find_remedy
+from thirdvote.explain.phrases.reasons import find_remedy
 from thirdvote.explain.phrases.rejections import ENROLMENT, VOTE
 from thirdvote.types import LogLevel, strip_port, unmap_ipv4
 
@@ -110,12 +110,13 @@ class RejectedPeer:
         # These two only say that the peer was rejected, so show the underlying cause.
         is_wrapper = reason.code in (ReasonCode.ERROR_SENT, ReasonCode.CONNECTION_REFUSED)
         cause = reason.parts[0] if is_wrapper else reason
+        remedy, offer = (event.hint, event.offer) if event.hint else find_remedy(reason)
         return models.Refused(
             address=strip_port(event.address),
             text=escape_unprintable(unmap_ipv4(format_reason(cause)))[:MAX_TEXT_LENGTH],
             why=cause.code,
-            remedy=event.hint or find_remedy(reason),
-            offer=event.offer if event.hint else find_offer(reason),
+            remedy=remedy,
+            offer=offer,
             cluster=event.cluster,
             node=event.node,
             rival=None if event.rival is None else strip_port(event.rival),

@@ -11,8 +11,8 @@ from dataclasses import replace
 
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.node_names import NodeNames, format_nodes
-from thirdvote.core.model.offers import RECONNECT, Offer
-from thirdvote.core.model.reasons import REENROLL_HINT, Reason, TimeFormatter
+from thirdvote.core.model.offers import Offer
+from thirdvote.core.model.reasons import Reason, TimeFormatter
 from thirdvote.core.portable.grammar import has_or_have, is_or_are
 
 
@@ -37,27 +37,20 @@ def format_reason(reason: Reason, names: NodeNames, format_time: TimeFormatter) 
     )
 
 
-def find_offer(reason: Reason) -> Offer | None:
-    """Return the offer that belongs to the result of `find_remedy`, if it has one."""
-    if REENROLL_HINT in find_remedy(reason):
-        return Offer(action=RECONNECT, instruction=REENROLL_HINT)
-    return None
-
-
-def find_remedy(reason: Reason) -> str:
-    """Return the remedy for a reason, or else for its first nested reason that has one, or ""."""
+def find_remedy(reason: Reason) -> tuple[str, Offer | None]:
+    """Return the hint and offer of a reason, or else of its first nested reason with a hint."""
     if reason.code.hint:
-        return reason.code.hint
-    for part in reason.parts:
-        if hint := find_remedy(part):
-            return hint
-    return ""
+        return reason.code.hint, reason.code.offer
+    for hint, offer in map(find_remedy, reason.parts):
+        if hint:
+            return hint, offer
+    return "", None
 
 
 def format_with_remedy(reason: Reason, names: NodeNames, format_time: TimeFormatter) -> str:
     """Format a reason and its remedy on one line, for the log."""
     text = format_reason(reason, names, format_time)
-    hint = find_remedy(reason)
+    hint, _ = find_remedy(reason)
     return f"{text} (hint: {hint})" if hint else text
 
 

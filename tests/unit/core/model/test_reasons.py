@@ -60,7 +60,8 @@ def test_hint_can_come_from_nested_reason():
         Reason(ReasonCode.HEARTBEAT, detail="invalid heartbeat"),
         figures=(13,),
     )
-    assert "quorum.device.timeout" in find_remedy(reason)
+    hint, _ = find_remedy(reason)
+    assert "quorum.device.timeout" in hint
     assert format_with_remedy(reason, {}, str).startswith(
         "answered with error 13: invalid heartbeat (hint: set quorum.device.timeout in"
     )

@@ -21,7 +21,7 @@ from thirdvote.dashboard.state.arbitrator_client import ArbitratorClient
 from thirdvote.dashboard.web.app import make_app
 from thirdvote.dashboard.web.pages.reconnect import refer_to_button
 from thirdvote.explain.phrases.causes import advise_reenrolment, offer_reenrolment
-from thirdvote.explain.phrases.reasons import find_offer, find_remedy
+from thirdvote.explain.phrases.reasons import find_remedy
 
 TOKEN = Token(bytes(8), bytes(16), bytes(32))
 
@@ -52,8 +52,7 @@ def reject_token(tokens, cluster):
 
 @pytest.mark.parametrize("code", ReasonCode)
 def test_rejection_has_an_offer_if_it_needs_one(code):
-    hint = find_remedy(Reason(code))
-    offer = find_offer(Reason(code))
+    hint, offer = find_remedy(Reason(ReasonCode.CONNECTION_REFUSED, parts=(Reason(code),)))
 
     assert (offer is not None) == ("--replace" in hint)
     assert "--replace" not in refer_to_button(hint, offer)
