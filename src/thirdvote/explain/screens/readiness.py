@@ -395,14 +395,15 @@ def needs_pasted_check(view: ClusterView) -> bool:
 
 def advise_on_tuning(
     condition: Condition, ledger_state: str | None, tune_command: str | None
-) -> str:
-    """Return how to meet `check_node_setup`. The hint ends with the command, if that is safe."""
+) -> tuple[str, str]:
+    """Return how to meet `check_node_setup`, and the command, or "" if it is not safe to run."""
     if ledger_state != "ok" or not _is_settled(condition):
-        return "the command for this appears once all nodes are up and nothing else is left to do"
+        text = "the command for this appears once all nodes are up and nothing else is left to do"
+        return text, ""
     instruction, command = describe_tuning(tune_command)
     if tune_command is None:
         instruction = f"{NO_HTTPS_HINT}. {capitalize(instruction)}"
-    return f"{instruction} `{command}`"
+    return instruction, command
 
 
 def advise_on_setup(cluster: Cluster, condition: Condition, status: StatusResponse) -> ProblemText:
@@ -412,7 +413,8 @@ def advise_on_setup(cluster: Cluster, condition: Condition, status: StatusRespon
     check = check_node_setup(cluster, can_report=tune_command is not None)
     if check.note and not check.needs_tuning:
         return ProblemText(NO_REPORT_TEXT, NO_REPORT_HINT)
-    return ProblemText(check.note, advise_on_tuning(condition, ledger_state, tune_command))
+    instruction, command = advise_on_tuning(condition, ledger_state, tune_command)
+    return ProblemText(check.note, f"{instruction} `{command}`" if command else instruction)
 
 
 def advise_on_bounds(cluster: Cluster) -> str:
