@@ -12,10 +12,13 @@ from markupsafe import Markup, escape
 
 from thirdvote.common.system.deployment import rewrite_commands_for_host
 from thirdvote.core.model.node_names import NodeNames
+from thirdvote.core.model.offers import OPEN_ENROLMENT, RECONNECT, Offer
 from thirdvote.core.portable.wrapping import quote_final_command
 from thirdvote.explain.advice.steps import capitalize
 
 MAX_HEADLINE_NAME_LENGTH = 40
+
+_BUTTON_TEXTS = {RECONNECT: "choose Reconnect", OPEN_ENROLMENT: "choose Show a new command"}
 
 
 def bind_units(text: str) -> str:
@@ -33,6 +36,13 @@ def milliseconds(seconds: float | None) -> str:
 def format_utc(at: str) -> str:
     """Format an ISO 8601 time as "2026-01-31 12:00:00 UTC", for browsers without JavaScript."""
     return f"{datetime.fromisoformat(at).astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+def refer_to_button(hint: str, offer: Offer | None) -> str:
+    """Return the hint with the name of the offer's button in place of its instruction."""
+    if offer is None:
+        return hint
+    return hint.replace(offer.instruction, _BUTTON_TEXTS.get(offer.action, offer.instruction))
 
 
 def sentence(clause: str, near: str | None = None, names: NodeNames | None = None) -> Markup:

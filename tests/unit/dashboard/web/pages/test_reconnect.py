@@ -19,7 +19,7 @@ from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.dashboard.context import DashboardContext
 from thirdvote.dashboard.state.arbitrator_client import ArbitratorClient
 from thirdvote.dashboard.web.app import make_app
-from thirdvote.dashboard.web.pages.reconnect import refer_to_button
+from thirdvote.dashboard.web.pages.text import refer_to_button
 from thirdvote.explain.phrases.causes import advise_reenrolment, offer_reenrolment
 from thirdvote.explain.phrases.reasons import find_remedy
 
