@@ -25,10 +25,7 @@ RESTART_COROSYNC_STEP = (
 
 def hint_to_remedy(hint: str | None) -> tuple[str, ...]:
     """Split a hint into lines that can be pasted into a shell: a comment, then its command."""
-    prose, command = split_trailing_command(hint or "")
-    lines = []
-    if prose:
-        lines.append(f"# {prose}")
-    if command:
-        lines.append(command)
-    return tuple(lines)
+    if not hint:
+        return ()
+    prose, command = split_trailing_command(hint)
+    return (f"# {prose}", command) if command else (f"# {prose}",)
