@@ -30,6 +30,7 @@ from thirdvote.api import operations, shapes
 from thirdvote.api.codec import from_json
 from thirdvote.api.operations import PREFIX, AnyOperation, Operation
 from thirdvote.core.portable.json_encoding import to_json
+from thirdvote.core.portable.quorum_device import SERVER_NAME
 from thirdvote.errors import NotFound, UserError, convert_os_error, describe_error
 from thirdvote.trust import create_verifying_context
 
@@ -48,10 +49,8 @@ _DEFAULT_TIMEOUT_S = 30.0
 _RECONNECT_INTERVAL_S = 2.0
 _RECONNECT_TIMEOUT_S = 300.0
 
-# The common names of the arbitrator's CA and of its server certificate. The latter is a fixed
-# name, not the host's address.
+# The common name of the arbitrator's CA.
 _AUTHORITY_NAME = "QNet CA"
-_SERVER_NAME = "Qnetd Server"
 
 
 class _AuthError(UserError):
@@ -371,7 +370,7 @@ class Client:
 
 
 class _PinnedNameConnection(HTTPSConnection):
-    """An HTTPS connection that expects `_SERVER_NAME` if its context checks no host name.
+    """An HTTPS connection that expects `SERVER_NAME` if its context checks no host name.
 
     The arbitrator's CA also issues the nodes' certificates, which must not be accepted as the
     server's.
@@ -388,7 +387,7 @@ class _PinnedNameConnection(HTTPSConnection):
             super().connect()
             return
         HTTPConnection.connect(self)
-        self.sock = self._tls_context.wrap_socket(self.sock, server_hostname=_SERVER_NAME)
+        self.sock = self._tls_context.wrap_socket(self.sock, server_hostname=SERVER_NAME)
         if not _is_for_arbitrator(self.sock.getpeercert()):
             self.close()
             error = ssl.SSLCertVerificationError()
@@ -401,7 +400,7 @@ def _is_for_arbitrator(certificate: Any) -> bool:
     dns_names = [value for kind, value in certificate.get("subjectAltName", ()) if kind == "DNS"]
     attributes = [attribute for rdn in certificate["subject"] for attribute in rdn]
     common_names = [value for kind, value in attributes if kind == "commonName"]
-    return _SERVER_NAME.lower() in map(str.lower, dns_names or common_names)
+    return SERVER_NAME.lower() in map(str.lower, dns_names or common_names)
 
 
 def _create_tls_context(ca: str | None) -> ssl.SSLContext:

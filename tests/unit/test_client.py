@@ -208,9 +208,8 @@ def test_token_is_sent_only_to_the_arbitrator(common_name, hosts, is_own_ca, is_
     assert len(server.messages) == is_accepted
 
 
-def test_client_expects_the_names_that_the_ca_issues():
+def test_client_expects_the_name_of_the_ca():
     assert client._AUTHORITY_NAME == signing.AUTHORITY_NAME
-    assert client._SERVER_NAME == signing.SERVER_NAME
 
 
 async def test_https_to_plain_dashboard_suggests_http(tmp_path):

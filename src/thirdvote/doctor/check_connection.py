@@ -14,10 +14,9 @@ import stat
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 
-from thirdvote.common.net.tls import SERVER_CERTIFICATE_NAME
 from thirdvote.common.qdevice.settings import parse_tls_setting
 from thirdvote.core.portable.parsing import join_host_port
-from thirdvote.core.portable.quorum_device import VOTE_PORT
+from thirdvote.core.portable.quorum_device import SERVER_NAME, VOTE_PORT
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.settings import EXPIRY_WARNING_DAYS
 from thirdvote.doctor.check_device import device_unit, restart_device_step
@@ -303,12 +302,12 @@ def _check_server_certificate(
             f"with a key that is none of {trusted_names}",
             remedy=REENROLL_STEPS,
         )
-    if certificate.subject.lower() != SERVER_CERTIFICATE_NAME.lower():
+    if certificate.subject.lower() != SERVER_NAME.lower():
         yield Finding(
             FindingKind.SERVER_CERTIFICATE_WRONG,
             node.where,
             f"the certificate at {address} is for {certificate.subject!r}, "
-            f"not for {SERVER_CERTIFICATE_NAME!r}: is this an arbitrator?",
+            f"not for {SERVER_NAME!r}: is this an arbitrator?",
             evidence=address,
             remedy=(f"thirdvote ca show{ON_ARBITRATOR_COMMENT}",),
         )

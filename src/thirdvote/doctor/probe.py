@@ -28,13 +28,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 
 from thirdvote.certificates import files, nss_format, nss_read, x509_utils
-from thirdvote.common.net.tls import (
-    SERVER_CERTIFICATE_NAME,
-    TlsStream,
-    create_client_context,
-    explain_tls_error,
-)
+from thirdvote.common.net.tls import TlsStream, create_client_context, explain_tls_error
 from thirdvote.core.model.reasons import SERVER_CERTIFICATE_REJECTED
+from thirdvote.core.portable.quorum_device import SERVER_NAME
 from thirdvote.core.protocol.client_rules import INITIAL_MESSAGE_SIZE, TlsChoice, negotiate_tls
 from thirdvote.core.protocol.codec import Frame, FrameReader, decode, encode
 from thirdvote.core.protocol.errors import DecodeError
@@ -252,7 +248,7 @@ def _perform_handshake(
     stream: Relay, credentials: ProbeCredentials, result: ProbeResult, buffered: bytes
 ) -> ProbeResult:
     """Add the TLS handshake's outcome to `result`. `buffered` is data that was already read."""
-    tls_stream = TlsStream(credentials.context, SERVER_CERTIFICATE_NAME)
+    tls_stream = TlsStream(credentials.context, SERVER_NAME)
     try:
         tls_stream.feed(buffered)
         while not tls_stream.do_handshake():

@@ -14,7 +14,8 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache, partial
 
-from thirdvote.common.net.tls import SERVER_CERTIFICATE_NAME, TlsStream, create_client_context
+from thirdvote.common.net.tls import TlsStream, create_client_context
+from thirdvote.core.portable.quorum_device import SERVER_NAME
 from thirdvote.core.protocol.codec import encode
 from thirdvote.core.protocol.messages import Preinit, StartTls
 from thirdvote.types import ClusterName
@@ -87,7 +88,7 @@ class Connection:
         yield from self.send(Preinit(1, ClusterName(cluster)))
         yield from self.await_data()
         yield from self.send(StartTls(2))
-        tls = TlsStream(context, SERVER_CERTIFICATE_NAME)
+        tls = TlsStream(context, SERVER_NAME)
         while not tls.do_handshake():
             yield from self.send_raw(tls.data_to_send())
             while not (data := self.read_available()):

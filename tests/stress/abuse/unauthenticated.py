@@ -7,7 +7,8 @@ from functools import cache
 
 from tests.stress.abuse.crowd import address, attack_with, client_context
 from tests.stress.abuse.harness import OWN_CLUSTER, Attack
-from thirdvote.common.net.tls import SERVER_CERTIFICATE_NAME, TlsStream, create_client_context
+from thirdvote.common.net.tls import TlsStream, create_client_context
+from thirdvote.core.portable.quorum_device import SERVER_NAME
 from thirdvote.core.protocol.codec import HEADER, encode
 from thirdvote.core.protocol.messages import MessageType, Preinit, StartTls
 from thirdvote.types import ClusterName
@@ -82,7 +83,7 @@ def no_certificate(connection):
 @cache
 def client_hello(target):
     """Return the bytes of a TLS ClientHello."""
-    tls = TlsStream(client_context(target), SERVER_CERTIFICATE_NAME)
+    tls = TlsStream(client_context(target), SERVER_NAME)
     tls.do_handshake()
     return tls.data_to_send()
 

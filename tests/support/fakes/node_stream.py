@@ -3,7 +3,8 @@
 import asyncio
 import ssl
 
-from thirdvote.common.net.tls import SERVER_CERTIFICATE_NAME, TlsStream
+from thirdvote.common.net.tls import TlsStream
+from thirdvote.core.portable.quorum_device import SERVER_NAME
 from thirdvote.core.protocol.client_rules import DisconnectCause
 from thirdvote.errors import describe_error
 
@@ -40,7 +41,7 @@ class NodeStream(asyncio.Protocol):
 
     def begin_tls(self, early_data):
         """Start the TLS handshake, with any TLS data that has already arrived."""
-        self._tls = TlsStream(self._context, SERVER_CERTIFICATE_NAME)
+        self._tls = TlsStream(self._context, SERVER_NAME)
         self._receive_tls(early_data)
 
     def close(self):
@@ -102,7 +103,7 @@ class NodeStream(asyncio.Protocol):
         if self._context.verify_mode is ssl.CERT_NONE:
             return
         names = [name.decode().lower() for name in self._tls.certificate_names()]
-        if SERVER_CERTIFICATE_NAME.lower() not in names:
+        if SERVER_NAME.lower() not in names:
             raise ssl.SSLError(f"the arbitrator's certificate is for {names}")
 
     def _flush_tls(self):

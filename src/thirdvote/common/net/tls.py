@@ -22,10 +22,6 @@ from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.core.portable.bootstrap_command import X509_V_FLAG_NO_CHECK_TIME
 from thirdvote.errors import UserError
 
-# The common name that nodes expect of every arbitrator. Stock nodes also send it as the server name
-# (SNI), including the space.
-SERVER_CERTIFICATE_NAME = "Qnetd Server"
-
 _MONTHS = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
 
 # OpenSSL constants for which the ssl module has no names.

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, fields, replace
 
 from thirdvote.core.portable.parsing import parse_int_in_range
+from thirdvote.core.portable.quorum_device import SERVER_NAME
 from thirdvote.core.protocol.stock_text import (
     BOOLEAN_WORDS,
     INT_MAX,
@@ -45,7 +46,7 @@ class AdvancedSettings:
     heuristics_max_processes: int = 160
     heuristics_kill_list_interval: int = 5_000
     net_nss_db_dir: str = "/etc/corosync/qdevice/net/nssdb"
-    net_nss_qnetd_cn: str = "Qnetd Server"
+    net_nss_qnetd_cn: str = SERVER_NAME
     net_nss_client_cert_nickname: str = "Cluster Cert"
     net_heartbeat_interval_min: int = 1_000
     net_heartbeat_interval_max: int = 120_000

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from thirdvote.core.portable.join_url import format_url_host
+from thirdvote.core.portable.quorum_device import SERVER_NAME
 from thirdvote.errors import UserError, describe_error
 from thirdvote.node_setup.nodes.network_path import unreachable_hint
 
@@ -20,9 +21,6 @@ TIMEOUT_S = 60.0
 # A certificate and two CAs take about 5 KB. But an arbitrator that joins a group also receives
 # files for etcd, and one of them may contain all the CAs of a host.
 MAX_RESPONSE_BYTES = 4 << 20
-
-# The common name that nodes expect in an arbitrator's certificate, ignoring case.
-SERVER_NAME = "Qnetd Server"
 
 _OPENSSL_VERIFY_FAILED = "CERTIFICATE_VERIFY_FAILED"
 

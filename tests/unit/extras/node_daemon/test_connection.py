@@ -16,10 +16,10 @@ from tests.support.servers.arbitrator import run_arbitrator
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from thirdvote.certificates import signing, x509_utils
 from thirdvote.common.net.tls import (
-    SERVER_CERTIFICATE_NAME,
     create_client_context,
     create_server_context,
 )
+from thirdvote.core.portable.quorum_device import SERVER_NAME
 from thirdvote.core.protocol.client_rules import DisconnectCause
 from thirdvote.core.protocol.client_session import (
     ClientSession,
@@ -62,7 +62,7 @@ class DaemonConnection(NodeConnection):
 
     def __init__(self, session, listener, context):
         super().__init__(session, listener, context)
-        self.link = ArbitratorConnection(context, SERVER_CERTIFICATE_NAME, self._on_link_event)
+        self.link = ArbitratorConnection(context, SERVER_NAME, self._on_link_event)
 
     def _on_link_event(self, event):
         match event:
@@ -80,7 +80,7 @@ def connect_node(
     authority,
     context,
     tls=TlsSupport.REQUIRED,
-    server_name=SERVER_CERTIFICATE_NAME,
+    server_name=SERVER_NAME,
     certificate=None,
 ):
     """Connect a node to a real arbitrator, and return its vote event or its close event."""
@@ -164,9 +164,7 @@ def expired_certificate(key, authority):
 
 
 def cluster_certificate(key, authority):
-    return signing.sign_cluster_certificate(
-        key.public_key(), SERVER_CERTIFICATE_NAME, authority, NOW
-    )
+    return signing.sign_cluster_certificate(key.public_key(), SERVER_NAME, authority, NOW)
 
 
 @pytest.mark.parametrize(
@@ -205,7 +203,7 @@ async def real_server(serve):
     links = []
 
     def dial(number, host, port, ip_version=4):
-        link = ArbitratorConnection(None, SERVER_CERTIFICATE_NAME, events.put_nowait, number)
+        link = ArbitratorConnection(None, SERVER_NAME, events.put_nowait, number)
         links.append(link)
         link.connect(host, port, ip_version)
         return link
