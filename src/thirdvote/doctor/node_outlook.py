@@ -39,7 +39,7 @@ def collect_facts(node: NodeFacts) -> Facts | None:
         wait_for_all=is_in_effect or bool(document.number("quorum.wait_for_all")),
         token_ms=find_longest_token_ms(node, document),
         consensus_ms=document.number("totem.consensus"),
-        may_have_ha=node.conf_path == PROXMOX_CONF_PATH,
+        needs_ha_warnings=node.conf_path == PROXMOX_CONF_PATH,
         has_timer=node.has_timer,
         dependencies=[Dependency(ARBITRATOR, node_id) for node_id in hosts],
         node_names={entry.node_id: entry.label for entry in cluster.nodes},

@@ -39,7 +39,7 @@ CHANGES = {
     "token": {"token_ms": 15_001},
     "token, no timer": {"token_ms": 15_001, "has_timer": False},
     "token, outdated": {"token_ms": 15_001, "is_outdated": True},
-    "token, no HA": {"token_ms": 15_001, "failover_s": 70.0, "may_have_ha": False},
+    "token, no HA": {"token_ms": 15_001, "failover_s": 70.0, "needs_ha_warnings": False},
     "token, one node": {"token_ms": 15_000, "votes": replace(PAIR, nodes={1: 1})},
     "token, 2nodelms": {"token_ms": 3_001, "votes": replace(PAIR, algorithm="2nodelms")},
     "token, leases": {"token_ms": 15_000, "uses_heuristics": True, "uses_leases": True},

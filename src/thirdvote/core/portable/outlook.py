@@ -78,7 +78,7 @@ class Facts:
     token_ms: int | None = None
     consensus_ms: int | None = None
     is_outdated: bool = False
-    may_have_ha: bool | None = None
+    needs_ha_warnings: bool | None = None
     uses_heuristics: bool | None = None
     uses_leases: bool | None = None
     # Without the timer, the arbitrator learns of a correction only from `tune`.
@@ -238,7 +238,7 @@ def _long_token(facts: Facts) -> Risk | None:
     may_be_slow = facts.uses_heuristics is not False or facts.votes.algorithm == "2nodelms"
     if may_be_slow and not facts.uses_leases:
         limit_ms = DEFAULT_TOKEN_MS
-    if facts.may_have_ha is False:
+    if facts.needs_ha_warnings is False:
         return None
     if (facts.token_ms or 0) > effective_token_ms(nodes, limit_ms):
         option = "token"
@@ -270,7 +270,7 @@ def _long_token(facts: Facts) -> Risk | None:
 def _long_forecast(facts: Facts) -> Risk | None:
     limit_s = MAX_HA_MULTI_LOSS_FORECAST_S if facts.loses_several else MAX_HA_FORECAST_S
     # Before a report, the default timeouts of a large cluster would already exceed the limit.
-    if facts.may_have_ha is False or facts.assumption or (facts.failover_s or 0) <= limit_s:
+    if facts.needs_ha_warnings is False or facts.assumption or (facts.failover_s or 0) <= limit_s:
         return None
     return Risk(
         Promise.MULTI_LOSS_SURVIVAL if facts.loses_several else Promise.SURVIVAL,

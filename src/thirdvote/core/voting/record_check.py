@@ -37,7 +37,7 @@ _ADVANCES_WITHOUT_BOOT = range(0, 5 * RING_SEQUENCE_STEP, RING_SEQUENCE_STEP)
 def check_record(context: ClusterContext, holders: HolderRegistry, node: Node) -> None:
     """Stop trusting the recorded partition if the ring that the node has reported casts doubt."""
     is_first_since_restart = holders.take_unreported(node.node_id)
-    if not holders.has_ha_guests or node.config_list is None:
+    if not holders.has_stale_rule or node.config_list is None:
         return
 
     members = node.view.membership_list or frozenset()

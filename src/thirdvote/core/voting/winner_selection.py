@@ -92,7 +92,7 @@ class WinnerSelector:
         unsteady = frozenset(
             node_id
             for node_id, node in self._context.nodes.items()
-            if node.is_ring_after_outage and self._holders.has_ha_guests
+            if node.is_ring_after_outage and self._holders.has_stale_rule
         )
         return VotingView(members, self._context.tie_breaker, unsteady)
 
@@ -102,7 +102,7 @@ class WinnerSelector:
         """Return the winners that have failed a link test, or None while that test runs."""
         # Without keep-active-partition, ffsplit would ignore the result.
         needs_test = (
-            self._holders.has_ha_guests
+            self._holders.has_stale_rule
             and any(verdict.reason.code is ReasonCode.TIE_BREAKER for verdict in verdicts.values())
             and all(member.keep_active_partition for member in view.members.values())
         )

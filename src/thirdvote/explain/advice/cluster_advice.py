@@ -263,10 +263,10 @@ def advise_on_device_votes(cluster: Cluster, setup: QuorumSetup) -> Steps:
 def _advise_on_proxmox_split(cluster: Cluster, problems: Sequence[ClusterProblem]) -> Steps:
     voting = [node.node for node in cluster.nodes if node.has_vote]
     others = {node.node for node in cluster.nodes if not node.has_vote}
-    if not voting or not others or not pmxcfs_divergence.is_proxmox(cluster):
+    if not voting or not others or not cluster.is_proxmox:
         return ()
     cut_off = others.union(_find_lost_nodes(problems))
-    if cluster.ha_guests == "none":
+    if not cluster.has_stale_rule:
         nodes = format_nodes_of(cluster, cut_off)
         return (node_advice.with_data_warning(REPAIR_SPLIT_STEP, cluster, nodes),)
     return node_advice.advise_on_proxmox_split(
@@ -283,7 +283,7 @@ def _advise_on_proxmox_failover(cluster: Cluster, problems: Sequence[ClusterProb
     lost = _find_lost_nodes(problems)
     causes = {node: find_cause_in_cluster(cluster, node, is_reachable=False) for node in lost}
     failed = [node for node in lost if causes[node] is not OutageCause.SHUT_DOWN]
-    if not failed or not pmxcfs_divergence.is_proxmox(cluster):
+    if not failed or not cluster.is_proxmox:
         return ()
     return node_advice.advise_on_failover(
         cluster,
@@ -315,7 +315,7 @@ def _advise_on_problem(problem: ClusterProblem, cluster: Cluster) -> Steps:
 
 
 def _advise_on_stopped_node(cluster: Cluster, node_id: int, node_name: str) -> Steps:
-    if not pmxcfs_divergence.is_proxmox(cluster):
+    if not cluster.is_proxmox:
         start, *checks = node_advice.advise_on_unreachable_node(OutageCause.SHUT_DOWN, node_name)
     else:
         survivor = pmxcfs_divergence.format_surviving_node(cluster, [node_id])
@@ -344,12 +344,12 @@ def _advise_on_unconnected_node(cluster: Cluster, node_id: int, node_name: str) 
             manual=manual.MISSING_VOTE,
         )
         # A daemon's exit does not rule out a dead LAN, because the node may have rebooted unseen.
-        caution = "" if cluster.ha_guests == "none" else node_advice.DEAD_LAN_TEXT
+        caution = node_advice.DEAD_LAN_TEXT if cluster.has_stale_rule else ""
         return (replace(start_daemon, caution=caution),)
 
     cause = find_cause_in_cluster(cluster, node_id, is_reachable=True)
     steps = node_advice.advise_on_running_node(cause, node_name)
-    return steps if cluster.ha_guests == "none" else node_advice.with_dead_lan_caution(steps)
+    return node_advice.with_dead_lan_caution(steps) if cluster.has_stale_rule else steps
 
 
 def _find_lost_nodes(problems: Sequence[ClusterProblem]) -> list[NodeId]:

@@ -123,7 +123,7 @@ def _with_ha_status(step: Step, cluster: Cluster, survivor: str) -> Step:
 
 def may_have_ha(cluster: Cluster) -> bool:
     """Return whether the cluster is treated as one whose guests fail over by themselves."""
-    return cluster.ha_guests != "none" and not cluster.is_without_ha
+    return cluster.has_stale_rule and not cluster.is_without_ha
 
 
 def with_data_warning(step: Step, cluster: Cluster, absent: str) -> Step:

@@ -111,12 +111,6 @@ def find_awaited_holders(cluster: Cluster) -> list[Holder]:
     return [holder for holder in cluster.holders if holder.why == ReasonCode.KNOWS_GUESTS]
 
 
-def is_proxmox(cluster: Cluster) -> bool:
-    """Return whether the cluster is known or assumed to run Proxmox VE."""
-    reported_proxmox = cluster.times is not None and bool(cluster.times.proxmox)
-    return cluster.ha_guests != "none" or reported_proxmox
-
-
 def has_boot_guard(cluster: Cluster) -> bool:
     """Return whether the setup has reported the boot guard, and the report is still current.
 
@@ -335,7 +329,7 @@ def advise_start_order(cluster: Absent) -> Steps:
     A node that is started too early waits with a stale copy, and `_advise_starting` then applies.
     """
     other_nodes = [node for node in cluster.nodes if node not in cluster.last]
-    has_guests = cluster.ha_guests != "none" or bool(cluster.released)
+    has_guests = cluster.has_stale_rule or bool(cluster.released)
     # After a restart without a history, only the nodes in the ledger are known.
     may_have_others = other_nodes or (cluster.needed_vote and not is_single_node(cluster))
     if not has_guests or not cluster.last or not may_have_others:

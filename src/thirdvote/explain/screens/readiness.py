@@ -21,11 +21,7 @@ from thirdvote.core.portable import guest_states
 from thirdvote.core.portable.outlook import Promise, Risk
 from thirdvote.explain import ProblemText
 from thirdvote.explain.advice import links, manual
-from thirdvote.explain.advice.pmxcfs_divergence import (
-    has_boot_guard,
-    has_take_over_command,
-    is_proxmox,
-)
+from thirdvote.explain.advice.pmxcfs_divergence import has_boot_guard, has_take_over_command
 from thirdvote.explain.advice.steps import capitalize
 from thirdvote.explain.findings import FindingKind
 from thirdvote.explain.health import guests
@@ -214,7 +210,7 @@ def _list_fatal_failures(view: ClusterView, cluster: Cluster) -> Iterator[Check]
     if needs_arbitrator(setup, state):
         node = format_nodes_of(view, running) if len(running) == 1 else "each node"
         fencing = f"with HA guests, {node} fences itself after about a minute"
-        note = fencing if is_proxmox(cluster) else ""
+        note = fencing if cluster.is_proxmox else ""
         yield Check("If the arbitrator fails", Mark.NOTE, "Quorum is lost", note=note)
 
     needed = format_nodes_of(view, find_indispensable_nodes(setup, state), "or")
@@ -222,7 +218,7 @@ def _list_fatal_failures(view: ClusterView, cluster: Cluster) -> Iterator[Check]
         needed = "another node"
     note = ""
     runs_alone = len(running) == 1 and bool(view.condition.lost)
-    if runs_alone and cluster.ha_guests != "none":
+    if runs_alone and cluster.has_stale_rule:
         lost = format_nodes_of(view, view.condition.lost)
         note = f"{lost} can take over only after you confirm that {needed} is off"
     yield Check(f"If {needed} fails", Mark.NOTE, "Quorum is lost", note=note)
@@ -333,7 +329,7 @@ def check_node_setup(cluster: Cluster, *, can_report: bool = False) -> Check:
         return Check("Node setup", Mark.MET, "Complete")
     first, *others = filter(None, risks)
     note = ". ".join([first, *map(capitalize, others)])
-    endangers_guests = is_proxmox(cluster) and not has_boot_guard(cluster)
+    endangers_guests = cluster.is_proxmox and not has_boot_guard(cluster)
     mark = Mark.WARNING if endangers_guests else Mark.TO_DO
     return Check("Node setup", mark, note=note, needs_tuning=True)
 
@@ -353,13 +349,13 @@ def _lacks_timer(cluster: Cluster) -> bool:
 def _describe_file_risk(cluster: Cluster) -> str:
     times = cluster.times
     if times is not None and times.has_timer and not times.outdated:
-        if is_proxmox(cluster) and not times.boot_guard:
+        if cluster.is_proxmox and not times.boot_guard:
             fault = "has an outdated or incomplete" if times.take_over else "lacks the current"
             return f"a node {fault} boot guard, so a guest can start on two nodes"
         return "a node has a missing or outdated helper file" if times.files_outdated else ""
     if times is not None and times.files_outdated and has_boot_guard(cluster):
         return "the nodes have the helper files of another version, which may lack fixes"
-    if not is_proxmox(cluster) or has_boot_guard(cluster):
+    if not cluster.is_proxmox or has_boot_guard(cluster):
         return ""
     if has_take_over_command(cluster):
         return (
@@ -389,7 +385,7 @@ def needs_pasted_check(view: ClusterView) -> bool:
     cluster = view.cluster
     if cluster is None or guests.has_hourly_check(cluster):
         return False
-    is_proxmox_pair = is_proxmox(cluster) and len(configured_nodes(cluster)) == 2
+    is_proxmox_pair = cluster.is_proxmox and len(configured_nodes(cluster)) == 2
     return is_proxmox_pair and guests.are_nodes_together(view)
 
 

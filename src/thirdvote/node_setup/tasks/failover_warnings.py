@@ -28,7 +28,7 @@ def collect_facts(context: SetupContext, votes: VoteCount) -> Facts:
         wait_for_all=has_wait_for_all(cluster),
         token_ms=read_token_ms(cluster),
         consensus_ms=read_highest(cluster, CONSENSUS_KEY) or None,
-        may_have_ha=is_proxmox,
+        needs_ha_warnings=is_proxmox,
         has_timer=node_files.REPORT_TIMER in files,
         node_names={node.node_id: node.label for node in cluster.config.nodes},
         uses_heuristics=uses_heuristics(cluster),

@@ -76,18 +76,18 @@ def test_equivalent_nodes_are_named_together():
 
 
 @pytest.mark.parametrize(
-    ("has_ha_guests", "outcome"),
+    ("has_stale_rule", "outcome"),
     [(False, "pve2 regains quorum with 2 of 3 votes"), (True, "pve2 still has no quorum")],
 )
-def test_ha_guests_prevent_takeover_after_split(has_ha_guests, outcome):
+def test_ha_guests_prevent_takeover_after_split(has_stale_rule, outcome):
     """On Proxmox VE, node 2 does not know which HA guests node 1 has started since the split."""
-    setup = replace(uniform_setup(2, FFSPLIT), has_ha_guests=has_ha_guests)
+    setup = replace(uniform_setup(2, FFSPLIT), has_stale_rule=has_stale_rule)
     split_step = find_next_failures(setup, healthy_state(setup))[-1]
     first_fails = split_step.successors[0]
 
     assert plans.describe_failure(first_fails, NAMES) == "pve1 fails"
     assert plans.describe_outcome(setup, first_fails, NAMES, split_step.state) == outcome
-    assert split_step.may_still_fail == (0 if has_ha_guests else 1)
+    assert split_step.may_still_fail == (0 if has_stale_rule else 1)
 
 
 def test_large_cluster_plan_counts_nodes():

@@ -35,7 +35,6 @@ from thirdvote.explain.advice.offline_texts import OUTAGE_PREFIX
 from thirdvote.explain.advice.pmxcfs_divergence import (
     advise_on_newer_disks,
     find_stale_nodes,
-    is_proxmox,
     remind_of_replication,
 )
 from thirdvote.explain.advice.steps import StepAction, capitalize
@@ -282,7 +281,7 @@ def _build_cluster_item(
         elif ended & {ProblemKind.LOST, ProblemKind.SPLIT} or recap.has_reunion(timeline):
             wait = changes.migration_wait
         # If this leader has seen a stale node rejoin, it knows whether that was safe.
-        may_have_missed_rejoin = cluster and cluster.ha_guests != "none" and not cluster.rejoined
+        may_have_missed_rejoin = cluster and cluster.has_stale_rule and not cluster.rejoined
         if is_inherited and may_have_missed_rejoin:
             advice.append(INHERITED_WARNING_TEXT)
     elif warning:
@@ -321,7 +320,7 @@ def _summarize_steps(view: ClusterView) -> list[str]:
     advice = [f"{first.title}. {capitalize(first.caution)}"]
     if first.command and first.manual == manual.WAITING_NODE:
         advice = [f"before you start {absent}, open the dashboard, or a guest could start twice"]
-    if first.action == StepAction.MAY_BE_OFF and view.cluster and is_proxmox(view.cluster):
+    if first.action == StepAction.MAY_BE_OFF and view.cluster and view.cluster.is_proxmox:
         # A reboot that has failed looks like a shutdown, and its guests do not fail over.
         advice.append("if it was rebooted instead, check its HA guests, which can stay down")
     for step in later:

@@ -23,7 +23,6 @@ from thirdvote.explain.advice.pmxcfs_divergence import (
     advise_on_resuming_replication,
     find_awaited_holders,
     is_newest_copy_unknown,
-    is_proxmox,
 )
 from thirdvote.explain.advice.steps import StepAction, Steps
 from thirdvote.explain.history.incidents import IncidentKind
@@ -162,7 +161,7 @@ def build_takeover_reminder(history: ClusterHistory) -> Advice | None:
     followed it. A notification may be read much later, and its link must still lead to the steps.
     """
     cluster = history.view.cluster
-    if cluster is None or not is_proxmox(cluster):
+    if cluster is None or not cluster.is_proxmox:
         return None
     # Until that advice expires, "What to do now" has the steps.
     if cluster.released or history.view.condition.warning:
