@@ -39,20 +39,6 @@ def find_dead_links(cluster: Cluster) -> dict[int, str]:
     }
 
 
-def is_link_cleared(cluster: Cluster, link: int) -> bool:
-    """Return whether all nodes are in one ring, and have reported that a link is not down."""
-    have_all_reported = not cluster.missing and len(cluster.links) == len(cluster.nodes)
-    is_one_ring = len({node.ring_id for node in cluster.nodes}) == 1
-    is_down = any(number == link for report in cluster.links for number, _ in report.down)
-    return have_all_reported and is_one_ring and not is_down
-
-
-def is_link_repaired(cluster: Cluster, link: int) -> bool:
-    """Return whether a link is cleared for sure. After a node's return, it seems so for minutes."""
-    have_samples = all(map(link_state.has_had_time_to_report, cluster.nodes))
-    return have_samples and is_link_cleared(cluster, link)
-
-
 def summarize_dead_links(cluster: Cluster) -> str:
     return ", and ".join(find_dead_links(cluster).values())
 

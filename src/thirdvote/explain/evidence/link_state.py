@@ -1,8 +1,7 @@
 """Decide which of Corosync's links are dead, from the nodes' reports and the recorded state.
 
 A link that was dead stays dead until reports show otherwise. The arbitrator records the result, and
-the screens apply the same rule, so they need not wait for that. The voting process imports this
-module, which must therefore not import the large `plan` package.
+the screens and alerts apply the same rule, so they need not wait for that.
 """
 
 from __future__ import annotations
@@ -24,18 +23,25 @@ def find_reported_dead(cluster: Cluster) -> dict[int, set[int]]:
         if find_shared_ring(cluster, (node_id, peer_id)) is None:
             continue
         # If the peer's LAN has only just returned, the node has not reported that yet.
-        if (peer_id, link, node_id) in down or has_had_time_to_report(nodes[peer_id]):
+        if (peer_id, link, node_id) in down or _has_had_time_to_report(nodes[peer_id]):
             dead.setdefault(link, set()).update((node_id, peer_id))
     return dead
 
 
 def list_unrepaired(cluster: Cluster) -> list[DeadLink]:
     """Return the recorded links that still exist, and are not known to be repaired."""
-    return [
-        dead
-        for dead in cluster.dead_links
-        if not is_removed(cluster, dead) and not _is_repaired(cluster, dead)
-    ]
+    return [dead for dead in cluster.dead_links if not _has_ended(cluster, dead)]
+
+
+def awaits_repair(cluster: Cluster, link: int) -> bool:
+    """Return whether a link that was dead still exists, and is not known to be repaired."""
+    # A missing record may have been lost. The reporting nodes then stand in for the link's ends.
+    ends = tuple(report.node for report in cluster.links)
+    if len(ends) < 2:
+        ends = (*cluster.missing, *(node.node for node in cluster.nodes))
+    assumed = DeadLink(link=link, nodes=ends, reported_at=0.0)
+    recorded = {dead.link: dead for dead in cluster.dead_links}
+    return not _has_ended(cluster, recorded.get(link, assumed))
 
 
 def is_removed(cluster: Cluster, dead: DeadLink) -> bool:
@@ -49,7 +55,9 @@ def is_removed(cluster: Cluster, dead: DeadLink) -> bool:
     return have_all_reported and not any(dead.link in report.links for report in reports)
 
 
-def _is_repaired(cluster: Cluster, dead: DeadLink) -> bool:
+def _has_ended(cluster: Cluster, dead: DeadLink) -> bool:
+    if is_removed(cluster, dead):
+        return True
     ends = _find_configured_ends(cluster, dead)
     ring_id = find_shared_ring(cluster, ends)
     reports = [report for report in cluster.links if report.node in ends and report.links]
@@ -58,7 +66,7 @@ def _is_repaired(cluster: Cluster, dead: DeadLink) -> bool:
         return False
     # After a node's return, every link seems to work until the nodes have enough samples.
     nodes = (node for node in cluster.nodes if node.node in ends)
-    return ring_id == dead.ring_id or all(map(has_had_time_to_report, nodes))
+    return ring_id == dead.ring_id or all(map(_has_had_time_to_report, nodes))
 
 
 def _find_configured_ends(cluster: Cluster, dead: DeadLink) -> set[int]:
@@ -72,5 +80,5 @@ def find_shared_ring(cluster: Cluster, node_ids: Collection[int]) -> str | None:
     return ring_ids.pop() if len(ring_ids) == 1 else None
 
 
-def has_had_time_to_report(node: Node) -> bool:
+def _has_had_time_to_report(node: Node) -> bool:
     return (node.membership_for_s or 0.0) >= REPORT_GRACE_S

@@ -14,6 +14,7 @@ from tests.support.samples.clusters import (
 )
 from tests.support.servers.notification_service import Inbox
 from thirdvote.api.shapes import Peer
+from thirdvote.arbitrator.clusters.recorded_faults import NO_FAULTS, update_links
 from thirdvote.core.settings import NOTIFY_DELAY_S
 from thirdvote.dashboard.notify.alerting.messages import TITLE_PREFIX
 from thirdvote.dashboard.owner_time import record_login_zone
@@ -86,6 +87,25 @@ async def test_worse_problem_is_not_announced_as_a_link(inbox, cluster):
 
     assert "link" not in problem
     assert recovery == "office is healthy again"
+
+
+async def test_recovery_does_not_wait_for_a_third_node(inbox):
+    """Node 3 sends no reports, and the link's outage has ended in the history."""
+    node_ids = (1, 2, 3)
+    nodes = tuple(
+        build_node(node, node_ids, configured=node_ids, membership_for_s=900.0) for node in node_ids
+    )
+    dead = replace(DEAD, nodes=nodes)
+    repaired = replace(HEALTHY, nodes=nodes)
+    faults, _ = update_links(NO_FAULTS, dead, 0.0)
+    _, (event,) = update_links(faults, repaired, 60.0)
+    assert event.event == "link-back"
+
+    assert await collect_titles(inbox, dead, repaired) == [ALERT, RECOVERY]
+
+
+async def test_unreadable_links_do_not_end_the_alert(inbox):
+    assert await collect_titles(inbox, DEAD, build_reporting_cluster(links=())) == [ALERT]
 
 
 async def test_removed_link_is_not_called_back(inbox):

@@ -28,9 +28,10 @@ from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.core.settings import EXPIRY_WARNING_DAYS
 from thirdvote.dashboard.names import truncate
 from thirdvote.explain import ProblemText
-from thirdvote.explain.advice.links import find_dead_links, is_link_repaired
+from thirdvote.explain.advice.links import find_dead_links
 from thirdvote.explain.advice.pmxcfs_divergence import find_awaited_holders, must_shut_down_first
 from thirdvote.explain.evidence.cluster_state import find_shut_down_nodes
+from thirdvote.explain.evidence.link_state import awaits_repair
 from thirdvote.explain.findings import FindingKind
 from thirdvote.explain.health import guests
 from thirdvote.explain.health.arbitrator_health import ArbitratorProblem, find_group_problems
@@ -201,7 +202,7 @@ def find_cluster_alerts(view: ClusterView) -> frozenset[Alert]:
 def awaits_proof_of_repair(alert: Alert, view: ClusterView) -> bool:
     """Return whether only a node's report can end this alert, and none has done so yet."""
     if alert.kind is LinkKind.DOWN:
-        return view.cluster is None or not is_link_repaired(view.cluster, alert.number)
+        return view.cluster is None or awaits_repair(view.cluster, alert.number)
     return alert.kind is GuestKind.OBSTACLE and not guests.is_cleared(view.cluster, alert.number)
 
 
