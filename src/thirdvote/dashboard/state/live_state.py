@@ -290,6 +290,7 @@ class LiveState:
                 off_limits=previous.off_limits,
                 ha_guests=previous.cluster.ha_guests,
                 is_without_ha=previous.cluster.is_without_ha,
+                proxmox=previous.cluster.is_proxmox,
             )
             view = build_view(offline, taken_at)
         self.clusters[name] = view

@@ -266,7 +266,7 @@ def _advise_on_proxmox_split(cluster: Cluster, problems: Sequence[ClusterProblem
     if not voting or not others or not cluster.is_proxmox:
         return ()
     cut_off = others.union(_find_lost_nodes(problems))
-    if not cluster.has_stale_rule:
+    if not cluster.needs_ha_warnings:
         nodes = format_nodes_of(cluster, cut_off)
         return (node_advice.with_data_warning(REPAIR_SPLIT_STEP, cluster, nodes),)
     return node_advice.advise_on_proxmox_split(
@@ -344,12 +344,12 @@ def _advise_on_unconnected_node(cluster: Cluster, node_id: int, node_name: str) 
             manual=manual.MISSING_VOTE,
         )
         # A daemon's exit does not rule out a dead LAN, because the node may have rebooted unseen.
-        caution = node_advice.DEAD_LAN_TEXT if cluster.has_stale_rule else ""
+        caution = node_advice.DEAD_LAN_TEXT if cluster.needs_ha_warnings else ""
         return (replace(start_daemon, caution=caution),)
 
     cause = find_cause_in_cluster(cluster, node_id, is_reachable=True)
     steps = node_advice.advise_on_running_node(cause, node_name)
-    return node_advice.with_dead_lan_caution(steps) if cluster.has_stale_rule else steps
+    return node_advice.with_dead_lan_caution(steps) if cluster.needs_ha_warnings else steps
 
 
 def _find_lost_nodes(problems: Sequence[ClusterProblem]) -> list[NodeId]:

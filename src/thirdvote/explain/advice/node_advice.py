@@ -89,10 +89,11 @@ def advise_on_proxmox_split(
     `survivor` is one of the `quorate` nodes, and `is_plural` says whether several are `cut_off`.
     """
     itself = "themselves" if is_plural else "itself"
+    no_takeover = f"without {quorate}, {cut_off} cannot take over automatically"
     check_network = replace(
         CHECK_NETWORK_STEP,
         caution=f"do not restart {quorate}. With HA guests, {cut_off} will restart {itself}",
-        text=f"without {quorate}, {cut_off} cannot take over automatically",
+        text=no_takeover if cluster.has_stale_rule else "",
         host=survivor,
         command="corosync-cfgtool -s",
     )
@@ -105,7 +106,7 @@ def advise_on_proxmox_split(
 
 def _check_guests_step(cluster: Cluster, absent: str, survivor: str) -> Step:
     case = f"{HA_RESTART_TEXT}. Before you move another guest"
-    if not may_have_ha(cluster):
+    if not cluster.may_use_ha:
         case = "before you move a guest"
     step = Step(
         title="check the guests",
@@ -116,14 +117,9 @@ def _check_guests_step(cluster: Cluster, absent: str, survivor: str) -> Step:
 
 
 def _with_ha_status(step: Step, cluster: Cluster, survivor: str) -> Step:
-    if not may_have_ha(cluster):
+    if not cluster.may_use_ha:
         return step
     return replace(step, host=survivor, command="ha-manager status")
-
-
-def may_have_ha(cluster: Cluster) -> bool:
-    """Return whether the cluster is treated as one whose guests fail over by themselves."""
-    return cluster.has_stale_rule and not cluster.is_without_ha
 
 
 def with_data_warning(step: Step, cluster: Cluster, absent: str) -> Step:
@@ -132,7 +128,7 @@ def with_data_warning(step: Step, cluster: Cluster, absent: str) -> Step:
     That includes a mere check: someone who finds a loose cable plugs it in. Usually only minutes of
     data are at stake, so the step does not say to disable replication.
     """
-    case = "guests failed over" if may_have_ha(cluster) else "you moved guests"
+    case = "guests failed over" if cluster.may_use_ha else "you moved guests"
     warning = (
         f"if {case}, {absent}'s return erases their unreplicated changes. Read the manual first"
     )

@@ -103,7 +103,7 @@ def _describe_state(cluster: Absent, state: OfflineState) -> Description:
             return _describe_inquorate_cluster(cluster)
         case OfflineState.AWAY:
             start = Step(title="if the nodes are down, start them", manual=manual.NOT_CONNECTED)
-            if cluster.has_stale_rule:
+            if cluster.is_proxmox:
                 start = node_advice.with_return_rule(start, cluster)
             return Description(
                 NO_NODES_TEXT,
@@ -189,7 +189,7 @@ def _describe_stopped_cluster(cluster: Absent) -> Description:
     if overdue := describe_overdue_nodes(cluster):
         sentence = f"{', '.join(overdue)}, and no node is connected"
         start = Step(title="start the cluster's nodes")
-    if cluster.has_stale_rule:
+    if cluster.is_proxmox:
         start = node_advice.with_return_rule(start, cluster)
     if is_single_node(cluster):
         return Description(sentence, (RECONNECT_STEP, RESTART_DAEMONS_STEP, start))

@@ -46,7 +46,7 @@ def collect_facts(cluster: Cluster) -> Facts:
         node_names=names,
         is_ledger_failing=cluster.is_ledger_failing,
         token_setting_ms=cluster.token_setting_ms,
-        needs_ha_warnings=cluster.has_stale_rule,
+        needs_ha_warnings=cluster.needs_ha_warnings,
         uses_heuristics=any(node.heuristics != "undefined" for node in cluster.nodes),
         uses_leases=all(node.lease_ms is not None for node in cluster.nodes),
         is_handover_safe=cluster.handover == "safe",

@@ -224,7 +224,7 @@ async def test_reports_survive_a_restart(tmp_path, harness, client):
     path = tmp_path / "names.jsonl"
     persister = MetadataPersister(path, harness.server)
     connect(harness.server)
-    await client.report_timeouts(SETUP)
+    await client.report_timeouts(SETUP | {"proxmox": True})
     await report(client, consensus=12_000)
     await persister.stop()
     # The stored `token` covers `consensus`.
@@ -238,6 +238,7 @@ async def test_reports_survive_a_restart(tmp_path, harness, client):
         second.server.records.known.on_event(left_event("c"), 0.0)
         (offline,) = (await (await second.connect()).get_snapshot())["absent"]
         assert offline["is_without_ha"]
+        assert offline["proxmox"]
 
 
 async def test_stop_and_start_of_ha_each_have_one_event(harness, client):

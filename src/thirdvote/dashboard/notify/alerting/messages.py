@@ -30,7 +30,7 @@ from thirdvote.dashboard.owner_time import TimeFormatter
 from thirdvote.explain import ProblemText
 from thirdvote.explain.advice import manual
 from thirdvote.explain.advice.links import REPAIR_LINK_STEP, find_dead_links
-from thirdvote.explain.advice.node_advice import HA_RESTART_TEXT, may_have_ha
+from thirdvote.explain.advice.node_advice import HA_RESTART_TEXT
 from thirdvote.explain.advice.offline_texts import OUTAGE_PREFIX
 from thirdvote.explain.advice.pmxcfs_divergence import (
     advise_on_newer_disks,
@@ -289,7 +289,7 @@ def _build_cluster_item(
         explanation = EXPIRED_WARNING_TEXT if changes.needs_guest_check else ""
     elif not explanation:
         is_failover = bool(entries) and entries[0].kind in FAILURES and not changes.resolved
-        has_ha = cluster is not None and may_have_ha(cluster)
+        has_ha = cluster is not None and cluster.may_use_ha
         is_ha_recovering = has_ha and is_failover and condition.lost and has_quorum(view)
         explanation = HA_RESTART_TEXT if is_ha_recovering else describe_next_failure(view)
 

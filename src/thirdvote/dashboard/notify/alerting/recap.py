@@ -140,7 +140,7 @@ def explain_past_entry(
     if absent := absent.difference(cause.nodes):
         text += f", while {format_nodes_of(view, absent)} {was_or_were(absent)} offline"
 
-    if view.cluster is None or not view.cluster.has_stale_rule or entry.seconds < WATCHDOG_S:
+    if view.cluster is None or not view.cluster.needs_ha_warnings or entry.seconds < WATCHDOG_S:
         return [text]
     running = list_nodes_by_id(view).keys() - absent
     if entry.is_exact and len(running) == 1 and cause.kind in incidents.ARBITRATOR_ABSENCES:
