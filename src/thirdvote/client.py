@@ -30,7 +30,7 @@ from thirdvote.api import operations, shapes
 from thirdvote.api.codec import from_json
 from thirdvote.api.operations import PREFIX, AnyOperation, Operation
 from thirdvote.core.portable.json_encoding import to_json
-from thirdvote.core.portable.quorum_device import SERVER_NAME
+from thirdvote.core.portable.quorum_device import AUTHORITY_NAME, SERVER_NAME
 from thirdvote.errors import NotFound, UserError, convert_os_error, describe_error
 from thirdvote.trust import create_verifying_context
 
@@ -48,9 +48,6 @@ _DEFAULT_TIMEOUT_S = 30.0
 # How often and for how long a lost stream is reconnected. This outlasts a reboot of the server.
 _RECONNECT_INTERVAL_S = 2.0
 _RECONNECT_TIMEOUT_S = 300.0
-
-# The common name of the arbitrator's CA.
-_AUTHORITY_NAME = "QNet CA"
 
 
 class _AuthError(UserError):
@@ -409,7 +406,7 @@ def _create_tls_context(ca: str | None) -> ssl.SSLContext:
     ):
         context = create_verifying_context(ca)
     # `ssl` represents a subject as a tuple of RDNs, each a tuple of (type, value) pairs.
-    arbitrator_ca_subject = ((("commonName", _AUTHORITY_NAME),),)
+    arbitrator_ca_subject = ((("commonName", AUTHORITY_NAME),),)
     trusted_subjects = [authority["subject"] for authority in context.get_ca_certs()]
     # OpenSSL 4 refuses to check a name with a space, so `_PinnedNameConnection` does that.
     context.check_hostname = arbitrator_ca_subject not in trusted_subjects

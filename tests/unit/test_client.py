@@ -23,7 +23,7 @@ from thirdvote import client
 from thirdvote.api import operations
 from thirdvote.api.operations import Operation
 from thirdvote.api.shapes import ClusterChanges, Event, Health, Level, RoundTrip, Status
-from thirdvote.certificates import server_certificates, signing
+from thirdvote.certificates import server_certificates
 from thirdvote.client import Client
 from thirdvote.dashboard.access.credentials import create_read_token, ensure_token
 from thirdvote.dashboard.state.change_feed import MAX_BUFFERED_EVENTS
@@ -206,10 +206,6 @@ def test_token_is_sent_only_to_the_arbitrator(common_name, hosts, is_own_ca, is_
             api.status()
 
     assert len(server.messages) == is_accepted
-
-
-def test_client_expects_the_name_of_the_ca():
-    assert client._AUTHORITY_NAME == signing.AUTHORITY_NAME
 
 
 async def test_https_to_plain_dashboard_suggests_http(tmp_path):

@@ -22,7 +22,7 @@ from tests.stress.fuzz.mutate import mutate
 from tests.support.samples.certificate_requests import NOW, make_x509_name
 from thirdvote.certificates import nss_format, nss_read, nss_write, signing
 from thirdvote.certificates.signing import InvalidCsrError
-from thirdvote.core.portable.quorum_device import SERVER_NAME
+from thirdvote.core.portable.quorum_device import AUTHORITY_NAME, SERVER_NAME
 from thirdvote.errors import UserError
 
 NAME = "office"
@@ -147,7 +147,7 @@ def seeds():
         NAME,
         "é" * 32,
         SERVER_NAME.lower(),
-        f"{signing.AUTHORITY_NAME} 2",
+        f"{AUTHORITY_NAME} 2",
         "*.office",
         "a" * 64,
     )
