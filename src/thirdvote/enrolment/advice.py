@@ -38,7 +38,7 @@ def get_report_feedback(control: Path, cluster: str) -> dict[str, Any]:
         "contradicting_settings": () if snapshot is None else _get_contradictions(snapshot),
         "after_failure_s": outlook.failover_s,
         "risks": [
-            {"summary": risk.summary, "text": risk.sentence, "remedy": risk.remedy}
+            {"id": risk.id, "summary": risk.summary, "text": risk.sentence, "remedy": risk.remedy}
             for risk in outlook.risks
             if risk.voids is Promise.SURVIVAL
         ],

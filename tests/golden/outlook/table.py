@@ -67,8 +67,9 @@ def describe_outlook(name, outlook):
     yield f"  {outlook.describe_quorum() or 'no time'}; {recovery}"
     for risk in outlook.risks:
         yield f"  voids {risk.voids.value}"
-        fields = asdict(risk).items()
-        yield from (f"    {key}: {value}" for key, value in fields if value and key != "voids")
+        for key, value in asdict(risk).items():
+            if value and key not in ("id", "voids"):
+                yield f"    {key}: {value}"
 
 
 def describe_promises(outlook):

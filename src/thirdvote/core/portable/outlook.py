@@ -117,6 +117,8 @@ class Facts:
 class Risk:
     """A reason not to make a promise."""
 
+    # The same on the nodes and the arbitrator, whose versions may word the risk differently.
+    id: str
     voids: Promise
     # A clause that fits on the badge.
     summary: str
@@ -145,13 +147,14 @@ def _overlap(facts: Facts) -> Risk | None:
     limit = f"for up to {round(facts.overlap_s, 1):g} s"
     summary = f"both sides can have quorum {'indefinitely' if facts.overlap_s == inf else limit}"
     long_text = f"after a network split, {summary} (an overlap)"
-    return Risk(Promise.NO_OVERLAP, summary, facts.overlap_remedy, long_text)
+    return Risk("overlap", Promise.NO_OVERLAP, summary, facts.overlap_remedy, long_text)
 
 
 def _failing_ledger(facts: Facts) -> Risk | None:
     if not facts.is_ledger_failing:
         return None
     return Risk(
+        "failing-ledger",
         Promise.SURVIVAL,
         "failover is at risk, because the arbitrator's ledger is failing",
         "run `thirdvote status` on the arbitrator to see why",
@@ -167,6 +170,7 @@ def _dependency(facts: Facts) -> Risk | None:
     if dependency.node is not None:
         host = (facts.node_names or {}).get(dependency.node, f"node {dependency.node}")
     return Risk(
+        "dependency",
         Promise.VOTE,
         f"failover is at risk, because the vote depends on {host}",
         dependency.remedy,
@@ -180,6 +184,7 @@ def _high_expected_votes(facts: Facts) -> Risk | None:
         return None
     total = replace(facts.votes, expected=0).total
     return Risk(
+        "high-expected-votes",
         Promise.SURVIVAL,
         "`expected_votes` is too high, which can prevent failover",
         f"while all nodes are up, set any `expected_votes` in corosync.conf to {total}, and "
@@ -194,6 +199,7 @@ def _wait_for_all(facts: Facts) -> Risk | None:
     if not facts.wait_for_all or facts.is_handover_safe is False:
         return None
     return Risk(
+        "wait-for-all",
         Promise.SURVIVAL,
         "`wait_for_all` can prevent failover",
         'follow "Remove wait_for_all" in docs/faster-failover.md',
@@ -206,6 +212,7 @@ def _no_dead_peer_detection(facts: Facts) -> Risk | None:
     if facts.handover_s != inf:
         return None
     return Risk(
+        "no-dead-peer-detection",
         Promise.SURVIVAL,
         "failover has no time limit without dead-peer detection",
         'turn dead-peer detection back on, or set `handover = "safe"` in the settings',
@@ -219,6 +226,7 @@ def _missing_time(facts: Facts) -> Risk | None:
     if _is_time_void(facts) or any(row(facts) for row in causes):
         return None
     return Risk(
+        "missing-time",
         Promise.SURVIVAL,
         "failover has no time limit, and may not succeed",
         "if the arbitrator's settings file has `wait-for-all` for a cluster without that option, "
@@ -248,14 +256,17 @@ def _long_token(facts: Facts) -> Risk | None:
         edit = "remove `consensus`"
     elif (facts.token_setting_ms or 0) > limit_ms and not facts.uses_leases:
         summary = "HA can fence a surviving node, because the arbitrator's `token` is too high"
-        return Risk(Promise.SURVIVAL, summary, "remove `token` from the arbitrator's settings file")
+        remedy = "remove `token` from the arbitrator's settings file"
+        return Risk("long-token-setting", Promise.SURVIVAL, summary, remedy)
     else:
         return None
     if facts.is_outdated:
         summary = f"HA can fence a surviving node unless `{option}` was lowered"
-        return Risk(Promise.SURVIVAL, summary, "run the `tune` task", is_note=True)
+        remedy = "run the `tune` task"
+        return Risk(f"outdated-{option}", Promise.SURVIVAL, summary, remedy, is_note=True)
     tune = "" if facts.has_timer else ". Then run the `tune` task"
     return Risk(
+        f"long-{option}",
         Promise.SURVIVAL,
         f"HA can fence a surviving node, because `{option}` is too high",
         f"while all nodes are up, edit /etc/pve/corosync.conf: {edit}, "
@@ -273,6 +284,7 @@ def _long_forecast(facts: Facts) -> Risk | None:
     if facts.needs_ha_warnings is False or facts.assumption or (facts.failover_s or 0) <= limit_s:
         return None
     return Risk(
+        "long-forecast",
         Promise.MULTI_LOSS_SURVIVAL if facts.loses_several else Promise.SURVIVAL,
         "HA can fence a surviving node, because failover can be slow",
         "check whether you need heuristics, `2nodelms`, a long `timeout`, "
@@ -293,6 +305,7 @@ def _proxy(facts: Facts) -> Risk | None:
         limit = describe_limit(f"{facts.failover_s:.1f} s{facts.assumption}")
         connector = f". After {describe_power_cut(facts.loses_several)}, {limit}, but"
     return Risk(
+        "proxy",
         Promise.NO_OVERLAP,
         "if a daemon hangs during a split, both sides can have quorum",
         DETECT_PROXY_HINT if facts.is_direct is None else HOST_NETWORK_HINT,
@@ -309,7 +322,7 @@ def _slow_path(facts: Facts) -> Risk | None:
         f"the network between {facts.slow_nodes} and the arbitrator is slow, so votes move late"
     )
     remedy = "measure the round trip with `ping`"
-    return Risk(Promise.TIME, summary, remedy, is_note=True)
+    return Risk("slow-path", Promise.TIME, summary, remedy, is_note=True)
 
 
 # One row for each risk, the worst first.

@@ -108,7 +108,7 @@ def send_timeout_report(
         # The result is printed, so drop anything that does not look like a setting.
         settings = list(filter(_SETTING_RE.fullmatch, fields["contradicting_settings"]))
         return settings, parse_outlook(fields)
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
         return [], NO_RISKS
 
 
@@ -116,6 +116,7 @@ def parse_outlook(fields: Mapping[str, Any]) -> Outlook:
     """Return the outlook in the response to a timeout report, with texts that are safe to print."""
     risks = tuple(
         Risk(
+            sanitize(risk.get("id", "")),
             Promise.SURVIVAL,
             summary=sanitize(risk["summary"]),
             remedy=sanitize(risk["remedy"]),

@@ -40,9 +40,9 @@ def print_outlook(context: SetupContext, outlook: Outlook) -> None:
     """Print any failover time, and warn of the risks that are new in this run."""
     if outlook.failover_s is not None:
         context.print_line(announce_failover(outlook.failover_s))
-    known = {risk.summary for risk in context.risks}
+    known = {risk.id for risk in context.risks}
     for risk in outlook.risks:
-        if risk.summary not in known and not risk.problem_label:
+        if risk.id not in known and not risk.problem_label:
             context.print_line(f"warning: {risk.sentence}: {risk.remedy}")
     context.risks.extend(outlook.risks)
 

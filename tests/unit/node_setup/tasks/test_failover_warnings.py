@@ -105,3 +105,20 @@ def test_replacing_a_2nodelms_device_needs_force_too(tmp_path):
 
     with pytest.raises(UserError, match=option):
         make_join_job(fake_cluster, replace_device=True).prepare()
+
+
+def test_reworded_risk_is_not_repeated(tmp_path, monkeypatch):
+    risk = {"id": "long-token", "summary": "it is slow", "text": "it is slow", "remedy": "wait"}
+    outlook = authenticated_requests.parse_outlook({"risks": [risk]})
+    monkeypatch.setattr(FakeEnrolment, "send_timeout_report", lambda *_: outlook)
+    fake_cluster, _ = create_fake_cluster_with(
+        tmp_path, PROXMOX, "runtime.config.totem.token", 20_000
+    )
+    output: list[str] = []
+    job = make_join_job(fake_cluster, output, force=True)
+
+    job.prepare()
+    job.run()
+
+    assert sum("`token` makes failover too slow" in line for line in output) == 1
+    assert "warning: it is slow: wait" not in output
