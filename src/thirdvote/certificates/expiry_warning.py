@@ -7,8 +7,10 @@ library.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Any
+
+from thirdvote.core.model.offers import Offer
 
 # How many clusters get a warning of their own. The rest are only counted.
 MAX_CLUSTER_WARNINGS = 20
@@ -29,21 +31,14 @@ class CertificateWarning:
     key: str = ""
     # Whether a certificate of the arbitrator has expired, or will before the next daily check.
     critical: bool = False
+    offer: Offer | None = None
 
     @property
     def text(self) -> str:
         return f"{self.what}: {self.advice}" if self.advice else self.what
 
     def as_json(self) -> dict[str, Any]:
-        return {
-            "text": self.text,
-            "cluster": self.cluster,
-            "what": self.what,
-            "advice": self.advice,
-            "until": self.until,
-            "key": self.key,
-            "critical": self.critical,
-        }
+        return {"text": self.text, **asdict(self)}
 
 
 def summarize_cluster_warnings(warnings: Iterable[CertificateWarning]) -> list[CertificateWarning]:

@@ -30,7 +30,7 @@ from hmac import compare_digest
 from typing import Any
 
 from thirdvote.common.system.formatting import format_iso
-from thirdvote.core.model.offers import OPEN_ENROLMENT, RECONNECT, Offer, OfferError
+from thirdvote.core.model.offers import OPEN_ENROLMENT, RECONNECT, OfferError, hint_with_offer
 from thirdvote.core.portable.join_url import Token, parse_token
 from thirdvote.core.portable.quoting import format_command, quoted
 from thirdvote.errors import UserError
@@ -501,11 +501,9 @@ def _reissue_error(
 ) -> InvalidTokenError:
     """Return an error whose hint ends with the command that creates a token like this one."""
     instruction += f": {like.reissue_command}"
-    offer = None
-    if not like.of_arbitrator:
-        action = RECONNECT if like.replace else OPEN_ENROLMENT
-        offer = Offer(action=action, instruction=instruction, cluster=like.owner)
-    return InvalidTokenError(message, opening + instruction, offer)
+    action = RECONNECT if like.replace else OPEN_ENROLMENT
+    hint, offer = hint_with_offer(action, instruction, like.owner, before=opening)
+    return InvalidTokenError(message, hint, None if like.of_arbitrator else offer)
 
 
 def _to_entry(issued: IssuedToken) -> dict[str, Any]:

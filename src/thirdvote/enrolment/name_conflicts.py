@@ -22,10 +22,10 @@ from thirdvote.certificates.inventory import IssuedCertificate
 from thirdvote.common.system.formatting import get_zone_suffix
 from thirdvote.control_client import ControlClient
 from thirdvote.core.model.node_names import join_words
-from thirdvote.core.model.offers import RECONNECT, Offer, OfferError
-from thirdvote.core.portable.quoting import format_command, quoted
+from thirdvote.core.model.offers import RECONNECT, Offer, OfferError, hint_with_offer
+from thirdvote.core.portable.quoting import quoted
 from thirdvote.errors import UserError
-from thirdvote.explain.phrases.causes import CLUSTER_PLACEHOLDER
+from thirdvote.explain.phrases.causes import CLUSTER_PLACEHOLDER, format_reconnect_command
 
 TIMEOUT_S = 10.0
 
@@ -97,13 +97,15 @@ def check_name_is_free(
     )
     rename = "change totem.cluster_name in corosync.conf of this one"
     if is_probably_same:
-        hint = f"if this is the same cluster, {replace_hint}. If it is another one, {rename}"
+        before = "if this is the same cluster, "
+        after = f". If it is another one, {rename}"
     else:
-        hint = (
+        before = (
             f"every cluster needs a name of its own at an arbitrator: {rename}. If it is the same "
-            f"cluster, {replace_hint}"
+            "cluster, "
         )
-    offer = Offer(action=RECONNECT, instruction=replace_hint, cluster=cluster)
+        after = ""
+    hint, offer = hint_with_offer(RECONNECT, replace_hint, cluster, before=before, after=after)
     raise OfferError(f"the cluster name {quoted(cluster)} is taken: {taken_by}", hint, offer)
 
 
@@ -134,13 +136,10 @@ def describe_offline_clusters(data: Path, control: Path) -> tuple[str, Offer | N
         subject = f"the clusters {join_words(map(quoted, offline))} are"
         pronoun = "one of them"
         argument = CLUSTER_PLACEHOLDER
-    command = format_command("thirdvote", "enroll", "open", "--cluster", argument, "--replace")
-    instruction = f"run instead: `{command}`"
+    instruction = f"run instead: `{format_reconnect_command(argument)}`"
     cluster = offline[0] if len(offline) == 1 else None
-    return (
-        f"{subject} known here, and not connected. To connect {pronoun} again, {instruction}",
-        Offer(action=RECONNECT, instruction=instruction, cluster=cluster),
-    )
+    before = f"{subject} known here, and not connected. To connect {pronoun} again, "
+    return hint_with_offer(RECONNECT, instruction, cluster, before=before)
 
 
 def _is_offline(control: Path, cluster: str) -> bool:

@@ -32,7 +32,7 @@ from typing import NamedTuple
 
 from thirdvote.certificates.tokens import IssuedToken, TokenList
 from thirdvote.common.system.rate_limit import RateLimiter, get_source_key
-from thirdvote.core.model.offers import OPEN_ENROLMENT, Offer, OfferError
+from thirdvote.core.model.offers import OPEN_ENROLMENT, OfferError, hint_with_offer
 from thirdvote.core.portable.join_url import SECRET_BYTES
 from thirdvote.core.settings.text import strip_quotes
 from thirdvote.errors import UserError
@@ -227,13 +227,13 @@ class SshWindows:
         tokens = [issued for _, issued in self.select_open(window_ids)]
         if not tokens:
             hint = "on the arbitrator, open another one: thirdvote enroll open"
-            offer = Offer(action=OPEN_ENROLMENT, instruction=hint)
-            raise OfferError("the enrolment window has ended", hint, offer)
+            message = "the enrolment window has ended"
+            raise OfferError(message, *hint_with_offer(OPEN_ENROLMENT, hint))
         eligible = [issued for issued in tokens if issued.owner in (cluster, None)]
         if not eligible:
             hint = "on the arbitrator, open one more: thirdvote enroll open"
             message = f"this window {tokens[0].ownership_phrase}, not for {cluster!a}"
-            raise OfferError(message, hint, Offer(action=OPEN_ENROLMENT, instruction=hint))
+            raise OfferError(message, *hint_with_offer(OPEN_ENROLMENT, hint))
         # Prefer a window that already belongs to the cluster, and leave the unclaimed ones free.
         issued = max(
             eligible, key=lambda issued: (issued.cluster is not None, issued.taken_by is not None)

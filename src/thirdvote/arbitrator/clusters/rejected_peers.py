@@ -29,6 +29,7 @@ from thirdvote.arbitrator.clusters.known_clusters import KnownClusters
 from thirdvote.common.system.deployment import previous_data_hint
 from thirdvote.core.model import cluster as models
 from thirdvote.core.model.events import EventKind, LogEvent
+from thirdvote.core.model.offers import Offer
 from thirdvote.core.model.reasons import (
     REJECTED_BY_PEER,
     TLS_FAILURES,
@@ -38,7 +39,7 @@ from thirdvote.core.model.reasons import (
 )
 from thirdvote.core.portable.quoting import escape_unprintable
 from thirdvote.explain.evidence.cluster_state import STATE_EVENTS
-from thirdvote.explain.phrases.causes import advise_reenrolment, offer_reenrolment
+from thirdvote.explain.phrases.causes import advise_reenrolment
 from thirdvote.explain.phrases.reasons import find_remedy
 from thirdvote.explain.phrases.rejections import ENROLMENT, VOTE
 from thirdvote.types import LogLevel, strip_port, unmap_ipv4
@@ -239,9 +240,8 @@ class RejectionTracker:
         code = _get_reason_code(event)
         rejects_us = code in REJECTED_BY_PEER and event.cluster is not None
         if rejects_us and code is ReasonCode.SERVER_NOT_TRUSTED:
-            cluster = event.cluster or ""
-            hint = self._untrusted_ca_hint(cluster)
-            event = replace(event, hint=hint, offer=offer_reenrolment(cluster))
+            hint, offer = self._advise_on_untrusted_ca(event.cluster or "")
+            event = replace(event, hint=hint, offer=offer)
 
         host = strip_port(event.address)
         is_authenticated = is_certified or event.node is not None or code in OWN_CA_REASONS
@@ -270,17 +270,17 @@ class RejectionTracker:
         is_already_listed = _PeerKey(event.cluster, event.node, ANY_HOST, VOTE) in self._listed
         return not self._known.has_joined or is_already_listed
 
-    def _untrusted_ca_hint(self, cluster: str) -> str:
+    def _advise_on_untrusted_ca(self, cluster: str) -> tuple[str, Offer]:
         """Return the hint for a cluster that trusts our previous CA, or another arbitrator's."""
-        enroll_hint = advise_reenrolment(cluster)
         credentials = self._known.credentials
         if credentials.was_replaced or cluster in credentials.stranded_clusters:
-            return enroll_hint
-        return (
+            return advise_reenrolment(cluster)
+        alternatives = (
             f"its cluster knows an earlier arbitrator. {previous_data_hint()}. "
             "If it belongs to a group, let this one join that: `thirdvote enroll arbitrator` "
-            f"there. Otherwise restore a backup, or {enroll_hint}"
+            "there. Otherwise restore a backup, or "
         )
+        return advise_reenrolment(cluster, before=alternatives)
 
     def _add_to_list(self, event: LogEvent, now: float, channel: str, host: str) -> None:
         # A rejected connection can cause a second event when it closes. Count it only once.

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from thirdvote.common.children.child_process import (
     NO_EFFECT,
+    OFFER_KEYS,
     PROBLEM_LINE_PREFIX,
     TRACEBACK_PREFIX,
     build_argv,
@@ -362,10 +363,8 @@ def parse_event(line: bytes) -> LogEvent | None:
         return None
     address = fields.get("address")
     offer = None
-    if fields.get("action") and fields.get("instruction"):
-        offer = Offer(
-            action=str(fields["action"]), instruction=str(fields["instruction"]), cluster=cluster
-        )
+    if all(fields.get(key) for key in OFFER_KEYS):
+        offer = Offer(cluster=cluster, **{key: str(fields[key]) for key in OFFER_KEYS})
     return LogEvent(
         level,
         event_name,

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from thirdvote.api.codec import from_json
 from thirdvote.api.group import RUNNING, Arbitrator, ArbitratorState, Group
+from thirdvote.core.model.offers import Offer
 from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.core.portable.parsing import CONTAINER_ID
 from thirdvote.core.portable.quoting import format_command
@@ -76,6 +77,7 @@ class ArbitratorProblem:
     until: str | None = None
     # Identifies the problem among those of its kind, if `about` does not.
     key: str = ""
+    offer: Offer | None = None
 
     @property
     def sentence(self) -> str:
@@ -238,6 +240,7 @@ def parse_certificate_warnings(
             about=warning["cluster"] or "",
             until=expiry,
             key=warning["key"],
+            offer=from_json(Offer, warning["offer"]) if warning.get("offer") else None,
         )
 
 

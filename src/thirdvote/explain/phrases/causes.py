@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from thirdvote.core.model.offers import RECONNECT, Offer
+from thirdvote.core.model.offers import RECONNECT, Offer, hint_with_offer
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.explain.evidence.cluster_state import OutageCause
 
@@ -32,14 +32,10 @@ def format_reconnect_command(cluster: str) -> str:
     return format_command("thirdvote", "enroll", "open", "--cluster", cluster, "--replace")
 
 
-def advise_reenrolment(cluster: str) -> str:
-    """Return the advice for a cluster that needs a new certificate."""
+def advise_reenrolment(cluster: str, before: str = "") -> tuple[str, Offer]:
+    """Return the hint and the offer for a cluster that needs a new certificate."""
     command = format_reconnect_command(cluster)
-    return (
+    instruction = (
         f"run `{command}` on the arbitrator, and paste the printed command on a node of the cluster"
     )
-
-
-def offer_reenrolment(cluster: str) -> Offer:
-    """Return the offer for a hint that contains the result of `advise_reenrolment`."""
-    return Offer(action=RECONNECT, instruction=advise_reenrolment(cluster), cluster=cluster)
+    return hint_with_offer(RECONNECT, instruction, cluster, before=before)

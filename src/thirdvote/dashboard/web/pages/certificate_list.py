@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import NamedTuple
 
-from thirdvote.api.shapes import Certificate, Ending, Health, Refused
+from thirdvote.api.shapes import Certificate, Ending, Health, Offer, Refused
 from thirdvote.certificates.inventory import IssuedCertificate
 from thirdvote.core.model.node_names import format_count, format_node
 from thirdvote.core.settings import EXPIRY_WARNING_DAYS
@@ -38,6 +38,7 @@ class CertificateRow:
     rejection: str = ""
     revoked_because: str = ""
     to_do: str = ""
+    offer: Offer | None = None
 
     @property
     def is_valid(self) -> bool:
@@ -86,8 +87,12 @@ def certificate_rows(
     newest = {row.cluster: row for row in by_expiry if not row.rejection}
     connected = {certificate.cluster for certificate in in_use}
     hints = defaultdict[str | None, list[str]](list)
+    offers = {}
     for warning in warnings:
-        if warning.until is not None:
+        if warning.offer is not None:
+            hints[warning.cluster].append(f"{warning.what}: {warning.offer.button_hint}")
+            offers[warning.cluster] = warning.offer
+        elif warning.until is not None:
             hints[warning.cluster].append(warning.text)
 
     completed = []
@@ -96,7 +101,8 @@ def certificate_rows(
         is_needed = row.is_needed or (is_offline and newest.get(row.cluster) is row)
         is_due = is_needed and row.days_left < EXPIRY_WARNING_DAYS
         to_do = " ".join(hints[row.cluster]) if is_due else ""
-        completed.append(replace(row, is_needed=is_needed, to_do=to_do))
+        offer = offers.get(row.cluster)
+        completed.append(replace(row, is_needed=is_needed, to_do=to_do, offer=offer))
     return tuple(sorted(completed, key=lambda row: not (row.is_needed or row.is_valid)))
 
 

@@ -12,13 +12,11 @@ from markupsafe import Markup, escape
 
 from thirdvote.common.system.deployment import rewrite_commands_for_host
 from thirdvote.core.model.node_names import NodeNames
-from thirdvote.core.model.offers import OPEN_ENROLMENT, RECONNECT, Offer
+from thirdvote.core.model.offers import Offer
 from thirdvote.core.portable.wrapping import quote_final_command
 from thirdvote.explain.advice.steps import capitalize
 
 MAX_HEADLINE_NAME_LENGTH = 40
-
-_BUTTON_TEXTS = {RECONNECT: "choose Reconnect", OPEN_ENROLMENT: "choose Show a new command"}
 
 
 def bind_units(text: str) -> str:
@@ -38,11 +36,9 @@ def format_utc(at: str) -> str:
     return f"{datetime.fromisoformat(at).astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
-def refer_to_button(hint: str, offer: Offer | None) -> str:
-    """Return the hint with the name of the offer's button in place of its instruction."""
-    if offer is None:
-        return hint
-    return hint.replace(offer.instruction, _BUTTON_TEXTS.get(offer.action, offer.instruction))
+def choose_hint(hint: str, offer: Offer | None) -> str:
+    """Return the version of a hint that names the offer's button, if there is one."""
+    return offer.button_hint if offer and offer.button_hint else hint
 
 
 def sentence(clause: str, near: str | None = None, names: NodeNames | None = None) -> Markup:
