@@ -22,12 +22,14 @@ class ThirdvoteError(Exception):
 class UserError(ThirdvoteError):
     """An error that the user can fix.
 
-    The message says what happened and why, and `hint` says what to do.
+    The message says what happened and why, and `hint` says what to do. If the hint ends with a
+    command in backquotes, and can appear in the status, pass that command as `command` too.
     """
 
-    def __init__(self, message: str, hint: str | None = None) -> None:
+    def __init__(self, message: str, hint: str | None = None, command: str = "") -> None:
         super().__init__(message)
         self.hint = hint
+        self.command = command
 
     @property
     def with_hint(self) -> str:

@@ -353,6 +353,7 @@ def test_corrupt_dashboard_token_is_reported_until_replaced(tmp_path):
     with arbitrator_process(tmp_path, *options) as arbitrator:
         problem = poll_until(get_problem, "the corrupt token is reported")
         assert "`thirdvote dashboard token --new`" in problem["hint"]
+        assert problem["command"] == "thirdvote dashboard token --new"
 
         create_read_token(arbitrator.data)
         poll_until(lambda: not get_problem(), "the problem is cleared")

@@ -31,6 +31,7 @@ class CertificateWarning:
     key: str = ""
     # Whether a certificate of the arbitrator has expired, or will before the next daily check.
     critical: bool = False
+    command: str = ""
     offer: Offer | None = None
 
     @property

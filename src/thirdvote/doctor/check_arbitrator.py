@@ -339,7 +339,7 @@ def _check_reported_problems(arbitrator: ArbitratorFacts) -> Iterator[Finding]:
 
 
 def _problem_to_finding(where: str, problem: ArbitratorProblem) -> Finding:
-    remedy = hint_to_remedy(problem.hint)
+    remedy = hint_to_remedy(problem.hint, problem.command)
     evidence = f"last seen {format_datetime(problem.since)}" if problem.since else problem.reason
     return Finding(problem.kind, where, problem.text, evidence=evidence, remedy=remedy)
 

@@ -162,7 +162,7 @@ def check_setups(arbitrator: ArbitratorFacts, nodes: Iterable[NodeFacts]) -> Ite
         setup = advise_on_setup(cluster, assess_cluster(cluster), arbitrator.status)
         if not setup.sentence:
             continue
-        remedy = hint_to_remedy(setup.hint)
+        remedy = hint_to_remedy(setup.hint, setup.command)
         conflicts = list(_find_report_conflicts(cluster))
         for kind in conflicts:
             yield Finding(kind, _cluster_location(cluster.name), setup.sentence, remedy=remedy)

@@ -6,7 +6,7 @@ as `#` comments. Its `fix`, if any, is the argument list of a command that `doct
 
 from __future__ import annotations
 
-from thirdvote.explain import split_trailing_command
+from thirdvote.explain import hint_before_command
 
 ON_ARBITRATOR_COMMENT = "   # on the arbitrator"
 
@@ -23,9 +23,8 @@ RESTART_COROSYNC_STEP = (
 )
 
 
-def hint_to_remedy(hint: str | None) -> tuple[str, ...]:
+def hint_to_remedy(hint: str | None, command: str = "") -> tuple[str, ...]:
     """Split a hint into lines that can be pasted into a shell: a comment, then its command."""
     if not hint:
         return ()
-    prose, command = split_trailing_command(hint)
-    return (f"# {prose}", command) if command else (f"# {prose}",)
+    return (f"# {hint_before_command(hint, command)}", command) if command else (f"# {hint}",)

@@ -8,7 +8,6 @@ Hints are therefore the same for every deployment. They say "set `NAME` in the s
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -17,17 +16,10 @@ if TYPE_CHECKING:
 
 LEDGER_FAILING_TEXT = "the arbitrator cannot record its votes, so failover is at risk"
 
-_TRAILING_COMMAND_RE = re.compile(r"(.*:) `([^`]+)`", re.DOTALL)
 
-
-def split_trailing_command(text: str) -> tuple[str, str]:
-    """Split a text that ends with a colon and a command in backticks into those two parts.
-
-    People copy the command, so callers put it on a line of its own. If the text does not end with
-    a command, the second part is empty.
-    """
-    match = _TRAILING_COMMAND_RE.fullmatch(text)
-    return (text, "") if match is None else (match[1], match[2])
+def hint_before_command(hint: str, command: str) -> str:
+    """Return a hint without its final command, which people copy from a line of its own."""
+    return hint.removesuffix(f" `{command}`")
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +33,8 @@ class ProblemText:
     reason: str = ""
     # For a cluster's problem, the steps from which `hint` is derived.
     steps: tuple[Step, ...] = ()
+    # The command with which `hint` ends, if it deserves a line of its own.
+    command: str = ""
 
     @property
     def single_line(self) -> str:

@@ -49,6 +49,7 @@ STATUS_BY_FINDING: dict[FindingKind, dict[str, Any]] = {
         FindingKind.LEDGER_FAILING: {
             "ledger": STATUS["ledger"]
             | {"state": "failing", "problem": "/d is damaged", "hint": "move it away: `mv /d /e`"}
+            | {"command": "mv /d /e"}
         },
         FindingKind.DATA_IN_MEMORY: {
             "data_in_memory": {"storage": "tmpfs", "hint": "restart the arbitrator with a disk"}

@@ -171,8 +171,10 @@ class LedgerError(UserError):
         recovered: The content of a ledger that failed to open for writing but could be read.
     """
 
-    def __init__(self, message: str, hint: str | None = None, needs_reopen: bool = True) -> None:
-        super().__init__(message, hint)
+    def __init__(
+        self, message: str, hint: str | None = None, command: str = "", *, needs_reopen: bool = True
+    ) -> None:
+        super().__init__(message, hint, command)
         self.needs_reopen = needs_reopen
         self.recovered: LedgerLoadResult | None = None
 

@@ -227,6 +227,7 @@ class LedgerWriter:
             "state": "ok" if error is None else "failing",
             "problem": None if error is None else str(error),
             "hint": None if error is None else error.hint,
+            **({"command": error.command} if error and error.command else {}),
             "hung": self.watch.is_hung,
             "records": self.ledger.record_count,
             "past_complete": not self.incomplete_reason,

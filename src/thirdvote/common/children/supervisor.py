@@ -76,6 +76,7 @@ class ChildProblem:
 
     text: str
     hint: str
+    command: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -299,7 +300,8 @@ class ChildSupervisor:
             text = escape_unprintable(str(fields["text"]))
             hint = escape_unprintable(str(fields["hint"]))
             if effect == NO_EFFECT:
-                self._problem = ChildProblem(text, hint) if text else None
+                command = escape_unprintable(str(fields.get("command", "")))
+                self._problem = ChildProblem(text, hint, command) if text else None
                 return
             # Removing the old entry first keeps the settings in the order of their latest report.
             self._invalid_settings.pop(effect, None)

@@ -52,6 +52,7 @@ def start_daemon_thread(function: Callable[[], T]) -> Future[T]:
             TransientError(
                 "the system gives this process no more threads",
                 "the host may be short of memory: `free`",
+                command="free",
             )
         )
     return future

@@ -82,6 +82,7 @@ class TextFile:
     path: Path
     description: str
     repair_hint: str
+    repair_command: str = ""
 
     def read(self) -> str:
         """Return the stripped content, or "" if the file does not exist.
@@ -94,7 +95,7 @@ class TextFile:
         try:
             return files.read_text(self.path, self.description).strip()
         except NotUtf8Error as error:
-            raise UserError(str(error), self.repair_hint) from None
+            raise UserError(str(error), self.repair_hint, self.repair_command) from None
 
 
 class Credentials:
@@ -118,6 +119,7 @@ class Credentials:
             directory / READ_TOKEN_FILE,
             "token of the dashboard",
             "create a new one, and with it a new link: `thirdvote dashboard token --new`",
+            "thirdvote dashboard token --new",
         )
         self._write_token = TextFile(
             directory / WRITE_TOKEN_FILE,

@@ -133,7 +133,7 @@ async def _open_port(
             if inherited is not None:
                 # Refuse connections at once, instead of letting them wait in the backlog.
                 inherited.close()
-            context.report.set_problem(str(error), error.hint or "")
+            context.report.set_problem(str(error), error.hint or "", error.command)
             warnings.warn(
                 f"the dashboard cannot be served, but votes are not affected: {error.with_hint}"
             )

@@ -77,6 +77,8 @@ class ArbitratorProblem:
     until: str | None = None
     # Identifies the problem among those of its kind, if `about` does not.
     key: str = ""
+    # The command with which `hint` ends, and the part of it that a button can perform.
+    command: str = ""
     offer: Offer | None = None
 
     @property
@@ -118,6 +120,7 @@ def _check_active_arbitrator(status: StatusResponse) -> Iterator[ArbitratorProbl
             LEDGER_FAILING_TEXT,
             ledger["hint"] or "",
             reason=ledger["problem"] or "",
+            command=ledger.get("command", ""),
         )
     if memory := status.get("data_in_memory"):
         is_alone = status.get("group") is None
@@ -166,9 +169,12 @@ def _check_child_processes(status: StatusResponse) -> Iterator[ArbitratorProblem
         text = "the dashboard is not running, so nobody is notified when something goes wrong"
         yield ArbitratorProblem(FindingKind.DASHBOARD_NOT_RUNNING, text, AUTO_RESTART_HINT)
     elif dashboard and (error := dashboard.get("problem")):
-        text = "the dashboard cannot be opened"
         yield ArbitratorProblem(
-            FindingKind.DASHBOARD_NOT_RUNNING, text, error["hint"], reason=error["text"]
+            FindingKind.DASHBOARD_NOT_RUNNING,
+            "the dashboard cannot be opened",
+            error["hint"],
+            reason=error["text"],
+            command=error.get("command", ""),
         )
     if is_child_down(status.get("enrolment")):
         text = "the enrolment is not running, so no cluster can be connected"
@@ -240,6 +246,7 @@ def parse_certificate_warnings(
             about=warning["cluster"] or "",
             until=expiry,
             key=warning["key"],
+            command=warning.get("command", ""),
             offer=from_json(Offer, warning["offer"]) if warning.get("offer") else None,
         )
 
@@ -293,9 +300,10 @@ def _etcd_failure_problem(group: Group, *, etcd_has_quorum: bool) -> ArbitratorP
             consequence = CANNOT_LEAD_TEXT
     else:
         text = f"this arbitrator cannot use the group's etcd ({group.problem})"
+    text += f", so {consequence}"
     hint = group.hint or HEALTH_HINT
     return ArbitratorProblem(
-        FindingKind.ETCD_FAILING, f"{text}, so {consequence}", hint, reason=reason
+        FindingKind.ETCD_FAILING, text, hint, reason=reason, command=group.command
     )
 
 

@@ -136,7 +136,8 @@ def list_problems(
     problems = []
     for problem in find_problems(status):
         since = f", since {format_time(problem.since)}" if problem.since else ""
-        text = ProblemText(f"{problem.text}{since}", problem.hint, problem.reason)
+        sentence = problem.text + since
+        text = ProblemText(sentence, problem.hint, problem.reason, command=problem.command)
         problems.append(ListedProblem(text, problem.kind.level))
     problems += _describe_clusters(sorted(views, key=rank_problem))
 

@@ -410,7 +410,8 @@ def advise_on_setup(cluster: Cluster, condition: Condition, status: StatusRespon
     if check.note and not check.needs_tuning:
         return ProblemText(NO_REPORT_TEXT, NO_REPORT_HINT)
     instruction, command = advise_on_tuning(condition, ledger_state, tune_command)
-    return ProblemText(check.note, f"{instruction} `{command}`" if command else instruction)
+    hint = f"{instruction} `{command}`" if command else instruction
+    return ProblemText(check.note, hint, command=command)
 
 
 def advise_on_bounds(cluster: Cluster) -> str:

@@ -374,7 +374,7 @@ class EtcdClient:
     def _explain_error(self, error: Exception) -> EtcdError:
         match error:
             case UserError():
-                return EtcdError(str(error), error.hint)
+                return EtcdError(str(error), error.hint, error.command)
             case GrpcError():
                 return self._explain_grpc_error(error)
             case ssl.SSLCertVerificationError():
@@ -429,18 +429,20 @@ class EtcdClient:
             )
         if error.code == PERMISSION_DENIED or "permission denied" in text:
             command = (
-                f"`{self.etcdctl} role grant-permission ROLE --prefix=true readwrite /thirdvote/`"
+                f"{self.etcdctl} role grant-permission ROLE --prefix=true readwrite /thirdvote/"
             )
             return EtcdError(
                 f"{self._member_label} does not let {user or 'this arbitrator'} write its keys",
-                f"give its role the right: {command}",
+                f"give its role the right: `{command}`",
+                command,
             )
         if "no space" in text or "space exceeded" in text:
             command = (
-                f"`e={format_command(self.etcdctl)}; $e compact {self.revision}; "
-                "$e defrag; $e alarm disarm`"
+                f"e={format_command(self.etcdctl)}; $e compact {self.revision}; "
+                "$e defrag; $e alarm disarm"
             )
-            return EtcdError(f"{self._member_label} has no space left", f"compact it: {command}")
+            hint = f"compact it: `{command}`"
+            return EtcdError(f"{self._member_label} has no space left", hint, command)
         if "too large" in text or "larger than max" in text:
             hint = (
                 "start each etcd member with a larger --max-request-bytes. "

@@ -345,6 +345,7 @@ class GroupMember:
             "elected": elected_name,
             "problem": str(error) if error else None,
             "hint": error.hint if error else None,
+            "command": error.command if error else "",
             "before": previous_name,
             "reason": self.leader_change.reason or None,
             "in_order": self.leader_change.is_clean_handover,

@@ -136,6 +136,7 @@ class SharedFiles:
                 "the latest changes here are not in etcd yet, "
                 f"where the next leader would look for them: {error}",
                 f"this arbitrator tries again. If it keeps failing, {error.hint}",
+                error.command,
             ) from None
         raise UserError(
             "another arbitrator leads, so nothing was written to etcd", "try again there"

@@ -94,7 +94,8 @@ def test_corrupt_token_hint_names_command(tmp_path):
     with pytest.raises(UserError, match="token, is not UTF-8") as caught:
         ensure_token(tmp_path)
 
-    assert "`thirdvote dashboard token --new`" in caught.value.hint
+    assert caught.value.command == "thirdvote dashboard token --new"
+    assert caught.value.hint.endswith(f": `{caught.value.command}`")
 
 
 def test_corrupt_password_hint_names_command(tmp_path):

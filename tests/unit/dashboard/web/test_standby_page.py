@@ -154,7 +154,7 @@ async def test_page_waits_for_the_certificate_of_a_new_group(tmp_path, monkeypat
         _, certificate = await opening
 
     assert certificate is not None
-    assert dashboard.events == [{"effect": "", "text": "", "hint": ""}]
+    assert dashboard.events == [{"effect": "", "text": "", "hint": "", "command": ""}]
 
 
 def render_page(group, path):
