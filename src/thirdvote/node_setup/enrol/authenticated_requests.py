@@ -41,9 +41,10 @@ _SETTING_RE = re.compile(r"[a-z-]{1,20} = [a-z0-9]{1,10}")
 _PEM_RE = re.compile(r"-----BEGIN ([A-Z ]+)-----([A-Za-z0-9+/=\s]+)-----END")
 
 # Exports the certificate $2 and its key from the database $1, and sets $1 to the temporary file.
+# Encrypting the certificate would add seconds, although the password is empty.
 _EXPORT_SCRIPT = (
     """dir=$(mktemp -d) && trap 'rm -r "$dir"' EXIT && """
-    'pk12util -d "$1" -k "$1/pwdfile.txt" -n "$2" -W "" -o "$dir/key.p12" > /dev/null && '
+    'pk12util -d "$1" -k "$1/pwdfile.txt" -n "$2" -W "" -C NONE -o "$dir/key.p12" > /dev/null && '
     'set -- "$dir/key.p12"'
 )
 
