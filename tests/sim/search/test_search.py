@@ -12,6 +12,7 @@ from tests.sim.search import hashes
 from tests.sim.search.__main__ import main
 from tests.sim.search.neighbours import neighbours
 from tests.sim.search.orders import OTHER_SETUPS, has_effect, orders
+from tests.support.forks import forks
 from tests.support.ha_model import run_with_guest
 from thirdvote.core.voting.interface import Send
 from thirdvote.core.voting.state_machine import VotingStateMachine
@@ -96,6 +97,7 @@ def run_hashes(monkeypatch, capsys, *arguments):
     )
 
 
+@forks
 def test_changed_wording_changes_only_log_hash(monkeypatch, capsys, tmp_path):
     baseline = tmp_path / "hashes.txt"
     run_hashes(monkeypatch, capsys, "--write", baseline)
@@ -107,6 +109,7 @@ def test_changed_wording_changes_only_log_hash(monkeypatch, capsys, tmp_path):
     )
 
 
+@forks
 def test_changed_message_changes_vote_hash(monkeypatch, capsys, tmp_path):
     baseline = tmp_path / "hashes.txt"
     real_step = VotingStateMachine.step

@@ -11,6 +11,7 @@ import pytest
 from cryptography import x509
 
 from tests.support.crash_injection import run_until_crash
+from tests.support.forks import forks
 from tests.support.samples.certificate_requests import (
     NOW,
     create_nss_database,
@@ -263,6 +264,7 @@ def test_failed_import_changes_nothing(stock_database, data, monkeypatch, has_ex
     assert {path: path.read_bytes() for path in data.rglob("*") if path.is_file()} == before
 
 
+@forks
 def test_interrupted_import_is_all_or_nothing(stock_database, data, tmp_path):
     server_certificates.ensure(data, NOW)
     imported_ca = _read_ca_certificate(stock_database)

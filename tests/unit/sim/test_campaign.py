@@ -7,6 +7,7 @@ from itertools import permutations
 
 import pytest
 
+from tests.support.forks import forks
 from thirdvote.core.portable.quorum_device import DEFAULT_SYNC_TIMEOUT_MS
 from thirdvote.errors import UserError
 from thirdvote.sim import campaign as campaign_module
@@ -57,6 +58,7 @@ STOCK = Overrides(handover=Handover.STOCK)
 
 
 @pytest.mark.slow
+@forks
 def test_parallel_campaign_matches_serial_campaign(monkeypatch):
     monkeypatch.setattr(campaign_module, "BATCH_SIZE", 5)
     *_, serial = run_seeds(first_seed=1, runs=13, jobs=1, overrides=STOCK)
@@ -74,6 +76,7 @@ def fake_run_raising(schedule):
     return run(schedule)
 
 
+@forks
 def test_exception_in_run_is_reported_as_failure():
     schedules = [draw(seed, STOCK) for seed in (1, 2, 3)]
     *_, summary = run_all(schedules, jobs=2, run=fake_run_raising)
@@ -91,6 +94,7 @@ def fake_run_killed(schedule):
     raise AssertionError
 
 
+@forks
 def test_killed_worker_ends_campaign():
     with pytest.raises(UserError, match="a process of the simulator was killed"):
         list(run_all([draw(1, STOCK)] * 3 * BATCH_SIZE, jobs=2, run=fake_run_killed))
