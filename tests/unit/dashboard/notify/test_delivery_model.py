@@ -42,6 +42,8 @@ DOUBTS = (Failure(Cause.MAY_HAVE_ARRIVED, "302"), Failure(Cause.RELAY_FAILED, "4
 # How often a target may get one item, apart from the repeats that overtaking causes.
 MAX_COPIES = 2
 
+pytestmark = pytest.mark.usefixtures("lasting_outboxes")
+
 
 @dataclass(frozen=True)
 class News:

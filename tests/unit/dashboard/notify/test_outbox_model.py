@@ -56,6 +56,8 @@ FAILURES = (
 )
 PARTLY_SENT = Failure(Cause.RECIPIENT_REFUSED, "no jo", missed_recipients=frozenset({"jo"}))
 
+pytestmark = pytest.mark.usefixtures("lasting_outboxes")
+
 
 def select_wanted(target, items):
     return tuple(item for item in items if target.wants(item.cluster, item.is_urgent))
