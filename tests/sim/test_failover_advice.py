@@ -38,6 +38,7 @@ def watch_steps(setup, fault, seed):
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("name", SETUPS)
+@pytest.mark.sample("tuned-0", "default timeout-1", "thirdvote node-2")
 def test_three_steps_appear_once_after_a_power_cut(name, seed):
     before, after = watch_steps(SETUPS[name], PowerCut(FAULT_AT, 1), seed)
 
@@ -47,6 +48,7 @@ def test_three_steps_appear_once_after_a_power_cut(name, seed):
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("name", SETUPS)
+@pytest.mark.sample("tuned-0", "default timeout-1", "thirdvote node-2")
 def test_steps_appear_once_after_a_split(name, seed):
     before, *undecided, after = watch_steps(SETUPS[name], Split(FAULT_AT, ((1,), (2,))), seed)
 

@@ -224,6 +224,7 @@ STORIES = {
 
 @pytest.mark.parametrize("setup", [STOCK_DAEMONS, OWN_DAEMONS], ids=["stock", "own"])
 @pytest.mark.parametrize(("faults", "quorate"), STORIES.values(), ids=STORIES)
+@pytest.mark.sample("*-stock", "full, stale node-own", "full, return, failover-own")
 def test_who_has_quorum_after_ledger_faults(simulate, setup, faults, quorate):
     assert find_quorate_nodes(simulate(setup, faults, until=160.0)) == quorate
 

@@ -25,7 +25,11 @@ HOSTS = (ARBITRATOR, 1, 2)
 # Longer than any wait that ends without a person.
 SETTLE_S = 150.0
 
-pytestmark = pytest.mark.parametrize("setup", SETUPS.values(), ids=SETUPS)
+# `thirdvote node` sends so many messages that its runs take up to five times as long.
+pytestmark = [
+    pytest.mark.parametrize("setup", SETUPS.values(), ids=SETUPS),
+    pytest.mark.sample("*stock"),
+]
 
 
 def play(setup, faults, snapshot_at=None, rollback_at=None):
@@ -109,6 +113,7 @@ class TestOldLedger:
         assert quorate == {2}
 
     @pytest.mark.parametrize("cuts", [1, 2, 3])
+    @pytest.mark.sample("*-stock", "3-thirdvote")
     def test_only_node_to_return_from_blackouts_needs_no_person(self, setup, cuts):
         faults = cut(100.0, *HOSTS)
         for repeat in range(1, cuts):
@@ -129,6 +134,7 @@ class TestSecondPowerCut:
 
     @pytest.mark.parametrize("hosts", [HOSTS, (1, 2)], ids=["blackout", "NAS on a UPS"])
     @pytest.mark.parametrize(("at", "expected"), [(125.0, set()), (148.0, set()), (160.0, {2})])
+    @pytest.mark.sample("*-stock", "148.0-*-NAS on a UPS-thirdvote")
     def test_returned_node_waits_until_its_copy_is_on_disk(self, setup, hosts, at, expected):
         quorate, _ = play(setup, [*self.RETURN, *cut(at, *hosts), *start(300.0, ARBITRATOR, 2)])
         assert quorate == expected
@@ -143,6 +149,9 @@ class TestSecondPowerCut:
     @pytest.mark.parametrize("first", [PowerCut(123.0, 1), Shutdown(106.0, 1)], ids=repr)
     @pytest.mark.parametrize("hosts", [(ARBITRATOR, 2), (2,)], ids=["blackout", "NAS on a UPS"])
     @pytest.mark.parametrize(("at", "expected"), [(140.0, set()), (160.0, {2})])
+    @pytest.mark.sample(
+        "140.0-*-stock", "160.0-*-blackout-PowerCut*-stock", "160.0-*-NAS on a UPS-Shutdown*-stock"
+    )
     def test_node_that_went_on_alone_waits_too(self, setup, first, hosts, at, expected):
         faults = [*self.RETURN, first, *cut(at, *hosts), *start(300.0, ARBITRATOR, 2)]
         assert play(setup, faults)[0] == expected

@@ -48,6 +48,7 @@ def run_with_dead_daemon(setup, make_fault, delay_s, *, sender=2, receiver=1):
 @pytest.mark.parametrize("setup", SETUPS.values(), ids=SETUPS)
 @pytest.mark.parametrize("make_fault", [kill, hang])
 @pytest.mark.parametrize("delay_s", DELAYS_S)
+@pytest.mark.sample("*-pasted", "9.0-kill-*", "7.5-hang-*")
 def test_dead_daemon_causes_no_overlap(setup, make_fault, delay_s):
     outcome = run_with_dead_daemon(setup, make_fault, delay_s)
 

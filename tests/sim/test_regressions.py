@@ -20,14 +20,27 @@ from thirdvote.sim.schedule import (
 
 OTHER_SEEDS = range(scale_examples(5))
 
+for_each_schedule = pytest.mark.parametrize(
+    "schedule", REGRESSION_SCHEDULES.values(), ids=REGRESSION_SCHEDULES
+)
 
-@pytest.mark.parametrize("schedule", REGRESSION_SCHEDULES.values(), ids=REGRESSION_SCHEDULES)
-def test_regression_schedule_keeps_invariants(schedule):
+
+def replay(schedule, seed):
     # The schedules were found with a token coefficient of 0.
     setup = replace(schedule.setup, token_coefficient_ms=0)
-    for seed in (schedule.seed, *OTHER_SEEDS):
-        outcome = run(replace(schedule, seed=seed, setup=setup))
-        assert outcome.failure is None
+    return run(replace(schedule, seed=seed, setup=setup))
+
+
+@for_each_schedule
+def test_regression_schedule_keeps_invariants(schedule):
+    assert replay(schedule, schedule.seed).failure is None
+
+
+@pytest.mark.slow
+@for_each_schedule
+def test_other_seeds_keep_invariants(schedule):
+    for seed in OTHER_SEEDS:
+        assert replay(schedule, seed).failure is None
 
 
 def test_killed_daemon_that_could_only_send_is_awaited():

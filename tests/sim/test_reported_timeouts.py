@@ -28,6 +28,7 @@ def measure_failover_at(faults, seed, **setup):
 
 @pytest.mark.parametrize("faults", FAULTS.values(), ids=FAULTS)
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.sample("0-*")
 def test_reported_short_token_timeout_changes_nothing(faults, seed):
     reported_at = measure_failover_at(faults, seed, token_ms=1_000, has_reported_timeouts=True)
     unreported_at = measure_failover_at(faults, seed, token_ms=1_000)
@@ -37,6 +38,7 @@ def test_reported_short_token_timeout_changes_nothing(faults, seed):
 
 @pytest.mark.parametrize("faults", FAULTS.values(), ids=FAULTS)
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.sample("0-*")
 def test_reported_long_token_timeout_shortens_no_wait(faults, seed):
     reported_at = measure_failover_at(faults, seed, token_ms=10_000, has_reported_timeouts=True)
     unreported_at = measure_failover_at(faults, seed, token_ms=10_000, has_reported_timeouts=False)

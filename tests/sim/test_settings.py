@@ -51,6 +51,9 @@ SEEDS = range(3)
         ),
     ],
 )
+@pytest.mark.sample(
+    "*no node*-restarted", "*a node*-reloaded", "to stock*-restarted", "from fast-reloaded"
+)
 def test_change_to_safe_waits_for_killed_daemon(setup, faults, restart_s):
     changed = [
         replace(fault, restart_s=restart_s) if isinstance(fault, ChangeSettings) else fault

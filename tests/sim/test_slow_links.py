@@ -47,6 +47,7 @@ class TestFailedAttempts:
     @pytest.mark.parametrize("algorithm", ALGORITHMS)
     @pytest.mark.parametrize("thirdvote_nodes", [(), (1, 2)])
     @pytest.mark.parametrize(("tls", "round_trip_s"), [(True, 0.6), (False, 0.9)])
+    @pytest.mark.sample("*-1", "True-*_nodes0-?")
     def test_other_node_gets_the_vote(self, algorithm, thirdvote_nodes, tls, round_trip_s):
         setup = replace(TUNED, algorithm=algorithm, thirdvote_nodes=thirdvote_nodes, tls=tls)
         faults = slow_link(20.0, round_trip_s), StopDaemon(21.0, 1, restart_s=1.0), split(30.0)
@@ -72,6 +73,7 @@ class TestSleepingDaemon:
         ids=["restarted", "killed", "arbitrator restarted"],
     )
     @pytest.mark.parametrize("first_seed", range(0, 40, 10))
+    @pytest.mark.sample("0-*")
     def test_vote_waits_for_its_first_poll(self, fault, first_seed):
         for seed in range(first_seed, first_seed + 10):
             faults = slow_link(3.0, 4.0), fault, split(40.0 + seed / 2)
@@ -89,6 +91,7 @@ class TestHungDaemon:
     @pytest.mark.parametrize("setup", [DEFAULT, TUNED], ids=["default", "tuned"])
     @pytest.mark.parametrize("timeouts", [0.06, 0.25, 0.49])
     @pytest.mark.parametrize("phase", range(4))
+    @pytest.mark.sample("?-0.49-*", "0-0.06-*")
     def test_hang_is_seen_up_to_half_the_timeout(self, setup, timeouts, phase):
         at = 20.0 + phase / 4 * setup.heartbeat_s
         faults = slow_link(at, timeouts * setup.timeout_s), HangDaemon(at, 1, 80.0), split(at + 1.9)

@@ -95,6 +95,7 @@ def tune_and_read_timeout(fake_cluster, timeout_ms=None):
 
 
 @pytest.mark.parametrize("chosen_ms", [1250, 5000, 10_000])
+@pytest.mark.sample("5000")
 def test_timeout_chosen_in_the_setup_stays(fake_cluster, chosen_ms):
     run_join(fake_cluster, timeout_ms=chosen_ms)
     run_join(fake_cluster, replace_device=True)
