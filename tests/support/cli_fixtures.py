@@ -13,6 +13,7 @@ import pytest
 from tests.support.command_line import run_thirdvote
 from tests.support.fakes.control_socket import STATUS, fake_control_socket
 from tests.support.samples.groups import as_standby, with_third_arbitrator
+from thirdvote.common.snapshot import Snapshot
 from thirdvote.core.portable.json_encoding import to_json
 
 
@@ -63,7 +64,7 @@ def status_on_terminal(monkeypatch):
     def show(clusters, *arguments, encoding="utf-8", columns=80, **overrides):
         counts = {"clusters": len(clusters), "connections": 2 * len(clusters)}
         status = STATUS | counts | {"dashboard": {"pid": 7, "listen": "*:5480"}} | overrides
-        snapshot = None if "group" in status else {"clusters": to_json(clusters)}
+        snapshot = None if "group" in status else Snapshot({"clusters": to_json(clusters)})
         monkeypatch.setattr("thirdvote.cli.status._query_arbitrator", lambda _: (status, snapshot))
         monkeypatch.setenv("COLUMNS", str(columns))
         master, slave = pty.openpty()

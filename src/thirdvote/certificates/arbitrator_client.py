@@ -18,8 +18,10 @@ from typing import Any, NamedTuple
 
 from thirdvote.certificates import inventory, paths
 from thirdvote.certificates.inventory import CertificateUse, IssuedCertificate
+from thirdvote.common.snapshot import fetch_snapshot
 from thirdvote.control_client import ControlClient, NotRunning
-from thirdvote.core.model.node_names import SOURCE_CLUSTER, format_node, join_words
+from thirdvote.core.model.cluster import Cluster
+from thirdvote.core.model.node_names import SOURCE_CLUSTER, format_node, join_words, names_by_id
 from thirdvote.core.portable.fault_tolerance import count_reported_votes
 from thirdvote.core.portable.grammar import has_or_have
 from thirdvote.core.settings import CONTROL_SOCKET, ENROLMENT_SOCKET, ENROLMENT_TIMEOUT_S
@@ -34,11 +36,6 @@ MAX_NODES = 40
 # A node's certificate, as the `certificates` request describes it. "node" is the node's ID.
 # "subject" and "authority" are the common names of the certificate and of the CA that signed it.
 PeerCertificateJson = Mapping[str, Any]
-
-# A cluster, as the `snapshot` request describes it. Each entry in "nodes" has two lists that the
-# node reported: "config_list" has the nodes in its corosync.conf, and "membership_list" those in
-# its partition. The key "node" always holds a node ID.
-ClusterJson = Mapping[str, Any]
 
 
 class VoteNeed(NamedTuple):
@@ -138,7 +135,7 @@ def query_vote_need(
     """
     try:
         with ControlClient(control_socket, TIMEOUT_S) as client:
-            snapshot = client.request({"command": "snapshot", "cluster": cluster})["snapshot"]
+            snapshot = fetch_snapshot(client, cluster)
             node_ids = None
             if serial_numbers is not None or kept_serial:
                 response = client.request({"command": "certificates", "cluster": cluster})
@@ -150,53 +147,45 @@ def query_vote_need(
                 ]
     except NotRunning:
         return None
-    connected = snapshot["clusters"]
-    was_short = any(offline["needed_vote"] for offline in snapshot.get("absent", ()))
+    was_short = any(offline.needed_vote for offline in snapshot.offline)
     return VoteNeed(
         dependent_nodes=[
-            name for state in connected for name in find_dependent_nodes(state, node_ids)
+            name for state in snapshot.connected for name in find_dependent_nodes(state, node_ids)
         ],
-        is_short_of_nodes=was_short or any(map(_is_short_of_nodes, connected)),
+        is_short_of_nodes=was_short or any(map(_is_short_of_nodes, snapshot.connected)),
     )
 
 
-def find_dependent_nodes(cluster: ClusterJson, node_ids: Iterable[int] | None = None) -> list[str]:
+def find_dependent_nodes(cluster: Cluster, node_ids: Iterable[int] | None = None) -> list[str]:
     """Return the names of the nodes that have the vote and would be inquorate without it.
 
     If `node_ids` is given, consider only those nodes.
     """
-    selected = None if node_ids is None else frozenset(node_ids)
-    names = {entry["node"]: entry["name"] for entry in cluster.get("names", ())}
     minority = _find_minority_nodes(cluster)
-
-    dependent = []
-    for node in cluster["nodes"]:
-        is_selected = selected is None or node["node"] in selected
-        if node["has_vote"] and is_selected and node["node"] in minority:
-            dependent.append(format_node(node["node"], names))
-    return dependent
+    selected = minority if node_ids is None else minority.intersection(node_ids)
+    dependent = [node.node for node in cluster.nodes if node.has_vote and node.node in selected]
+    names = names_by_id(cluster.names)
+    return [format_node(node_id, names) for node_id in dependent]
 
 
-def _is_short_of_nodes(cluster: ClusterJson) -> bool:
+def _is_short_of_nodes(cluster: Cluster) -> bool:
     """Return whether none of the reported partitions has quorum without the vote."""
     # A node that has only just connected has not reported its partition yet.
-    reporting = {node["node"] for node in cluster["nodes"] if node["membership_list"]}
+    reporting = {node.node for node in cluster.nodes if node.membership_list}
     return bool(reporting) and reporting <= _find_minority_nodes(cluster)
 
 
-def _find_minority_nodes(cluster: ClusterJson) -> set[int]:
+def _find_minority_nodes(cluster: Cluster) -> set[int]:
     """Return the IDs of the connected nodes whose partition is inquorate without the vote."""
-    configured = {entry["node"] for node in cluster["nodes"] for entry in node["config_list"]}
-    # "times" holds the timeouts that the cluster has reported, along with its nodes' votes.
-    reported_timeouts = cluster.get("times") or {}
-    reported_votes = reported_timeouts.get("votes", ())
-    vote_count = count_reported_votes(configured, str(cluster["algorithm"]), reported_votes)
+    configured = {peer.node for node in cluster.nodes for peer in node.config_list}
+    reported_votes = cluster.times.votes if cluster.times else ()
+    vote_count = count_reported_votes(configured, cluster.algorithm, reported_votes)
 
     minority = set()
-    for node in cluster["nodes"]:
-        members = configured.intersection(entry["node"] for entry in node["membership_list"])
+    for node in cluster.nodes:
+        members = configured.intersection(peer.node for peer in node.membership_list)
         if not vote_count.are_quorate(members, with_device=False):
-            minority.add(node["node"])
+            minority.add(node.node)
     return minority
 
 

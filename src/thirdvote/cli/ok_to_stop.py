@@ -9,7 +9,6 @@ from typing import Any
 
 import click
 
-from thirdvote.api.codec import from_json
 from thirdvote.cli import output
 from thirdvote.cli.default_cluster import reject_unknown_name, resolve_cluster_and_node
 from thirdvote.cli.names import fetch_nodes, resolve_node_id
@@ -22,9 +21,9 @@ from thirdvote.cli.options import (
     json_option,
     parse_duration_option,
 )
+from thirdvote.common.snapshot import fetch_snapshot
 from thirdvote.common.system.formatting import format_time
 from thirdvote.control_client import ConnectionLost, ControlClient, NotRunning, TimedOut
-from thirdvote.core.model.cluster import Absent, Cluster
 from thirdvote.core.model.node_names import find_nodes, format_node, names_by_id
 from thirdvote.core.portable import stop_wait
 from thirdvote.core.portable.stop_wait import EXIT_STATUSES, Answer
@@ -174,12 +173,8 @@ def _show_once(
 
 def _iter_nodes(client: ControlClient, name: str | None) -> Iterator[tuple[str, _Machine, Answer]]:
     """Yield the label and the answer of each node of a cluster, or of all clusters."""
-    snapshot = client.request({"command": "snapshot", "cluster": name})["snapshot"]
-    # A cluster that connects during the request can be in both lists.
-    clusters: dict[str, Cluster | Absent] = {
-        **{entry["name"]: from_json(Absent, entry) for entry in snapshot["absent"]},
-        **{entry["name"]: from_json(Cluster, entry) for entry in snapshot["clusters"]},
-    }
+    # A cluster that connects during the request can be listed twice. The later entry is newer.
+    clusters = {cluster.name: cluster for cluster in fetch_snapshot(client, name).clusters}
     for label, cluster in sorted(clusters.items()):
         names = names_by_id(cluster.names)
         for node_id, answer in sorted(get_node_answers(cluster).items()):

@@ -24,7 +24,7 @@ from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Cluster, Holder, NodeName
 from thirdvote.cli import output
 from thirdvote.cli.clusters import format_holders_heading
-from thirdvote.cli.default_cluster import fetch_cluster, resolve_cluster_and_node
+from thirdvote.cli.default_cluster import resolve_cluster_and_node
 from thirdvote.cli.names import resolve_node_id
 from thirdvote.cli.options import (
     Command,
@@ -35,6 +35,7 @@ from thirdvote.cli.options import (
     suggest_cluster,
 )
 from thirdvote.cli.output import format_duration, format_name, format_until
+from thirdvote.common.snapshot import fetch_cluster
 from thirdvote.common.system.formatting import format_datetime
 from thirdvote.control_client import ControlClient
 from thirdvote.core.model.node_names import NodeNames, authoritative_names, join_words

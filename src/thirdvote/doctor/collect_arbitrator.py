@@ -17,8 +17,6 @@ from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from thirdvote.api.codec import from_json
-from thirdvote.api.shapes import Cluster
 from thirdvote.certificates import (
     expiry,
     inventory,
@@ -30,6 +28,7 @@ from thirdvote.certificates import (
 from thirdvote.certificates.expiry_warning import CertificateWarning
 from thirdvote.certificates.files import has_unfinished_update
 from thirdvote.certificates.paths import STOCK_DIRECTORY
+from thirdvote.common.snapshot import fetch_snapshot
 from thirdvote.common.storage import data_lock, diagnosis, open_modes, own_files
 from thirdvote.common.storage.data_lock import find_running_instances
 from thirdvote.common.storage.database import is_corruption, open_sqlite, sqlite_uri
@@ -60,7 +59,6 @@ from thirdvote.doctor.remote import run_with_timeout
 from thirdvote.errors import UserError
 from thirdvote.explain.findings import FindingKind
 from thirdvote.explain.health.arbitrator_health import ArbitratorProblem, parse_certificate_warnings
-from thirdvote.explain.health.problems import parse_offline_clusters
 from thirdvote.node_setup.execution.host import EXIT_TIMEOUT, Host
 from thirdvote.types import TLS_NAMES, ClusterName, format_cluster_name, strip_port
 
@@ -126,14 +124,8 @@ def _with_status(facts: ArbitratorFacts, control_path: str) -> ArbitratorFacts:
     try:
         with ControlClient(control_path, CONTROL_TIMEOUT_S) as client:
             status = client.request({"command": "status"})["status"]
-            if "group" in status and not status["group"]["leads"]:
-                return replace(
-                    facts,
-                    control_state=ControlSocketState.STANDBY,
-                    status=status,
-                    data_dir=status["data"],
-                )
-            snapshot = client.request({"command": "snapshot"})["snapshot"]
+            is_standby = "group" in status and not status["group"]["leads"]
+            snapshot = None if is_standby else fetch_snapshot(client)
     except NotRunning as error:
         # A process that holds the lock is running, even if its socket does not respond.
         is_locked = facts.lock_owner_pid is not None
@@ -146,16 +138,17 @@ def _with_status(facts: ArbitratorFacts, control_path: str) -> ArbitratorFacts:
         )
         return replace(facts, control_state=state, error_message=str(error))
 
+    facts = replace(facts, status=status, data_dir=status["data"])
+    if snapshot is None:
+        return replace(facts, control_state=ControlSocketState.STANDBY)
     listen_host, listen_port = parse_listen(status["listen"])
     return replace(
         facts,
         control_state=ControlSocketState.RESPONDING,
-        status=status,
-        clusters=tuple(from_json(Cluster, cluster) for cluster in snapshot["clusters"]),
-        offline_clusters=tuple(parse_offline_clusters(snapshot)),
+        clusters=snapshot.connected,
+        offline_clusters=snapshot.offline,
         listen_host=listen_host,
         listen_port=listen_port,
-        data_dir=status["data"],
     )
 
 

@@ -6,10 +6,11 @@ All functions block. `control` is the path of the arbitrator's control socket.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from thirdvote.api.codec import from_json
+from thirdvote.common.snapshot import fetch_cluster, fetch_snapshot
 from thirdvote.control_client import ControlClient
 from thirdvote.core.model.cluster import Cluster
 from thirdvote.core.portable.bootstrap_command import format_outdated_settings
@@ -51,13 +52,9 @@ def _get_contradictions(cluster: Cluster) -> Sequence[str]:
 
 def _fetch_cluster(control: Path, name: str) -> Cluster | None:
     """Return a cluster's snapshot, or None if it is offline or the arbitrator does not respond."""
-    try:
-        with ControlClient(control) as client:
-            response = client.request({"command": "snapshot", "cluster": name})
-    except UserError:
-        return None
-    clusters = response["snapshot"]["clusters"]
-    return from_json(Cluster, clusters[0]) if clusters else None
+    with suppress(UserError), ControlClient(control) as client:
+        return fetch_cluster(client, name)
+    return None
 
 
 def group_nodes_by_certificate(
@@ -71,10 +68,10 @@ def group_nodes_by_certificate(
         UserError: If the arbitrator does not respond.
     """
     with ControlClient(control) as client:
-        snapshot = client.request({"command": "snapshot", "cluster": cluster})["snapshot"]
+        snapshot = fetch_cluster(client, cluster)
         in_use = client.request({"command": "certificates", "cluster": cluster})["certificates"]
     others = {entry["node"] for entry in in_use if entry["serial_number"] != serial_number}
-    connected = [node["node"] for entry in snapshot["clusters"] for node in entry["nodes"]]
+    connected = [] if snapshot is None else [node.node for node in snapshot.nodes]
     return [node for node in connected if node not in others], sorted(others)
 
 
@@ -85,9 +82,8 @@ def explain_rejection(control: Path, cluster: str) -> tuple[str, str]:
         UserError: If the arbitrator does not respond.
     """
     with ControlClient(control) as client:
-        status = client.request({"command": "status"})["status"]
-    rejections = [entry for entry in status.get("refused", []) if entry["cluster"] == cluster]
+        rejections = fetch_snapshot(client, cluster).rejections
     if not rejections:
         return "", ""
-    latest = max(rejections, key=lambda entry: entry["last"] or "")
-    return latest["text"], latest["remedy"]
+    latest = max(rejections, key=lambda rejection: rejection.last or "")
+    return latest.text, latest.remedy

@@ -12,10 +12,11 @@ from datetime import datetime
 from tests.sim.reports.processes import CLUSTER_NAME
 from tests.support.message_form import render_text
 from thirdvote.cli import history as history_command
+from thirdvote.common.snapshot import Snapshot
 from thirdvote.dashboard.web.pages.history_view import IncidentRow
 from thirdvote.dashboard.web.pages.node_rows import build_node_rows
 from thirdvote.dashboard.web.pages.timeline import Span
-from thirdvote.explain.health.problems import assess_snapshot, is_awaited, needs_attention
+from thirdvote.explain.health.problems import build_view, is_awaited, needs_attention
 from thirdvote.explain.screens import banner
 from thirdvote.explain.screens.readiness import assess_readiness
 from thirdvote.extras.mqtt.messages import build_cluster_state
@@ -181,7 +182,7 @@ async def take_look(arbitrator, dashboard):
         steps=[step.title for step in view.condition.steps],
         status_command="".join(
             other.condition.sentence
-            for other in assess_snapshot(snapshot)
+            for other in map(build_view, Snapshot(snapshot).clusters)
             if needs_attention(other) or is_awaited(other)
         ),
         mqtt=mqtt,

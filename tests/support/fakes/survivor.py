@@ -2,22 +2,17 @@
 
 from contextlib import contextmanager
 
+from tests.support.samples.certificate_requests import CLUSTER_NEEDING_VOTE
 from thirdvote.certificates import arbitrator_client
 
 
 def fake_survivor(monkeypatch, serial_number=""):
     """Make the arbitrator report that node 1 of two is alone, with this certificate."""
-    survivor = {
-        "node": 1,
-        "has_vote": True,
-        "config_list": [{"node": 1}, {"node": 2}],
-        "membership_list": [{"node": 1}],
-    }
 
     class FakeClient:
         def request(self, request):
             return {
-                "snapshot": {"clusters": [{"algorithm": "ffsplit", "nodes": [survivor]}]},
+                "snapshot": {"clusters": [CLUSTER_NEEDING_VOTE]},
                 "certificates": [{"node": 1, "serial_number": serial_number}],
                 "ended": 1,
             }

@@ -15,7 +15,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.x509.oid import NameOID
 
+from tests.support.samples.clusters import build_cluster, build_node
 from thirdvote.certificates.inventory import IssuedCertificate
+from thirdvote.core.portable.json_encoding import to_json
 
 NOW = datetime(2026, 11, 24, 12, tzinfo=UTC)
 
@@ -144,15 +146,5 @@ def fake_arbitrator_socket(path, *responses):
             thread.join()
 
 
-# Part of the snapshot of a cluster that is quorate only through the arbitrator's vote.
-CLUSTER_NEEDING_VOTE = {
-    "algorithm": "ffsplit",
-    "nodes": [
-        {
-            "node": 1,
-            "has_vote": True,
-            "config_list": [{"node": 1}, {"node": 2}],
-            "membership_list": [{"node": 1}],
-        }
-    ],
-}
+# The snapshot of a cluster that is quorate only through the arbitrator's vote.
+CLUSTER_NEEDING_VOTE = to_json(build_cluster(build_node(1, members=[1]), name="web"))

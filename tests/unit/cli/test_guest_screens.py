@@ -21,6 +21,7 @@ from tests.support.servers.dashboard import STATUS, create_dashboard, create_tes
 from thirdvote.api.shapes import GuestCheck
 from thirdvote.cli.arbitrator_report import ArbitratorReport
 from thirdvote.cli.clusters import show_cluster
+from thirdvote.common.snapshot import Snapshot
 from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.dashboard.web import metrics
 from thirdvote.dashboard.web.app import make_app
@@ -184,7 +185,9 @@ def test_page_has_only_one_guests_row(tmp_path):
 
 def test_status_shows_an_obstacle_but_no_problem(capsys):
     counts = {"clusters": 1, "connections": 2}
-    report = ArbitratorReport(STATUS_RESPONSE | counts, {"clusters": [to_json(OBSTRUCTED)]})
+    report = ArbitratorReport(
+        STATUS_RESPONSE | counts, Snapshot({"clusters": [to_json(OBSTRUCTED)]})
+    )
     report.show(is_verbose=False)
 
     out = capsys.readouterr().out

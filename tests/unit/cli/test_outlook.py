@@ -24,6 +24,7 @@ from thirdvote.api.shapes import Bounds, Dependency, NodeLinks
 from thirdvote.cli import plan
 from thirdvote.cli.arbitrator_report import ArbitratorReport
 from thirdvote.cli.clusters import show_cluster
+from thirdvote.common.snapshot import Snapshot
 from thirdvote.common.system.deployment import rewrite_settings_for_host
 from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.core.portable.outlook import RISKS, Promise
@@ -146,7 +147,7 @@ def render_screens(cluster, capsys):
         "doctor": " ".join(finding.what for finding in check_clusters.check(arbitrator)),
     }
     report = ArbitratorReport(
-        STATUS | {"clusters": 1, "connections": 2}, {"clusters": [to_json(cluster)]}
+        STATUS | {"clusters": 1, "connections": 2}, Snapshot({"clusters": [to_json(cluster)]})
     )
     for name, show in {
         "status": lambda: report.show(is_verbose=False),

@@ -18,6 +18,7 @@ from typing import Any
 from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Absent, Certificate, Cluster, Group, Revoke, Revoked
 from thirdvote.certificates.worker_client import WORKER_TIMEOUT_S
+from thirdvote.common.snapshot import Snapshot
 from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.errors import TransientError, UserError, describe_error
 from thirdvote.explain.status_response import StatusResponse
@@ -133,14 +134,14 @@ class ArbitratorClient(AsyncControlClient):
 
     async def clusters(self, name: str | None = None) -> tuple[list[Cluster], list[Absent]]:
         """Return the connected and the offline clusters, optionally only the one with `name`."""
-        filters = {} if name is None else {"cluster": name}
+        response = await self.request({"command": "snapshot", "cluster": name})
+        snapshot = Snapshot(response["snapshot"])
         clusters = []
-        snapshot = (await self.request({"command": "snapshot", **filters}))["snapshot"]
-        for index, cluster in enumerate(snapshot["clusters"], 1):
-            clusters.append(from_json(Cluster, cluster))
+        for index, cluster in enumerate(snapshot.iter_connected(), 1):
+            clusters.append(cluster)
             if index % DECODE_BATCH_SIZE == 0:
                 await asyncio.sleep(0)
-        return clusters, [from_json(Absent, offline) for offline in snapshot["absent"]]
+        return clusters, list(snapshot.offline)
 
     async def revoke(self, body: Revoke) -> Revoked:
         client = AsyncControlClient(self._path, WORKER_TIMEOUT_S)

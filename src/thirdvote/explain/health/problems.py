@@ -6,8 +6,8 @@ started, and its nodes have had no time to reconnect. Its health is also the pro
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple
 
 from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Absent, Cluster, ClusterView, Hazard, Health, ProblemKind, Refused
@@ -68,17 +68,6 @@ def build_view(cluster: Cluster | Absent, seen_at: str = "") -> ClusterView:
         revoked=isinstance(cluster, Absent) and cluster.revoked,
         last_addresses=last_addresses,
     )
-
-
-def parse_offline_clusters(snapshot: Mapping[str, Any]) -> list[Absent]:
-    """Return the offline clusters in a snapshot from the control socket."""
-    return [from_json(Absent, entry) for entry in snapshot.get("absent", ())]
-
-
-def assess_snapshot(snapshot: Mapping[str, Any]) -> list[ClusterView]:
-    """Assess the offline clusters in a snapshot, and then the connected ones."""
-    connected = [from_json(Cluster, entry) for entry in snapshot["clusters"]]
-    return [*map(build_view, parse_offline_clusters(snapshot)), *map(build_view, connected)]
 
 
 def is_awaited(view: ClusterView) -> bool:

@@ -15,10 +15,10 @@ from thirdvote.certificates.arbitrator_client import (
     disconnect_revoked,
     fetch_and_record_certificates,
 )
+from thirdvote.common.snapshot import Snapshot
 from thirdvote.control_client import ControlClient
 from thirdvote.dashboard.notify.alerting.alerts import find_arbitrator_alerts
 from thirdvote.dashboard.web.app import make_app
-from thirdvote.explain.health.problems import parse_offline_clusters
 
 pytestmark = pytest.mark.slow
 
@@ -45,7 +45,7 @@ class Office:
 
     def poll(self):
         """Update the dashboard, and return the cluster's view if it is listed as offline."""
-        offline = parse_offline_clusters(self.request("snapshot")["snapshot"])
+        offline = Snapshot(self.request("snapshot")["snapshot"]).offline
         self.state.clusters.clear()
         self.state.set_clusters((), NOW, offline)
         self.state.set_status(self.arbitrator.status())

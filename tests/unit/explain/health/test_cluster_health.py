@@ -28,6 +28,7 @@ from thirdvote.api.shapes import (
     ProblemKind,
     Refused,
 )
+from thirdvote.common.snapshot import Snapshot
 from thirdvote.core.model.reasons import ReasonCode
 from thirdvote.core.portable.quorum_device import Dependency
 from thirdvote.explain import ProblemText
@@ -44,7 +45,7 @@ from thirdvote.explain.health.cluster_health import (
     build_simulation,
     describe_fatal_failures,
 )
-from thirdvote.explain.health.problems import assess_snapshot, build_view, needs_attention
+from thirdvote.explain.health.problems import build_view, needs_attention
 from thirdvote.explain.phrases.rejections import describe_rejection, describe_unauthenticated_peers
 
 NAMES = build_node_names("pve1", "pve2")
@@ -529,7 +530,7 @@ def test_offline_cluster_shows_hint_of_rejection():
 
 
 def test_older_snapshot_with_only_names_is_supported():
-    (view,) = assess_snapshot({"clusters": [], "absent": [{"name": "office"}]})
+    (view,) = map(build_view, Snapshot({"clusters": [], "absent": [{"name": "office"}]}).clusters)
     assert view.name == "office"
     assert problem_kinds(view.condition) == [ProblemKind.CLUSTER]
 

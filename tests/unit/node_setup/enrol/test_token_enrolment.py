@@ -21,6 +21,7 @@ from tests.support.samples.certificate_requests import (
     fake_arbitrator_socket,
     make_csr,
 )
+from tests.support.samples.clusters import build_cluster
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
 from tests.support.servers.enrolment_https import run_https_service
 from thirdvote.certificates import (
@@ -34,6 +35,7 @@ from thirdvote.certificates import (
 )
 from thirdvote.certificates.x509_utils import is_issued_by
 from thirdvote.core.portable.join_url import JoinUrl, Token
+from thirdvote.core.portable.json_encoding import to_json
 from thirdvote.errors import UserError
 from thirdvote.node_setup.enrol.https_request import MAX_RESPONSE_BYTES
 from thirdvote.node_setup.enrol.token_enrolment import EnrolmentRejectedError, TokenEnrolment
@@ -119,7 +121,7 @@ def test_nodes_are_listed_by_new_and_old_certificate(enrolment_server):
 
     certificate = client.request_certificate("office", make_csr("office"))
     new_serial = f"{parse_certificate(certificate).serial_number:x}"
-    snapshot = {"clusters": [{"name": "office", "nodes": [{"node": 1}, {"node": 2}]}]}
+    snapshot = {"clusters": [to_json(build_cluster())]}
     certificates = [{"node": 1, "serial_number": new_serial}, {"node": 2, "serial_number": "67"}]
     with fake_arbitrator_socket(
         enrolment_server.data / "control.sock",
