@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from thirdvote.cli import output
-from thirdvote.cli.default_cluster import reject_unknown_name, resolve_cluster_and_node
+from thirdvote.cli.default_cluster import resolve_known_cluster_and_node
 from thirdvote.cli.names import fetch_nodes, resolve_node_id
 from thirdvote.cli.options import (
     Command,
@@ -123,14 +123,7 @@ def _find_machine(client: ControlClient, first: str | None, second: str | None) 
         return None
     if (first, second) == (ARBITRATOR_WORD, None):
         return _Machine()
-    probe = {"command": "may-be-off"}
-    cluster, node = resolve_cluster_and_node(client, first, second, probe)
-    try:
-        client.request({**probe, "cluster": cluster})
-    except UserError:
-        if node is None:
-            reject_unknown_name(client, cluster)
-        raise
+    cluster, node = resolve_known_cluster_and_node(client, first, second)
     if node is None:
         return None
     if node == ARBITRATOR_WORD and not find_nodes(node, fetch_nodes(client, cluster)[1]):
