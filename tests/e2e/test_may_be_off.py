@@ -21,8 +21,8 @@ from tests.support.waiting import poll_until
 from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Cluster
 from thirdvote.core.settings import RECONNECT_GRACE_S
-from thirdvote.explain.evidence import cluster_state
 from thirdvote.explain.health.problems import build_view, needs_attention
+from thirdvote.explain.rules import cluster_state
 
 pytestmark = pytest.mark.slow
 

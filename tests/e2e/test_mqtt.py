@@ -30,7 +30,7 @@ from tests.support.servers.dashboard import NOW, STATUS, create_dashboard
 from tests.support.servers.mosquitto import PASSWORD, USER, run_mosquitto
 from thirdvote.api.shapes import Absent, GuestCheck, OkToStop, Verdict
 from thirdvote.core.portable.json_encoding import to_json
-from thirdvote.explain.shutdown.ok_to_stop import YES
+from thirdvote.explain.rules.ok_to_stop import YES
 from thirdvote.extras.mqtt import publisher
 from thirdvote.extras.mqtt.publisher import MqttPublisher
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.sim.search.shutdowns import DEFAULT_SETUP, POLL_S, History, draw_default, run_trial
 from thirdvote.core.model.ok_to_stop import ARBITRATOR, Verdict
-from thirdvote.explain.shutdown import ok_to_stop
+from thirdvote.explain.rules import ok_to_stop
 from thirdvote.sim import schedule as kinds
 
 SEEDS_PER_TEST = 10

@@ -36,7 +36,7 @@ from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.portable.quoting import escape_unprintable
 from thirdvote.core.settings import Limits
 from thirdvote.errors import UserError
-from thirdvote.explain.evidence.cluster_state import LastKnownCluster
+from thirdvote.explain.rules.cluster_state import LastKnownCluster
 from thirdvote.types import LogLevel
 
 # Limits the queue to about 2 MB while the disk is unresponsive.

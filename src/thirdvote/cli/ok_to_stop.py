@@ -28,7 +28,7 @@ from thirdvote.core.model.node_names import find_nodes, format_node, names_by_id
 from thirdvote.core.portable import stop_wait
 from thirdvote.core.portable.stop_wait import EXIT_STATUSES, Answer
 from thirdvote.errors import UsageError, UserError, convert_os_error
-from thirdvote.explain.shutdown.ok_to_stop import get_node_answers
+from thirdvote.explain.rules.ok_to_stop import get_node_answers
 
 ARBITRATOR_WORD = "arbitrator"
 

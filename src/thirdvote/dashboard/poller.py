@@ -23,9 +23,9 @@ from thirdvote.dashboard.state.event_reader import EventReader
 from thirdvote.dashboard.state.live_state import LiveState
 from thirdvote.dashboard.state.store import Store
 from thirdvote.errors import UserError
-from thirdvote.explain.evidence.cluster_state import JOIN_GRACE_S
 from thirdvote.explain.health.cluster_health import collect_node_answers
-from thirdvote.explain.shutdown.migration_rule import find_ha_wait_s
+from thirdvote.explain.rules.cluster_state import JOIN_GRACE_S
+from thirdvote.explain.rules.migration_rule import find_ha_wait_s
 
 # The delay between snapshots of all clusters is the longer of this interval and this multiple of
 # the time that the last one took.

@@ -25,7 +25,7 @@ from thirdvote.core.model.node_names import join_words
 from thirdvote.core.model.offers import RECONNECT, Offer, OfferError, hint_with_offer
 from thirdvote.core.portable.quoting import quoted
 from thirdvote.errors import UserError
-from thirdvote.explain.phrases.causes import CLUSTER_PLACEHOLDER, format_reconnect_command
+from thirdvote.explain.phrases.rejections import CLUSTER_PLACEHOLDER, format_reconnect_command
 
 TIMEOUT_S = 10.0
 

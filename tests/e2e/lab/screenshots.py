@@ -30,7 +30,7 @@ from thirdvote import __version__
 from thirdvote.api.shapes import Guest, GuestCheck, NodeLinks
 from thirdvote.common.system.formatting import format_iso
 from thirdvote.dashboard.web import badge
-from thirdvote.explain.shutdown.ok_to_stop import add_answers
+from thirdvote.explain.rules.ok_to_stop import add_answers
 
 PHONE_SIZE = (390, 780)
 DESKTOP_SIZE = (1120, 654)

@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from thirdvote.core.model.ok_to_stop import ARBITRATOR, NOT_ASSESSED, Verdict
 from thirdvote.core.voting.state_machine import VotingStateMachine
-from thirdvote.explain.shutdown.ok_to_stop import assess
+from thirdvote.explain.rules.ok_to_stop import assess
 from thirdvote.sim import faults
 from thirdvote.sim import schedule as kinds
 from thirdvote.sim.daemon import CLUSTER

@@ -14,7 +14,7 @@ from dataclasses import replace
 from thirdvote.certificates.worker_client import ServerCredentials
 from thirdvote.core.model.cluster import OffLimit
 from thirdvote.core.model.events import EventKind, LogEvent
-from thirdvote.explain.evidence.cluster_state import STATE_EVENTS, LastKnownCluster, LastKnownNode
+from thirdvote.explain.rules.cluster_state import STATE_EVENTS, LastKnownCluster, LastKnownNode
 from thirdvote.types import strip_port
 
 # The limit for all records together. It is twice the number of nodes that can be connected.

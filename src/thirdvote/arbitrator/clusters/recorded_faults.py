@@ -15,10 +15,10 @@ from thirdvote.core.model.event_details import EventDetails
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.node_names import format_node, join_words, names_by_id
 from thirdvote.core.portable import guest_states
-from thirdvote.explain.evidence import link_state
-from thirdvote.explain.evidence.cluster_state import LastKnownCluster
 from thirdvote.explain.phrases.guest_lists import describe_obstacles, format_guests
 from thirdvote.explain.phrases.may_be_off import format_limit
+from thirdvote.explain.rules import link_state
+from thirdvote.explain.rules.cluster_state import LastKnownCluster
 from thirdvote.types import LogLevel, NodeId
 
 # After a restart, the time of a shutdown comes from the history, and differs by less than this.

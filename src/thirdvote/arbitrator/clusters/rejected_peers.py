@@ -38,10 +38,9 @@ from thirdvote.core.model.reasons import (
     free_text_reason,
 )
 from thirdvote.core.portable.quoting import escape_unprintable
-from thirdvote.explain.evidence.cluster_state import STATE_EVENTS
-from thirdvote.explain.phrases.causes import advise_reenrolment
 from thirdvote.explain.phrases.reasons import find_remedy
-from thirdvote.explain.phrases.rejections import ENROLMENT, VOTE
+from thirdvote.explain.phrases.rejections import ENROLMENT, VOTE, advise_reenrolment
+from thirdvote.explain.rules.cluster_state import STATE_EVENTS
 from thirdvote.types import LogLevel, strip_port, unmap_ipv4
 
 # This is many times the retry interval of any node.

@@ -79,9 +79,9 @@ from thirdvote.core.model.reasons import ReasonCode
 from thirdvote.core.settings import Limits
 from thirdvote.core.voting.interface import ForgetCluster, Marked
 from thirdvote.errors import UserError
-from thirdvote.explain.evidence.cluster_state import OfflineState, classify_offline_cluster
 from thirdvote.explain.phrases.may_be_off import describe_excess
 from thirdvote.explain.phrases.rejections import UNKNOWN_MACHINE_HINT
+from thirdvote.explain.rules.cluster_state import OfflineState, classify_offline_cluster
 from thirdvote.types import ClusterName, LogLevel, NodeId, escape_cluster_name, format_cluster_name
 
 if TYPE_CHECKING:

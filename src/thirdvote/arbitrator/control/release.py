@@ -28,7 +28,7 @@ from thirdvote.core.portable.quoting import format_command
 from thirdvote.core.voting.evidence import RETRY_QUIET_S, Contact
 from thirdvote.core.voting.interface import ForgetCluster, ReleaseNodes
 from thirdvote.errors import UserError
-from thirdvote.explain.evidence.cluster_state import LastKnownNode
+from thirdvote.explain.rules.cluster_state import LastKnownNode
 from thirdvote.types import ClusterName, LogLevel, NodeId, format_cluster_name
 
 # How many release previews are remembered. The age of older ones is taken from the wall clock.

@@ -37,7 +37,7 @@ from thirdvote.common.system.formatting import format_iso_ms
 from thirdvote.core.model import event_details
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.errors import UserError
-from thirdvote.explain.evidence.cluster_state import LastKnownCluster
+from thirdvote.explain.rules.cluster_state import LastKnownCluster
 from thirdvote.types import LogLevel
 
 # `number` is the position within the bucket, `time` is a Unix time, `cluster` is the printable form

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from thirdvote.core.model.events import EventKind, LogEvent
-from thirdvote.explain.evidence.cluster_state import LastKnownCluster
+from thirdvote.explain.rules.cluster_state import LastKnownCluster
 from thirdvote.types import strip_port
 
 

@@ -12,7 +12,7 @@ import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeGuard
+from typing import TYPE_CHECKING, Protocol, TypeGuard
 
 from thirdvote.core.portable.quoting import escape_unprintable
 
@@ -47,6 +47,9 @@ MAX_NODE_ID = 2**32 - 1
 
 # Longer lists are truncated for display. A single network message can list about 2,700 nodes.
 MAX_LISTED_NODES = 8
+
+# In a sentence, longer lists of nodes are replaced by their count.
+MAX_SUMMARIZED_NODES = 4
 
 _LEARNED_NAME_RE = re.compile(rf"[\w.-]{{1,{MAX_NAME_LENGTH}}}")
 # These are special in messages, HTML or commands, and no name needs them. This is a second line of
@@ -228,3 +231,22 @@ def format_nodes(nodes: Collection[int], names: NodeNames) -> str:
 def names_by_id(names: Iterable[NodeName]) -> dict[int, str]:
     """Convert the API's list of names into a mapping by node ID."""
     return {name.node: name.name for name in names}
+
+
+class HasNames(Protocol):
+    """A connected or an offline cluster, or the dashboard's view of one."""
+
+    @property
+    def names(self) -> tuple[NodeName, ...]: ...
+
+
+def summarize_nodes(node_ids: Collection[int], names: NodeNames, conjunction: str = "and") -> str:
+    """List nodes by name, such as "pve1 and pve2", or count them if there are many."""
+    if len(node_ids) > MAX_SUMMARIZED_NODES:
+        return f"{len(node_ids)} nodes"
+    return join_words((format_node(node_id, names) for node_id in sorted(node_ids)), conjunction)
+
+
+def format_nodes_of(cluster: HasNames, node_ids: Iterable[int], conjunction: str = "and") -> str:
+    """List some of the cluster's nodes by name."""
+    return summarize_nodes(list(node_ids), names_by_id(cluster.names), conjunction)

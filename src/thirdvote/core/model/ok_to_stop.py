@@ -1,4 +1,4 @@
-"""The answer to "may this machine be shut down now?", which `explain/shutdown` finds."""
+"""The answer to "may this machine be shut down now?", which `explain/rules` finds."""
 
 from __future__ import annotations
 

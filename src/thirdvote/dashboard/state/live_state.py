@@ -46,7 +46,7 @@ from thirdvote.explain.health.cluster_health import (
     list_nodes_by_id,
 )
 from thirdvote.explain.health.problems import build_view
-from thirdvote.explain.shutdown.ok_to_stop import combine_for_arbitrator
+from thirdvote.explain.rules.ok_to_stop import combine_for_arbitrator
 from thirdvote.explain.status_response import StatusResponse
 
 # The status is polled every 5 s, and this allows for one slow response. It cannot be much longer:

@@ -10,7 +10,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from thirdvote.api.shapes import Cluster, ClusterProblem, LastResort, ProblemKind, Step
-from thirdvote.core.model.node_names import authoritative_names, format_node, names_by_id
+from thirdvote.core.model.node_names import (
+    authoritative_names,
+    format_node,
+    format_nodes_of,
+    names_by_id,
+)
 from thirdvote.core.model.reasons import HA_GUEST_REASONS, ReasonCode
 from thirdvote.core.portable.bootstrap_command import TUNE_HINT
 from thirdvote.core.portable.fault_tolerance import recommend_device
@@ -18,7 +23,10 @@ from thirdvote.core.portable.outlook import CANCEL_WAIT_FOR_ALL_COMMAND
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.explain.advice import links, manual, node_advice, pmxcfs_divergence
 from thirdvote.explain.advice.steps import StepAction, Steps, with_manual
-from thirdvote.explain.evidence.cluster_state import (
+from thirdvote.explain.phrases.may_be_off import describe_switch
+from thirdvote.explain.plan.quorum import QuorumSetup
+from thirdvote.explain.plan.risks import find_blocked_nodes, is_waiting_for_all
+from thirdvote.explain.rules.cluster_state import (
     JOIN_GRACE_S,
     OutageCause,
     find_cause_in_cluster,
@@ -27,10 +35,6 @@ from thirdvote.explain.evidence.cluster_state import (
     find_stopping_nodes,
     find_unexcused_nodes,
 )
-from thirdvote.explain.phrases.may_be_off import describe_switch
-from thirdvote.explain.phrases.node_lists import format_nodes_of
-from thirdvote.explain.plan.quorum import QuorumSetup
-from thirdvote.explain.plan.risks import find_blocked_nodes, is_waiting_for_all
 from thirdvote.types import Algorithm, NodeId
 
 # For a cluster that has grown. The new node has no certificate, and does not need one.

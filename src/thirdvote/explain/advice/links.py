@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from thirdvote.api.shapes import Cluster, Step
 from thirdvote.core.model.cluster import REPORT_GRACE_S
+from thirdvote.core.model.node_names import format_nodes_of
 from thirdvote.explain.advice import manual
-from thirdvote.explain.evidence import link_state
-from thirdvote.explain.phrases.node_lists import format_nodes_of
+from thirdvote.explain.rules import link_state
 
 REPAIR_LINK_STEP = Step(
     title="check the link's cables, switches and firewalls",

@@ -12,8 +12,8 @@ from thirdvote.api.shapes import Absent, Cluster, Refused, Step
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.explain.advice import manual
 from thirdvote.explain.advice.steps import StepAction, Steps, capitalize, with_manual
-from thirdvote.explain.evidence.cluster_state import OutageCause
-from thirdvote.explain.shutdown import migration_rule
+from thirdvote.explain.rules import migration_rule
+from thirdvote.explain.rules.cluster_state import OutageCause
 
 RESTART_DAEMON_COMMAND = "systemctl restart corosync-qdevice"
 

@@ -12,11 +12,13 @@ from typing import NamedTuple
 
 from thirdvote.api.shapes import Absent, Step
 from thirdvote.core.model.event_details import DisconnectKind
-from thirdvote.core.model.node_names import join_words
+from thirdvote.core.model.node_names import format_nodes_of, join_words
 from thirdvote.core.portable.quoting import format_command
 from thirdvote.explain.advice import manual, node_advice, pmxcfs_divergence
 from thirdvote.explain.advice.steps import StepAction, Steps, with_manual
-from thirdvote.explain.evidence.cluster_state import (
+from thirdvote.explain.phrases.may_be_off import describe_overdue_nodes
+from thirdvote.explain.phrases.rejections import format_reconnect_command
+from thirdvote.explain.rules.cluster_state import (
     OfflineState,
     find_cause,
     find_overdue_nodes,
@@ -24,9 +26,6 @@ from thirdvote.explain.evidence.cluster_state import (
     may_be_running,
     was_running,
 )
-from thirdvote.explain.phrases.causes import format_reconnect_command
-from thirdvote.explain.phrases.may_be_off import describe_overdue_nodes
-from thirdvote.explain.phrases.node_lists import format_nodes_of
 
 NO_NODES_TEXT = "no node is connected"
 STOPPED_TEXT = "no node is connected, because the last one was shut down, or its daemon was stopped"

@@ -34,6 +34,7 @@ from collections.abc import Collection, Sized
 from dataclasses import replace
 
 from thirdvote.api.shapes import Absent, Cluster, GuestCheck, Hazard, Holder, LastResort, Step
+from thirdvote.core.model.node_names import format_nodes_of
 from thirdvote.core.model.reasons import HA_GUEST_REASONS, ReasonCode
 from thirdvote.core.portable.grammar import has_or_have, is_or_are
 from thirdvote.core.portable.quoting import format_command
@@ -44,9 +45,8 @@ from thirdvote.explain.advice.node_advice import (
     with_return_rule,
 )
 from thirdvote.explain.advice.steps import StepAction, Steps, capitalize
-from thirdvote.explain.evidence.cluster_state import find_shut_down_nodes, is_single_node
-from thirdvote.explain.phrases.node_lists import format_nodes_of
-from thirdvote.explain.shutdown import migration_rule
+from thirdvote.explain.rules import migration_rule
+from thirdvote.explain.rules.cluster_state import find_shut_down_nodes, is_single_node
 
 TAKE_OVER_COMMAND = "thirdvote-take-over"
 TAKE_OVER_LOG = "/var/log/thirdvote-take-over.log"

@@ -44,7 +44,7 @@ from thirdvote.api.shapes import (
     Partition,
     ProblemKind,
 )
-from thirdvote.core.model.node_names import format_node, names_by_id
+from thirdvote.core.model.node_names import format_node, format_nodes_of, names_by_id
 from thirdvote.core.model.reasons import ReasonCode
 from thirdvote.core.portable.grammar import has_or_have, is_or_are
 from thirdvote.errors import UserError
@@ -56,19 +56,7 @@ from thirdvote.explain.advice.offline_texts import (
     was_or_were,
 )
 from thirdvote.explain.advice.steps import capitalize, format_paragraph
-from thirdvote.explain.evidence.cluster_state import (
-    JOIN_GRACE_S,
-    OfflineState,
-    classify_offline_cluster,
-    find_confirmed_shutdowns,
-    find_overdue_nodes,
-    find_planned_absences,
-    find_shut_down_nodes,
-    find_stopping_nodes,
-    find_unexcused_nodes,
-)
 from thirdvote.explain.phrases.may_be_off import describe_overdue_nodes
-from thirdvote.explain.phrases.node_lists import format_nodes_of
 from thirdvote.explain.phrases.rejections import summarize_rejected_nodes
 from thirdvote.explain.plan.failures import (
     count_tolerated_failures,
@@ -86,6 +74,17 @@ from thirdvote.explain.plan.quorum import (
     validate_setup,
 )
 from thirdvote.explain.plan.risks import assess_outlook, is_waiting_for_all
+from thirdvote.explain.rules.cluster_state import (
+    JOIN_GRACE_S,
+    OfflineState,
+    classify_offline_cluster,
+    find_confirmed_shutdowns,
+    find_overdue_nodes,
+    find_planned_absences,
+    find_shut_down_nodes,
+    find_stopping_nodes,
+    find_unexcused_nodes,
+)
 from thirdvote.types import NodeId
 
 # For larger clusters, it takes too long to compute how many nodes may fail.

@@ -7,7 +7,7 @@ started, and its nodes have had no time to reconnect. Its health is also the pro
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import Absent, Cluster, ClusterView, Hazard, Health, ProblemKind, Refused
@@ -18,7 +18,9 @@ from thirdvote.explain.findings import FindingKind, Severity
 from thirdvote.explain.health.arbitrator_health import find_problems
 from thirdvote.explain.health.cluster_health import assess_cluster, assess_offline_cluster
 from thirdvote.explain.phrases.rejections import describe_rejection
-from thirdvote.explain.status_response import StatusResponse
+
+if TYPE_CHECKING:
+    from thirdvote.explain.status_response import StatusResponse
 
 SEVERITIES = {Health.GOOD: Severity.OK, Health.ODD: Severity.WARNING, Health.BAD: Severity.FAILURE}
 

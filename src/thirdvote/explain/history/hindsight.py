@@ -27,7 +27,6 @@ from dataclasses import replace
 from itertools import zip_longest
 
 from thirdvote.core.settings import RECONNECT_GRACE_S
-from thirdvote.explain.evidence.cluster_state import MAX_DAEMON_START_S, MAX_SHUTDOWN_S, OutageCause
 from thirdvote.explain.history.states import (
     IN_RING,
     MIN_REPORTED_OUTAGE_S,
@@ -45,6 +44,7 @@ from thirdvote.explain.history.states import (
     find_node_runs,
     find_runs,
 )
+from thirdvote.explain.rules.cluster_state import MAX_DAEMON_START_S, MAX_SHUTDOWN_S, OutageCause
 
 # If all nodes are back this quickly, they have only reconnected.
 MAX_RECONNECT_S = 5.0

@@ -16,7 +16,6 @@ from math import inf
 from typing import NamedTuple
 
 from thirdvote.core.model.event_details import OperatorAction
-from thirdvote.explain.evidence.cluster_state import JOIN_GRACE_S
 from thirdvote.explain.history.states import (
     IN_RING,
     MIN_REPORTED_OUTAGE_S,
@@ -34,6 +33,7 @@ from thirdvote.explain.history.states import (
     find_node_runs,
     find_runs,
 )
+from thirdvote.explain.rules.cluster_state import JOIN_GRACE_S
 
 # While corosync.conf changes, the nodes disagree on who is configured for less than this.
 MIN_REMOVAL_S = 2.0

@@ -21,14 +21,6 @@ from operator import itemgetter
 
 from thirdvote.core.model.event_details import DisconnectKind, OperatorAction
 from thirdvote.core.model.events import FAULT_EVENTS, EventKind, LogEvent
-from thirdvote.explain.evidence.cluster_state import (
-    MAX_DETECTION_S,
-    LastKnownCluster,
-    OutageCause,
-    find_cause,
-    is_revocation,
-    was_running,
-)
 from thirdvote.explain.history import hindsight
 from thirdvote.explain.history.gaps import blank_gaps, unknown_state
 from thirdvote.explain.history.states import (
@@ -44,6 +36,14 @@ from thirdvote.explain.history.states import (
     Record,
     Report,
     State,
+)
+from thirdvote.explain.rules.cluster_state import (
+    MAX_DETECTION_S,
+    LastKnownCluster,
+    OutageCause,
+    find_cause,
+    is_revocation,
+    was_running,
 )
 from thirdvote.types import strip_port
 

@@ -14,7 +14,7 @@ from math import inf
 from typing import Generic, NamedTuple, TypeVar
 
 from thirdvote.core.model.event_details import OperatorAction
-from thirdvote.explain.evidence.cluster_state import OutageCause
+from thirdvote.explain.rules.cluster_state import OutageCause
 
 T = TypeVar("T")
 

@@ -11,7 +11,7 @@ from collections.abc import Collection
 from thirdvote.core.model.cluster import Absent, Cluster
 from thirdvote.core.model.durations import format_duration
 from thirdvote.core.model.node_names import format_nodes, names_by_id
-from thirdvote.explain.evidence.cluster_state import count_cluster_votes, find_overdue_nodes
+from thirdvote.explain.rules.cluster_state import count_cluster_votes, find_overdue_nodes
 
 # Follows the names of the nodes.
 CONFIRMATION_TEXT = "can now be shut down without an alert"

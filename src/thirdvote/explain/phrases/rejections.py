@@ -1,12 +1,15 @@
-"""Describe the connections that the arbitrator has rejected: whose, why, and what to do."""
+"""Say why a node is not connected or is being rejected, and how it gets a new certificate."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from thirdvote.core.model.cluster import Refused, Strangers
 from thirdvote.core.model.node_names import NodeNames
+from thirdvote.core.model.offers import RECONNECT, Offer, hint_with_offer
+from thirdvote.core.portable.quoting import format_command
 from thirdvote.explain import ProblemText
+from thirdvote.explain.rules.cluster_state import OutageCause
 
 # The values of `Refused.way`: whether the peer wanted a vote or a certificate.
 VOTE = "vote"
@@ -18,6 +21,21 @@ UNKNOWN_MACHINE_HINT = (
     "vote, so it may be an attacker or an old copy of a node. Block an attacker with the "
     "firewall, or shut down an old copy"
 )
+
+# Stands for the name in a command that applies to several clusters.
+CLUSTER_PLACEHOLDER = "NAME"
+
+# A description of the most likely cause. `advice/node_advice.py` has the steps for it.
+CAUSE_SUMMARIES: Mapping[OutageCause, str] = {
+    OutageCause.SHUT_DOWN: "it was shut down, or its daemon was stopped",
+    OutageCause.LOST: "it is down, or has lost its network connection",
+    OutageCause.UNSEEN: "it is down, or Corosync or the network has failed",
+    OutageCause.CRASHED: "it has stopped responding (a crash or a network fault)",
+    OutageCause.NO_COROSYNC: "its Corosync has stopped, or its network was down",
+    OutageCause.NO_DAEMON: "it is running, but is not connected to the arbitrator",
+    OutageCause.HANGS: "it is running, but its daemon does not answer (a hang or a network fault)",
+    OutageCause.CUT_OFF: "it is running, but is not connected to the arbitrator",
+}
 
 
 def drop_dismissed(rejections: Sequence[Refused]) -> list[Refused]:
@@ -56,3 +74,17 @@ def summarize_rejected_nodes(rejections: Sequence[Refused], names: NodeNames) ->
     rival = f"{name} at {first.rival}" if name else first.rival
     reason = f", because {rival} is already connected as that node" if first.rival else ""
     return f"{first.address} is refused as node {first.node}{reason}"
+
+
+def format_reconnect_command(cluster: str) -> str:
+    """Return the arbitrator's command that lets a cluster replace its certificates."""
+    return format_command("thirdvote", "enroll", "open", "--cluster", cluster, "--replace")
+
+
+def advise_reenrolment(cluster: str, before: str = "") -> tuple[str, Offer]:
+    """Return the hint and the offer for a cluster that needs a new certificate."""
+    command = format_reconnect_command(cluster)
+    instruction = (
+        f"run `{command}` on the arbitrator, and paste the printed command on a node of the cluster"
+    )
+    return hint_with_offer(RECONNECT, instruction, cluster, before=before)

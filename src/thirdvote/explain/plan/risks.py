@@ -17,8 +17,8 @@ from thirdvote.core.portable.outlook import (
     assess,
     describe_assumption,
 )
-from thirdvote.explain.evidence.cluster_state import count_cluster_votes
 from thirdvote.explain.findings import FindingKind
+from thirdvote.explain.rules.cluster_state import count_cluster_votes
 
 # Far above the latency of any network on which one-second heartbeats work.
 MAX_ROUND_TRIP_S = 0.5

@@ -12,11 +12,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from enum import Enum
 from functools import partial
-from typing import Literal, NamedTuple
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from thirdvote.api.group import RUNNING
 from thirdvote.api.shapes import Cluster, ClusterView, Condition, GuestCheck, Health, Status
-from thirdvote.core.model.node_names import format_count
+from thirdvote.core.model.node_names import format_count, format_nodes_of
 from thirdvote.core.portable import guest_states
 from thirdvote.core.portable.outlook import Promise, Risk
 from thirdvote.explain import ProblemText
@@ -28,17 +28,18 @@ from thirdvote.explain.health import guests
 from thirdvote.explain.health.cluster_health import configured_nodes
 from thirdvote.explain.phrases.guest_lists import format_guests
 from thirdvote.explain.phrases.node_commands import NO_HELPER_FILES_TEXT, describe_tuning
-from thirdvote.explain.phrases.node_lists import format_nodes_of
 from thirdvote.explain.plan.failures import find_indispensable_nodes, needs_arbitrator
 from thirdvote.explain.plan.quorum import model_cluster
 from thirdvote.explain.plan.risks import assess_outlook, find_risks
+from thirdvote.explain.screens.banner import has_quorum
 from thirdvote.explain.screens.failover_estimates import (
     are_timeouts_confirmed,
     describe_contradicting_settings,
     describe_outdated_timeouts,
 )
-from thirdvote.explain.screens.situation import has_quorum
-from thirdvote.explain.status_response import StatusResponse
+
+if TYPE_CHECKING:
+    from thirdvote.explain.status_response import StatusResponse
 
 NO_HTTPS_HINT = "to let the nodes report their setup, first turn on `enroll-https` in the settings"
 NO_REPORT_TEXT = "the nodes' reports do not arrive"

@@ -17,8 +17,8 @@ from thirdvote.core.model.event_details import NO_DETAILS, DisconnectKind, Event
 from thirdvote.core.model.events import LogEvent
 from thirdvote.core.settings import RECONNECT_GRACE_S, Limits
 from thirdvote.errors import UserError
-from thirdvote.explain.evidence.cluster_state import OfflineState, classify_offline_cluster
 from thirdvote.explain.health.cluster_health import assess_offline_cluster
+from thirdvote.explain.rules.cluster_state import OfflineState, classify_offline_cluster
 from thirdvote.types import LogLevel
 
 STARTED_AT = datetime(2026, 1, 31, 12, tzinfo=UTC).timestamp()

@@ -19,7 +19,7 @@ from thirdvote.core.portable.reported_timeouts import ReportedTimeouts
 from thirdvote.core.settings import Settings
 from thirdvote.core.voting.state_machine import VotingStateMachine
 from thirdvote.errors import UserError
-from thirdvote.explain.evidence.cluster_state import LastKnownCluster
+from thirdvote.explain.rules.cluster_state import LastKnownCluster
 from thirdvote.types import LogLevel
 
 FAULTS = RecordedFaults(dead_links=(DeadLink(link=1, nodes=(1, 2), ring_id="", reported_at=0.0),))

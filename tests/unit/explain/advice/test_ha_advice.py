@@ -16,7 +16,7 @@ from tests.support.samples.clusters import (
 from thirdvote.api.shapes import Absent
 from thirdvote.explain.health.cluster_health import assess_cluster, assess_offline_cluster
 from thirdvote.explain.plan.risks import assess_outlook
-from thirdvote.explain.shutdown.migration_rule import BEFORE_RETURN_TEXT
+from thirdvote.explain.rules.migration_rule import BEFORE_RETURN_TEXT
 
 RULE_ON = {"ha_guests": "possible", "times": BOOT_GUARD_TIMEOUTS}
 RULE_OFF = {"ha_guests": "none", "times": BOOT_GUARD_TIMEOUTS}

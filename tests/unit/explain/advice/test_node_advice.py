@@ -2,7 +2,7 @@
 
 from thirdvote.explain.advice.node_advice import advise_on_running_node
 from thirdvote.explain.advice.steps import format_paragraph
-from thirdvote.explain.evidence.cluster_state import OutageCause
+from thirdvote.explain.rules.cluster_state import OutageCause
 
 
 def test_network_advice_assumes_no_port_number():

@@ -29,9 +29,8 @@ from thirdvote.explain.health.cluster_health import (
     assess_offline_cluster,
 )
 from thirdvote.explain.health.problems import build_view
-from thirdvote.explain.screens.banner import second_line
+from thirdvote.explain.screens.banner import describe_situation, second_line
 from thirdvote.explain.screens.readiness import check_node_setup
-from thirdvote.explain.screens.situation import describe_situation
 
 # Node 2 waits for node 1, which is offline and has the latest HA state.
 WAITING = build_stale_waiting_cluster()

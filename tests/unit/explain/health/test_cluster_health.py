@@ -36,7 +36,6 @@ from thirdvote.explain.advice.cluster_advice import (
     REPAIR_LEDGER_STEP,
     RETRY_STEP,
 )
-from thirdvote.explain.evidence.cluster_state import MAX_SHUTDOWN_S
 from thirdvote.explain.health.cluster_health import (
     OTHER_ARBITRATOR_SUSPICION_S,
     TEST_ALGORITHM_TEXT,
@@ -47,6 +46,7 @@ from thirdvote.explain.health.cluster_health import (
 )
 from thirdvote.explain.health.problems import build_view, needs_attention
 from thirdvote.explain.phrases.rejections import describe_rejection, describe_unauthenticated_peers
+from thirdvote.explain.rules.cluster_state import MAX_SHUTDOWN_S
 
 NAMES = build_node_names("pve1", "pve2")
 WAIT_REASON = "until 12:03:07 for node 2, which may still report quorum: silent since 12:02:51"

@@ -13,14 +13,14 @@ from thirdvote.core.model.event_details import DisconnectKind, EventDetails
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.reasons import Reason, ReasonCode
 from thirdvote.dashboard.notify.alerting.alerts import find_alert_periods
-from thirdvote.explain.evidence.cluster_state import LastKnownCluster
 from thirdvote.explain.health.cluster_health import (
     assess_cluster,
     assess_offline_cluster,
 )
 from thirdvote.explain.health.problems import build_view
 from thirdvote.explain.phrases.may_be_off import describe_excess
-from thirdvote.explain.screens.situation import describe_situation
+from thirdvote.explain.rules.cluster_state import LastKnownCluster
+from thirdvote.explain.screens.banner import describe_situation
 from thirdvote.types import LogLevel, NodeId
 
 BOTH = (1, 2)

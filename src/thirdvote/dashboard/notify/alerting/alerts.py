@@ -30,8 +30,6 @@ from thirdvote.dashboard.names import truncate
 from thirdvote.explain import ProblemText
 from thirdvote.explain.advice.links import find_dead_links
 from thirdvote.explain.advice.pmxcfs_divergence import find_awaited_holders, must_shut_down_first
-from thirdvote.explain.evidence.cluster_state import find_shut_down_nodes
-from thirdvote.explain.evidence.link_state import awaits_repair
 from thirdvote.explain.findings import FindingKind
 from thirdvote.explain.health import guests
 from thirdvote.explain.health.arbitrator_health import ArbitratorProblem, find_group_problems
@@ -39,6 +37,8 @@ from thirdvote.explain.health.cluster_health import is_failing_over, list_nodes_
 from thirdvote.explain.history.incidents import LOSSES, Incident, IncidentKind
 from thirdvote.explain.phrases.leader import describe_leader
 from thirdvote.explain.phrases.rejections import ENROLMENT, describe_rejection, drop_dismissed
+from thirdvote.explain.rules.cluster_state import find_shut_down_nodes
+from thirdvote.explain.rules.link_state import awaits_repair
 
 
 class NotificationKind(StrEnum):

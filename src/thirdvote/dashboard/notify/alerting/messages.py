@@ -15,6 +15,7 @@ from enum import StrEnum
 
 from thirdvote.api.shapes import ClusterView, Group, Hazard, Health, ProblemKind, Status
 from thirdvote.common.system.deployment import rewrite_commands_for_host
+from thirdvote.core.model.node_names import format_nodes_of
 from thirdvote.core.portable.grammar import is_or_are
 from thirdvote.core.portable.wrapping import has_command
 from thirdvote.dashboard.names import cluster_path, truncate
@@ -43,9 +44,8 @@ from thirdvote.explain.health.arbitrator_health import EXPOSURE_KEYS, format_arb
 from thirdvote.explain.health.cluster_health import list_nodes_by_id
 from thirdvote.explain.health.problems import build_view
 from thirdvote.explain.history.incidents import FAILURES, QUORUM_LOSSES, Incident, TimelineEntry
-from thirdvote.explain.phrases.node_lists import format_nodes_of
+from thirdvote.explain.screens.banner import describe_situation, has_quorum, is_probably_down
 from thirdvote.explain.screens.failover_estimates import describe_next_failure
-from thirdvote.explain.screens.situation import describe_situation, has_quorum, is_probably_down
 
 # An item loses details beyond these limits, so its message fits 500 characters and 70 words.
 MAX_ITEM_LENGTH = 390

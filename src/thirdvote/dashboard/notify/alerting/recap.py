@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from math import inf
 
 from thirdvote.api.shapes import ClusterView
-from thirdvote.core.model.node_names import names_by_id
+from thirdvote.core.model.node_names import format_nodes_of, names_by_id
 from thirdvote.core.portable.grammar import is_or_are
 from thirdvote.dashboard.owner_time import TimeFormatter
 from thirdvote.explain.advice.offline_texts import was_or_were
@@ -15,7 +15,6 @@ from thirdvote.explain.history import incidents
 from thirdvote.explain.history.incidents import IncidentKind, TimelineEntry
 from thirdvote.explain.history.states import SETTLE_TIME_S
 from thirdvote.explain.history.texts import IMMEDIATE_THRESHOLD_S, format_length, format_title
-from thirdvote.explain.phrases.node_lists import format_nodes_of
 
 Timeline = Sequence[TimelineEntry]
 

@@ -45,7 +45,7 @@ from thirdvote.dashboard.notify.alerting.alerts import (
     NotificationKind,
     Period,
 )
-from thirdvote.explain.evidence.cluster_state import MAX_SHUTDOWN_S
+from thirdvote.explain.rules.cluster_state import MAX_SHUTDOWN_S
 
 # A message has one sentence about the cluster's state, which covers all alerts of these kinds. So
 # they are notified together, even if only one of them is due.

@@ -10,7 +10,12 @@ from starlette.requests import Request
 
 from thirdvote.api.shapes import ClusterView, ManualSection, Step
 from thirdvote.common.system.formatting import format_iso
-from thirdvote.core.model.node_names import authoritative_names, format_node, get_node_confirmation
+from thirdvote.core.model.node_names import (
+    authoritative_names,
+    format_node,
+    format_nodes_of,
+    get_node_confirmation,
+)
 from thirdvote.dashboard.context import DashboardContext, get_principal
 from thirdvote.dashboard.state.store_file import DAY_S
 from thirdvote.dashboard.step_commands import adapt_commands
@@ -26,7 +31,6 @@ from thirdvote.explain.advice.pmxcfs_divergence import (
 )
 from thirdvote.explain.advice.steps import StepAction, Steps
 from thirdvote.explain.history.incidents import IncidentKind
-from thirdvote.explain.phrases.node_lists import format_nodes_of
 from thirdvote.explain.screens.readiness import Link
 
 # How long the page reminds of a takeover after the node's return. The owner may be away for days.

@@ -17,8 +17,8 @@ from thirdvote.dashboard.web.pages.history_view import ClusterHistory, find_conn
 from thirdvote.dashboard.web.pages.timeline import Timeline, build_timeline
 from thirdvote.dashboard.web.pages.window import parse_window
 from thirdvote.errors import UserError
-from thirdvote.explain.evidence.cluster_state import MAX_SHUTDOWN_S
 from thirdvote.explain.health.cluster_health import list_nodes_by_id
+from thirdvote.explain.rules.cluster_state import MAX_SHUTDOWN_S
 
 # Old events are deleted this often.
 CACHE_TTL_S = 3_600.0

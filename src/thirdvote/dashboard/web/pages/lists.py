@@ -24,9 +24,8 @@ from thirdvote.dashboard.web.pages.text import MAX_HEADLINE_NAME_LENGTH
 from thirdvote.explain.advice.steps import capitalize
 from thirdvote.explain.health.problems import needs_attention, rank_problem
 from thirdvote.explain.screens import banner
-from thirdvote.explain.screens.banner import State, rate_cluster
+from thirdvote.explain.screens.banner import State, describe_situation, rate_cluster
 from thirdvote.explain.screens.readiness import Check, ReadinessRating, rate_readiness
-from thirdvote.explain.screens.situation import describe_situation
 
 # Longer search texts are truncated.
 MAX_QUERY_LENGTH = 200

@@ -6,12 +6,11 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from thirdvote.api.shapes import ClusterView, Node
-from thirdvote.explain.evidence.cluster_state import find_cause_in_cluster, find_confirmed_shutdowns
 from thirdvote.explain.health.cluster_health import is_off_as_planned, list_nodes_by_id
 from thirdvote.explain.history.states import LastSeen
-from thirdvote.explain.phrases.causes import CAUSE_SUMMARIES
-from thirdvote.explain.screens.banner import State, rate_cluster
-from thirdvote.explain.screens.situation import has_quorum, is_taking_over
+from thirdvote.explain.phrases.rejections import CAUSE_SUMMARIES
+from thirdvote.explain.rules.cluster_state import find_cause_in_cluster, find_confirmed_shutdowns
+from thirdvote.explain.screens.banner import State, has_quorum, is_taking_over, rate_cluster
 from thirdvote.types import strip_port
 
 

@@ -22,7 +22,6 @@ from typing import NamedTuple
 from thirdvote.api.shapes import DeadLink
 from thirdvote.core.model.events import LogEvent
 from thirdvote.dashboard.state.store_file import DAY_S, HistoryGap, StoredHistory
-from thirdvote.explain.evidence.cluster_state import OutageCause
 from thirdvote.explain.history.dead_links import list_link_outages
 from thirdvote.explain.history.incidents import (
     MAX_FAILOVER_S,
@@ -44,6 +43,7 @@ from thirdvote.explain.history.states import (
     State,
     find_runs,
 )
+from thirdvote.explain.rules.cluster_state import OutageCause
 
 CRASH_TEXT = "the arbitrator was killed, or its host failed, at some time in this period"
 

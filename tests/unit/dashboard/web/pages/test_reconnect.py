@@ -22,8 +22,8 @@ from thirdvote.dashboard.context import DashboardContext
 from thirdvote.dashboard.state.arbitrator_client import ArbitratorClient
 from thirdvote.dashboard.web.app import make_app
 from thirdvote.dashboard.web.pages.text import choose_hint
-from thirdvote.explain.phrases.causes import advise_reenrolment
 from thirdvote.explain.phrases.reasons import find_remedy
+from thirdvote.explain.phrases.rejections import advise_reenrolment
 
 TOKEN = Token(bytes(8), bytes(16), bytes(32))
 EXPIRED = Certificate(

@@ -19,7 +19,7 @@ from thirdvote.api.shapes import Absent
 from thirdvote.common.system.formatting import format_iso, format_time
 from thirdvote.dashboard.web.app import make_app
 from thirdvote.explain.health.problems import build_view
-from thirdvote.explain.shutdown.ok_to_stop import add_answers
+from thirdvote.explain.rules.ok_to_stop import add_answers
 
 show = cli_fixtures.status_on_terminal
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from math import inf
 
 from thirdvote.core.model.cluster import Cluster, Node
-from thirdvote.explain.phrases.node_lists import format_nodes_of
+from thirdvote.core.model.node_names import format_nodes_of
 
 HA_WAIT_S = 300.0
 

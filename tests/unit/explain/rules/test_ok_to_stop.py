@@ -8,8 +8,8 @@ from tests.support.samples.clusters import build_cluster, build_node
 from thirdvote.api.shapes import Absent, Bounds, ClusterTimes, NodeName
 from thirdvote.core.model.cluster import Dependency, KnownNode
 from thirdvote.core.model.ok_to_stop import ARBITRATOR, OkToStop, Verdict
-from thirdvote.explain.shutdown.migration_rule import find_ha_wait_s
-from thirdvote.explain.shutdown.ok_to_stop import YES, add_answers, assess, combine_for_arbitrator
+from thirdvote.explain.rules.migration_rule import find_ha_wait_s
+from thirdvote.explain.rules.ok_to_stop import YES, add_answers, assess, combine_for_arbitrator
 
 NAMES = tuple(NodeName(node=node, name=f"pve{node}", source="cluster") for node in (1, 2, 3, 4))
 THREE = (1, 2, 3)

@@ -6,7 +6,7 @@ from tests.support.samples.clusters import REJECTED_NODE, build_log_event
 from thirdvote.api.shapes import Absent, KnownNode
 from thirdvote.core.model.event_details import DisconnectKind, EventDetails
 from thirdvote.core.model.events import EventKind
-from thirdvote.explain.evidence.cluster_state import (
+from thirdvote.explain.rules.cluster_state import (
     MAX_DETECTION_S,
     MAX_SHUTDOWN_S,
     LastKnownCluster,

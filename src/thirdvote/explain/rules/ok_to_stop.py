@@ -14,18 +14,18 @@ from dataclasses import replace
 from functools import partial
 
 from thirdvote.core.model.cluster import Absent, Cluster, Node, SnapshotT
+from thirdvote.core.model.node_names import format_nodes_of
 from thirdvote.core.model.ok_to_stop import ARBITRATOR, OkToStop, Verdict
 from thirdvote.core.portable.fault_tolerance import FFSPLIT
 from thirdvote.core.portable.quorum_device import DEFAULT_SYNC_TIMEOUT_MS
 from thirdvote.core.settings import RECONNECT_GRACE_S
-from thirdvote.explain.evidence.cluster_state import (
+from thirdvote.explain.rules.cluster_state import (
     MAX_DAEMON_START_S,
     count_cluster_votes,
     find_stopping_nodes,
     was_running,
 )
-from thirdvote.explain.phrases.node_lists import format_nodes_of
-from thirdvote.explain.shutdown.migration_rule import (
+from thirdvote.explain.rules.migration_rule import (
     count_together_s,
     describe_stopped_ha,
     find_ha_wait_s,

@@ -1,1 +1,0 @@
-"""Decide what is known about nodes and links. These modules word nothing."""
