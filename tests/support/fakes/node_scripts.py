@@ -9,6 +9,7 @@ import os
 import re
 import shutil
 import subprocess
+from functools import cache
 from pathlib import Path
 
 from tests.support.servers.arbitrator_process import WAIT_TIMEOUT_S
@@ -18,13 +19,29 @@ NODE_FILES = Path(node_setup.__file__).parent / "proxmox_files"
 
 _HOST_PATH_PATTERN = re.compile(r"(?<![\w/])/(?:etc|proc|run|var|usr/local|usr/sbin)\b")
 
+# `$(get name)` would start a subshell, whereas `$(< file)` does not.
+_GET_PATTERN = re.compile(r"\$\(get ([^)]+)\)")
+
 _COMMON_SCRIPT = r"""
-get() { local value; read -r value < "$ROOT/state/$1"; echo "$value"; }
+get() { echo "$(< "$ROOT/state/$1")"; }
 put() { echo "$2" > "$ROOT/state/$1"; }
 is() { local value; read -r value < "$ROOT/state/$1"; [[ $value == "$2" ]]; }
 record() { local call="$*"; echo "$SECONDS ${call//$'\n'/ }" >> "$ROOT/calls"; }
 unexpected() { echo "$*" >> "$ROOT/unexpected"; return 127; }
 command_not_found_handle() { unexpected "$@"; }
+
+# Starting processes takes most of a test's time, so these do the most common jobs without one.
+cat() {
+    (($# == 0)) || { command cat "$@"; return; }
+    local text
+    IFS= read -r -d '' text
+    printf %s "$text"
+}
+cut() {
+    [[ $* == "-d . -f 1 $ROOT/proc/uptime" ]] || { command cut "$@"; return; }
+    local uptime=$(< "$5")
+    echo "${uptime%%.*}"
+}
 
 # Once it has been unset, SECONDS is an ordinary variable.
 unset SECONDS
@@ -46,6 +63,14 @@ sleep() {
 }
 """
 
+_find_program = cache(shutil.which)
+
+
+@cache
+def _read_script(name):
+    text = (NODE_FILES / name).read_text()
+    return re.sub(r"\bPATH=\S+", "PATH", text).replace("EUID", "FAKE_UID")
+
 
 class FakeScriptHost:
     """A directory in which one script runs as if on a node.
@@ -61,17 +86,17 @@ class FakeScriptHost:
         self.root = root
         self.script = root / name
         self.clock_speed = 1
-        self._shell_code = _COMMON_SCRIPT + fake_programs
+        self._shell_code = _COMMON_SCRIPT + _GET_PATTERN.sub(
+            r'$(< "$ROOT"/state/\1)', fake_programs
+        )
         for path in ("calls", "unexpected"):
             self.write(path, "")
         self.write("proc/uptime", "1000.00 0.00\n")
         (root / "bin").mkdir()
         for program in real_programs:
-            (root / "bin" / program).symlink_to(shutil.which(program))
+            (root / "bin" / program).symlink_to(_find_program(program))
 
-        text = (NODE_FILES / name).read_text()
-        text = re.sub(r"\bPATH=\S+", "PATH", text).replace("EUID", "FAKE_UID")
-        self.write(name, _HOST_PATH_PATTERN.sub(rf"{root}\g<0>", text)).chmod(0o755)
+        self.write(name, _HOST_PATH_PATTERN.sub(rf"{root}\g<0>", _read_script(name))).chmod(0o755)
 
     def write(self, path, text):
         """Create a file below the fake root, and return its real path."""
@@ -99,7 +124,7 @@ class FakeScriptHost:
             "ROOT": str(self.root),
         }
         result = subprocess.run(
-            [shutil.which("bash"), os.fspath(self.script), *arguments],
+            [_find_program("bash"), os.fspath(self.script), *arguments],
             input=stdin,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
