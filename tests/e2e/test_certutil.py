@@ -22,6 +22,7 @@ import pytest
 from cryptography import x509
 
 from tests.e2e.lab.debian import shared_root
+from tests.e2e.lab.quick_nss import QUICK_NSS_SCRIPT
 from tests.support.ports import free_port
 from tests.support.rights import needs_mount
 from tests.support.samples.certificate_requests import make_csr
@@ -59,7 +60,13 @@ SEQUENCE_NUMBER_OPTION = 0
 CLUSTER_NAME_OPTION = 1
 ERROR_CODE_OPTION = 6
 
-PRIVATE_MOUNT_SCRIPT = 'mount --bind "$1" /etc/corosync && shift && exec "$@"'
+PRIVATE_MOUNT_SCRIPT = f"""set -e
+mount --bind "$1" /etc/corosync
+mount -t tmpfs tmpfs /run
+{QUICK_NSS_SCRIPT}
+shift
+exec "$@"
+"""
 UNSHARE = ("unshare", "--mount", "--propagation", "private")
 
 # Prompts and notices that NSS's certutil prints for interactive users.

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.e2e.lab.quick_nss import QUICK_NSS_SCRIPT
 from tests.support.rights import needs_mount
 from thirdvote.certificates import signing, x509_utils
 from thirdvote.node_setup.execution.host import CommandResult
@@ -24,7 +25,13 @@ pytestmark = [
 ]
 
 NAME = r"Büro/B\xfcro"
-PRIVATE_MOUNT_SCRIPT = 'mount --bind "$1" /etc/corosync && shift && exec "$@"'
+PRIVATE_MOUNT_SCRIPT = f"""set -e
+mount --bind "$1" /etc/corosync
+mount -t tmpfs tmpfs /run
+{QUICK_NSS_SCRIPT}
+shift
+exec "$@"
+"""
 
 
 class PrivateHost:

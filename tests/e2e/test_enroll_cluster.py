@@ -15,6 +15,7 @@ from tests.e2e.lab.bare import (
     create_fake_pvecm,
     open_enrolment_window,
 )
+from tests.e2e.lab.quick_nss import stock_nss
 from tests.e2e.lab.ssh import PROGRAMS, SshUser, run_on
 from tests.support.fakes.pvecm import PvecmError
 from thirdvote.certificates import inventory
@@ -139,7 +140,8 @@ def test_failed_setup_can_be_retried_in_the_same_window(cluster, tmp_path):
         pvecm.certificates()
 
     clean_nodes(cluster, output)
-    pvecm.certificates()
+    with stock_nss(cluster.node(1)), stock_nss(cluster.node(2)):
+        pvecm.certificates()
     add_device(cluster)
 
 

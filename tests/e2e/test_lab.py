@@ -11,6 +11,7 @@ import pytest
 from tests.e2e.lab.machine import Machine
 from tests.e2e.lab.namespaces import LabCommandError
 from tests.e2e.lab.network import Switch
+from tests.e2e.lab.quick_nss import LIBRARY, stock_nss
 from tests.support.waiting import has_exited, poll_until
 
 pytestmark = pytest.mark.slow
@@ -102,6 +103,18 @@ def test_power_cycle_keeps_disk_and_ends_programs(switch_and_machines):
     with pytest.raises(LabCommandError):
         first.run("cat", "/run/file")
     assert can_reach(second, first)
+
+
+def test_stock_nss_restores_the_hosts_library(switch_and_machines):
+    _, (first, _, _) = switch_and_machines
+    command = ("sh", "-c", f"cksum {LIBRARY} || true")
+    stock_checksum = subprocess.check_output(command, text=True)
+    quick_checksum = first.run(*command)
+    assert (quick_checksum != stock_checksum) == Path(LIBRARY).exists()
+
+    with stock_nss(first):
+        assert first.run(*command) == stock_checksum
+    assert first.run(*command) == quick_checksum
 
 
 def test_signals_reach_the_program(switch_and_machines):

@@ -8,6 +8,7 @@ import time
 import pytest
 
 from tests.e2e.lab.proxmox import proxmox_lab
+from tests.e2e.lab.quick_nss import stock_nss
 from tests.support.openssh_client import needs_openssh
 from tests.support.waiting import poll_until
 from thirdvote.node_setup.nodes.certificates import PKCS12_PATH
@@ -81,7 +82,8 @@ def test_node_waits_for_ha_and_takes_the_turn(real_nodes, tmp_path):
             node.shell(f"touch -c -d @{ends_at - 300:.0f} /var/lib/corosync/ringid_*")
         assert min(report(lab)) > 200
 
-        assert ask(pve1, "--wait", "100s")[0] == 0
+        with stock_nss(pve1):
+            assert ask(pve1, "--wait", "100s")[0] == 0
         print(f"yes came {time.time() - ends_at:.1f} s after the five minutes")
         assert ends_at - 2 < time.time() < ends_at + 10
         assert ask(pve2, "--wait", "3s") == (75, "not yet: pve1 is about to stop\n")

@@ -17,6 +17,7 @@ from tests.e2e.lab.proxmox import (
     proxmox_lab,
 )
 from tests.e2e.lab.proxmox_boot import get_state, has_file, wait_for_guests, wait_until
+from tests.e2e.lab.quick_nss import stock_nss
 from tests.support.doc_commands import read_doc_commands
 from tests.support.openssh_client import needs_openssh
 from tests.support.waiting import poll_until
@@ -78,6 +79,13 @@ def lab(connected_lab):
     for node in lab.nodes:
         if node.is_on and get_state(node, "multi-user.target") != "active":
             node.unplug()
+
+
+@pytest.fixture
+def slow_export(lab):
+    """Keep the time limits of pve1's notices from relying on the lab's quick NSS."""
+    with stock_nss(lab.nodes[0]):
+        yield
 
 
 def ask(lab, node=None):
@@ -155,7 +163,7 @@ def test_timer_powers_off_once_the_guest_has_left(lab, start_timer):
     assert pve1.quorum_at_shutdown == {f"{unit} Yes" for unit in UNITS_NEEDING_QUORUM}
 
 
-def test_shutdown_by_hand_takes_the_yes_from_the_others(lab):
+def test_shutdown_by_hand_takes_the_yes_from_the_others(lab, slow_export):
     pve1, pve2 = lab.nodes
     wait_until(lambda: has_yes(lab, pve2) and has_yes(lab), "pve2 and the arbitrator get a yes")
     # The timer's first report may be pending. Without its copy of the key, a notice takes longer.

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.lab.namespaces import LabCommandError, signal_child, wait_for_child_pid
+from tests.e2e.lab.quick_nss import QUICK_NSS_SCRIPT
 
 ROOT = Path(__file__).parents[3]
 
@@ -33,7 +34,7 @@ ENVIRONMENT = {
 
 # Arguments: the root file system, a scratch directory, a terminal for systemd's log or "", and any
 # directories to share.
-BOOT_SCRIPT = """
+BOOT_SCRIPT = f"""
 set -e
 mount --make-rprivate /
 # The arbitrator reports data that is stored in memory, so keep the writable layer on the disk,
@@ -63,6 +64,7 @@ mkdir .old
 pivot_root . .old
 umount -l /.old
 rmdir /.old
+{QUICK_NSS_SCRIPT}
 exec env -i container=other PATH=/usr/sbin:/usr/bin:/sbin:/bin \
 /sbin/init --log-target=$log_target --show-status=no
 """

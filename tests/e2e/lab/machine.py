@@ -7,6 +7,7 @@ import sys
 
 from tests.e2e.lab.debian import ROOT, pivot_root_commands, shared_root
 from tests.e2e.lab.namespaces import Namespaces, Program, run
+from tests.e2e.lab.quick_nss import QUICK_NSS_SCRIPT
 
 # The machine's disk, which survives a power cut: subdirectories of `Machine.folder`, and their
 # mount points.
@@ -74,6 +75,7 @@ class Machine:
             lines.append(f"mount --bind {self.folder / directory} {mount_point}")
         lines += [f"mount -t tmpfs tmpfs {mount_point}" for mount_point in TMPFS_MOUNTS]
         lines.append(f"mkdir {RUNTIME_DIRS}")
+        lines.append(QUICK_NSS_SCRIPT)
         self._namespaces = Namespaces("\n".join(lines))
         self._switch.connect(self.name, self._namespaces, self.address, self._mac)
 
