@@ -9,6 +9,7 @@ import socket
 from collections.abc import Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
+from functools import cache
 from typing import Any
 
 from argon2 import PasswordHasher
@@ -134,6 +135,15 @@ class DashboardHarness:
     events: list[dict[str, Any]] = field(default_factory=list)
 
 
+@cache
+def _build_default_views():
+    """Assess the default clusters only once, because that takes longer than most tests."""
+    live_state = LiveState(now=lambda: 0.0)
+    split = build_split_cluster(name="branch")
+    live_state.set_clusters((build_cluster(), split, build_degraded_cluster(name="attic")), NOW)
+    return live_state.clusters
+
+
 def create_dashboard(directory, *clusters, history=None, **settings):
     """Return a dashboard that shows `clusters`, without starting a server.
 
@@ -142,15 +152,10 @@ def create_dashboard(directory, *clusters, history=None, **settings):
     """
     live_state = LiveState(now=lambda: 0.0)
     live_state.set_status(to_json(STATUS))
-    live_state.set_clusters(
-        clusters
-        or (
-            build_cluster(),
-            build_split_cluster(name="branch"),
-            build_degraded_cluster(name="attic"),
-        ),
-        NOW,
-    )
+    if not clusters:
+        live_state.clusters = dict(_build_default_views())
+        clusters = [view.cluster for view in live_state.clusters.values()]
+    live_state.set_clusters(clusters, NOW)
     events: list[dict[str, Any]] = []
     report = EventReporter("dashboard", lambda line: events.append(json.loads(line)), lambda: 0.0)
     dashboard_settings = DashboardSettings(

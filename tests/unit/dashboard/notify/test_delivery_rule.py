@@ -67,7 +67,7 @@ ROUTINE = MessageItem(cluster="shop", is_urgent=False, is_well=False, title="sho
 
 
 @pytest.fixture
-def outbox(tmp_path, apprise_log):
+def outbox(tmp_path, apprise_log, lasting_outboxes):
     return Outbox(tmp_path)
 
 

@@ -19,6 +19,8 @@ from thirdvote.dashboard.notify.alerting.messages import (
 from thirdvote.dashboard.notify.queue.outbox import Outbox
 from thirdvote.dashboard.notify.targets.parsing import parse_targets
 
+pytestmark = pytest.mark.usefixtures("lasting_outboxes")
+
 ALERT = "office: if a node failed, VM 100 would stay down, because a disk is not on the other node"
 RECOVERY = "office: the check no longer finds an obstacle for VM 100"
 

@@ -19,6 +19,8 @@ from thirdvote.core.settings import NOTIFY_DELAY_S
 from thirdvote.dashboard.notify.alerting.messages import TITLE_PREFIX
 from thirdvote.dashboard.owner_time import record_login_zone
 
+pytestmark = pytest.mark.usefixtures("lasting_outboxes")
+
 DUE_S = NOTIFY_DELAY_S + 30
 ALERT = "office: link 1 between pve1 and pve2 is down"
 RECOVERY = "office: link 1 is back"
