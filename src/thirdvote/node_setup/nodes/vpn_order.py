@@ -6,7 +6,8 @@ from thirdvote.node_setup.execution.host import Host, map_hosts, try_script
 from thirdvote.node_setup.nodes import node_files
 from thirdvote.node_setup.nodes.running_cluster import RunningCluster
 
-# A service that starts after one of these units stops before the guests do.
+# A service that starts after one of these units stops before the guests do. At boot, it waits for
+# quorum, because these units do.
 _LATE_UNITS = frozenset(
     {
         "multi-user.target",
@@ -42,8 +43,9 @@ def _check_service(host: Host, service: str) -> str:
     late_units = _LATE_UNITS.intersection(_read_property(host, service, "After"))
     if late_units:
         return (
-            f"warning: at shutdown, {host.name} stops {service} before its guests, and is fenced "
-            f"if it is the last node: remove {' and '.join(sorted(late_units))} from After= in "
+            f"warning: {host.name} never gets quorum if it boots alone, because {service} waits "
+            "for the guests. At shutdown, it stops that VPN before its guests, and is fenced if "
+            f"it is the last node: remove {' and '.join(sorted(late_units))} from After= in "
             "that service"
         )
     return ""
