@@ -53,5 +53,11 @@ def test_node_that_is_off_is_named_and_one_waiter_wins(cluster):
 
 def test_rolling_upgrade_of_the_manual(cluster):
     script = read_marked_blocks()["rolling-upgrade"]
+    logs = cluster.arbitrator.logs
+    (logs / "failing-reports").write_text("first run\nits second attempt\nsecond run\n")
+    assert cluster.arbitrator.start("unreported", "sh", "-c", script).wait(60) == 1
+    assert not (logs / "reboots").exists()
+
     output, _ = run_rebooting_script(cluster, script, reboot_count=2, delay_s=3)
     assert output.endswith("Both nodes are back.\n")
+    assert (logs / "reports").read_text().split() == [*["root@pve1"] * 4, "root@pve2"]

@@ -3,25 +3,29 @@
 The nodes' ages are raised by a stand-in for systemctl, and by dating back the ring's file.
 """
 
+import re
 import time
 
 import pytest
 
 from tests.e2e.lab.proxmox import proxmox_lab
 from tests.e2e.lab.quick_nss import stock_nss
+from tests.support.doc_commands import read_marked_blocks
 from tests.support.openssh_client import needs_openssh
 from tests.support.waiting import poll_until
 from thirdvote.node_setup.nodes.certificates import PKCS12_PATH
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), needs_openssh]
 
-# The report script finds this before /usr/bin/systemctl.
+# The report script finds this before /usr/bin/systemctl. It dates back only the given starts.
 AGED_SYSTEMCTL_SCRIPT = """\
 #!/bin/sh
-/usr/bin/systemctl "$@" | sed 's/Monotonic=.*/Monotonic=1/'
+/usr/bin/systemctl "$@" | sed -E 's/Monotonic=({starts})$/Monotonic=1/'
 """
 # The wait that remains after the restart of the arbitrator. It includes "only just met".
 REMAINING_S = 40
+# This lab has no pmxcfs, for which the boot guard would wait.
+NO_BOOT_GUARD = ("pve-ha-lrm.service.d/zz.conf", "[Service]\nExecStartPre=\n")
 
 
 def ask(node, *options):
@@ -42,6 +46,20 @@ def report(lab):
     for node in lab.nodes:
         node.run("systemctl", "start", "thirdvote-report.service")
     return [node["ha_for_s"] for node in read_nodes(lab)]
+
+
+def age_ha(node):
+    """Make HA's services look as old as the machine, until they restart."""
+    units = ("pve-cluster", "pve-ha-lrm")
+    starts = [node.property("ActiveEnterTimestampMonotonic", unit) for unit in units]
+    script = AGED_SYSTEMCTL_SCRIPT.format(starts="|".join(starts))
+    node.run("install", "/dev/stdin", "/usr/sbin/systemctl", text=script)
+
+
+def report_on_demand(node):
+    """Run the command from the manual's rolling upgrade, and return its exit status."""
+    (command,) = re.findall(r"report='([^']+)'", read_marked_blocks()["rolling-upgrade"])
+    return node.run_unchecked("sh", "-c", command).returncode
 
 
 def test_node_waits_for_ha_and_takes_the_turn(real_nodes, tmp_path):
@@ -67,8 +85,7 @@ def test_node_waits_for_ha_and_takes_the_turn(real_nodes, tmp_path):
         assert [node["is_ha_stopped"] for node in read_nodes(lab)] == [False, True]
         # Within five minutes of meeting pve1, pve2 may still be booting, so this is no "no" yet.
         assert ask(pve1)[1].startswith("not yet: HA needs")
-        # This lab has no pmxcfs, for which the boot guard would wait.
-        pve2.write_unit_file("pve-ha-lrm.service.d/zz.conf", "[Service]\nExecStartPre=\n")
+        pve2.write_unit_file(*NO_BOOT_GUARD)
         pve2.run("systemctl", "start", "pve-ha-lrm")
         assert report(lab)[1] < 10
 
@@ -78,7 +95,7 @@ def test_node_waits_for_ha_and_takes_the_turn(real_nodes, tmp_path):
         poll_until(lambda: "HA needs" in ask(pve1)[1], "the nodes have reconnected", 60)
         ends_at = time.time() + REMAINING_S
         for node in lab.nodes:
-            node.run("install", "/dev/stdin", "/usr/sbin/systemctl", text=AGED_SYSTEMCTL_SCRIPT)
+            age_ha(node)
             node.shell(f"touch -c -d @{ends_at - 300:.0f} /var/lib/corosync/ringid_*")
         assert min(report(lab)) > 200
 
@@ -87,6 +104,19 @@ def test_node_waits_for_ha_and_takes_the_turn(real_nodes, tmp_path):
         print(f"yes came {time.time() - ends_at:.1f} s after the five minutes")
         assert ends_at - 2 < time.time() < ends_at + 10
         assert ask(pve2, "--wait", "3s") == (75, "not yet: pve1 is about to stop\n")
+
+        # After failed reports, a plain run of the service says nothing about HA's restart.
+        pve1.run("systemctl", "stop", "thirdvote-report.timer", "thirdvote-report.service")
+        pve1.shell("echo retry_at=9999999999 >> /run/thirdvote-report/variables")
+        pve1.write_unit_file(*NO_BOOT_GUARD)
+        pve1.run("systemctl", "restart", "pve-ha-lrm")
+        report(lab)
+        assert ask(pve1)[0] == 0
+        assert report_on_demand(pve1) == 0
+        assert ask(pve1)[1].startswith("not yet: HA needs")
+        # Without its daemon, a node sends no report, and the previous one must not count.
+        pve1.run("systemctl", "stop", "corosync-qdevice")
+        assert report_on_demand(pve1) == 1
 
         log = lab.arbitrator.server.log.read_text()
         assert log.count("has the turn") == 1

@@ -13,10 +13,19 @@ from tests.support.waiting import poll_until
 SETTINGS = Settings(timeout_ms=1_250)
 TIMES = {"token": 3_000, "timeout": 1_250, "sync_timeout": 30_000, "has_ha": False}
 
-# The stand-in for ssh only records a reboot. `sleep` is short, so that a script can be run as is.
+# The stand-in for ssh records a reboot. It fails a report for each line in `failing-reports`.
+SSH_SCRIPT = """\
+case $2 in
+    reboot) echo "$1" >> /var/log/reboots; exit 255 ;;
+    *thirdvote-report*)
+        echo "$1" >> /var/log/reports
+        [ ! -s /var/log/failing-reports ] || ! sed -i 1d /var/log/failing-reports ;;
+esac"""
+
+# `sleep` is short, so that a script can be run as is.
 PROGRAMS = {
     "thirdvote": 'exec {python} -m thirdvote "$@"',
-    "ssh": '[ "$2" = reboot ] || exit 0; echo "$1" >> /var/log/reboots; exit 255',
+    "ssh": SSH_SCRIPT,
     "sleep": "exec /bin/sleep 1",
 }
 
