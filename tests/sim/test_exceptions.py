@@ -1,4 +1,4 @@
-"""The simulator accepts the exceptions in docs/guarantees.md, but only within their limits.
+"""The simulator accepts the exceptions in the manual, but only within their limits.
 
 In a split, host 0 is the arbitrator.
 """

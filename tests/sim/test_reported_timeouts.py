@@ -50,7 +50,7 @@ def test_reported_long_token_timeout_shortens_no_wait(faults, seed):
 def test_only_unreported_token_timeout_causes_overlap(is_reported):
     """An unreported token timeout can be mistaken for a shorter one.
 
-    docs/guarantees.md lists this as an exception. The second fault occurs long after the ring has
+    The manual lists this as an exception. The second fault occurs long after the ring has
     lost its token.
     """
     faults = (Split(at=27.076, sides=((1,), (0, 2))), Split(at=77.584, sides=((2,), (0, 1))))

@@ -1,7 +1,8 @@
 """The overlaps that the arbitrator cannot prevent, even under the `safe` policy.
 
 An *overlap* is a period in which two partitions are quorate. Each `Excuse` is one of the exceptions
-in docs/guarantees.md, and has the time limit that is stated there. Change both together.
+in docs/guarantees.md or docs/further-exceptions.md, and has the time limit that is stated there.
+Change both together.
 
 A *ring* is a membership that Corosync has installed. A node's daemon passes the vote to Corosync by
 *polling*. In a new ring, a node keeps reporting its old quorum until all members have polled, or
@@ -67,7 +68,7 @@ class Excuse(Enum):
 
 
 def overlap_limit_s(excuse: Excuse, setup: Setup) -> float:
-    """Return the limit in docs/guarantees.md, which counts from the nodes' latest ring change.
+    """Return the limit in the manual, which counts from the nodes' latest ring change.
 
     The figures are copied from there, so that a change to the voting code cannot move them.
     With one-way loss, the first token timeout passes before that ring change.
