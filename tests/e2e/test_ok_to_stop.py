@@ -30,8 +30,12 @@ def ask(cluster, *arguments):
 
 def test_node_that_is_off_is_named_and_one_waiter_wins(cluster):
     shut_down(cluster, cluster.node(2))
+    refusal = (
+        "no: it is needed for quorum without pve2\n"
+        "hint: 'Why the answer is no' in the manual says what to do\n"
+    )
     for machine in ("pve1", "arbitrator"):
-        assert ask(cluster, machine) == (1, "no: it is needed for quorum without pve2\n")
+        assert ask(cluster, machine) == (1, refusal)
     print(ask(cluster)[1])
 
     waiters = [start(cluster, "pve1", "pve1", "--wait", "2m")]
