@@ -5,7 +5,7 @@ services:
   thirdvote:
     # The fixed name keeps a copy of this file in another folder from starting a second, empty arbitrator.
     container_name: &name thirdvote
-    # To use a published image, set THIRDVOTE_IMAGE=registry.example/thirdvote:0.12.0 in the file .env.
+    # To use a published image, set THIRDVOTE_IMAGE=registry.example/thirdvote:0.13.0 in the file .env.
     image: ${THIRDVOTE_IMAGE:-thirdvote}
     build:
       # Otherwise, the image is built from this checkout.
