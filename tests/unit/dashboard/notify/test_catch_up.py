@@ -21,8 +21,6 @@ from thirdvote.dashboard.notify.service import NotificationService
 from thirdvote.dashboard.notify.targets.parsing import parse_targets
 from thirdvote.dashboard.state.live_state import Change
 
-pytestmark = pytest.mark.usefixtures("lasting_outboxes")
-
 OLD, NEW = parse_targets("json://127.0.0.1:1/old json://127.0.0.1:1/new", "notify")
 ALERT_TITLE = "office: node 2 is offline; node 1 keeps running"
 UNCONFIRMED = Failure(Cause.MAY_HAVE_ARRIVED, "a redirect")
