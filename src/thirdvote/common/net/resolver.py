@@ -7,7 +7,6 @@ caller gives up. While a lookup is slow or fails, callers get the previous resul
 
 from __future__ import annotations
 
-import re
 import socket
 import time
 from asyncio import SelectorEventLoop
@@ -18,6 +17,7 @@ from threading import Lock
 from typing import Any, NamedTuple
 
 from thirdvote.common.system.tasks import start_daemon_thread
+from thirdvote.core.portable.parsing import looks_like_ip_address
 
 # How long to wait for a fresh result if a cached one is available.
 REFRESH_TIMEOUT_S = 0.2
@@ -77,14 +77,10 @@ def wait_until_resolved(hosts: Iterable[tuple[str, int]]) -> None:
     if any of the hosts is already cached or is an IP address.
     """
     queries = [_Query(host, port) for host, port in hosts]
-    if any(query in _cache or _looks_like_ip_address(query.host) for query in queries):
+    if any(query in _cache or looks_like_ip_address(query.host) for query in queries):
         return
     lookups = [_get_or_start_lookup(query)[0] for query in queries]
     wait(lookups, FIRST_LOOKUP_TIMEOUT_S, FIRST_COMPLETED)
-
-
-def _looks_like_ip_address(host: str) -> bool:
-    return re.fullmatch(r"[0-9.]+|.*:.*", host) is not None
 
 
 def _get_or_start_lookup(query: _Query) -> tuple[Future[AddrInfoList], AddrInfoList | None]:

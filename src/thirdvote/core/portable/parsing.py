@@ -91,6 +91,11 @@ def is_malformed_ipv4(address: str) -> bool:
     return False
 
 
+def looks_like_ip_address(host: str) -> bool:
+    """Tell an address from a name: IPv4 has only digits and dots, and IPv6 has a colon."""
+    return re.fullmatch(r"[0-9.]+|.*:.*", host) is not None
+
+
 def is_loopback(host: str) -> bool:
     """Return whether the host is "localhost" or a loopback address."""
     try:

@@ -13,7 +13,7 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from thirdvote.core.portable.bootstrap_command import TOKEN_ENV_VAR
-from thirdvote.core.portable.parsing import is_loopback, parse_address
+from thirdvote.core.portable.parsing import is_loopback, looks_like_ip_address, parse_address
 from thirdvote.core.portable.quorum_device import (
     DEFAULT_TIMEOUT_MS,
     RECOMMENDED_TIMEOUT_MS,
@@ -178,7 +178,7 @@ def advise_on_dashboard_address(line: str, browser_host: str, guessed: bool) -> 
         return AddressNote(warning, is_warning=True)
     if _is_vpn_host(browser_host):
         return AddressNote(_vpn_warning(browser_host), is_warning=True)
-    if _is_ip_address(browser_host):
+    if looks_like_ip_address(browser_host):
         return AddressNote(_reachability_hint(browser_host))
     if _is_hard_to_resolve(browser_host):
         risk = f"nodes often cannot resolve a name like {browser_host}"
@@ -227,10 +227,6 @@ def advise_on_address(host: str, guessed: bool, others: Collection[str] = ()) ->
         fix = f"change it in the command. {PERMANENT_ADDRESS_HINT}"
         return f"if nodes reach this host at another address{alternatives}, {fix}"
     return ""
-
-
-def _is_ip_address(host: str) -> bool:
-    return ":" in host or re.fullmatch(r"[0-9.]+", host) is not None
 
 
 def _is_vpn_host(host: str) -> bool:
@@ -365,7 +361,7 @@ def stock_setup_commands(
 
 
 def _pvecm_commands(address: str, port: int) -> list[str]:
-    if _is_ip_address(address) or address == ADDRESS_PLACEHOLDER:
+    if looks_like_ip_address(address) or address == ADDRESS_PLACEHOLDER:
         return [*_ssh_port_commands(address, port), f"pvecm qdevice setup {address}"]
 
     # pvecm accepts only an IP address, so the node has to resolve the name first.

@@ -18,11 +18,11 @@ the arbitrator's `sync-timeout` setting must change first.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from dataclasses import replace
 from math import ceil, inf
 
+from thirdvote.core.portable.parsing import looks_like_ip_address
 from thirdvote.core.portable.quorum_device import (
     DEFAULT_SYNC_TIMEOUT_MS,
     DEFAULT_TIMEOUT_MS,
@@ -68,9 +68,6 @@ CONNECT_TIMEOUT_MS = 8_000
 
 HEURISTICS_MODE_KEY = "quorum.device.heuristics.mode"
 
-# Tells an address from a name: IPv4 has only digits and dots, and IPv6 has a colon.
-_IP_ADDRESS_RE = re.compile(r"[0-9.]+|.*:.*")
-
 
 def choose_timeouts(
     cluster: RunningCluster,
@@ -92,7 +89,7 @@ def choose_timeouts(
     chosen_ms = timeout_ms or find_chosen_timeout_ms(cluster.conf_text)
     is_chosen = chosen_ms is not None and timeouts.timeout_ms == chosen_ms
     timeouts = replace(timeouts, is_chosen=is_chosen)
-    if _IP_ADDRESS_RE.fullmatch(arbitrator):
+    if looks_like_ip_address(arbitrator):
         return timeouts
 
     first_addresses = map_hosts(
