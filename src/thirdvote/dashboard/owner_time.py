@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime, tzinfo
 from pathlib import Path
@@ -17,9 +16,8 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 from thirdvote.certificates import files
 from thirdvote.common.storage.hangs import get_disk_watch
 from thirdvote.common.system.time_zone import check_time_zone
+from thirdvote.core.model.reasons import TimeFormatter
 from thirdvote.errors import UserError
-
-TimeFormatter = Callable[[float], str]
 
 ZONE_FILE = "dashboard.zone"
 

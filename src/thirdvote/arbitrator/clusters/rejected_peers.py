@@ -28,16 +28,16 @@ from typing import NamedTuple, TypeVar
 from thirdvote.arbitrator.clusters.known_clusters import KnownClusters
 from thirdvote.common.system.deployment import previous_data_hint
 from thirdvote.core.model import cluster as models
-from thirdvote.core.model.events import EventKind, LogEvent
+from thirdvote.core.model.events import REJECTION_EVENTS, EventKind, LogEvent
 from thirdvote.core.model.offers import Offer
 from thirdvote.core.model.reasons import (
     REJECTED_BY_PEER,
     TLS_FAILURES,
-    Reason,
     ReasonCode,
     free_text_reason,
 )
 from thirdvote.core.portable.quoting import escape_unprintable
+from thirdvote.core.voting.snapshot import ReasonFormatter
 from thirdvote.explain.phrases.reasons import find_remedy
 from thirdvote.explain.phrases.rejections import ENROLMENT, VOTE, advise_reenrolment
 from thirdvote.explain.rules.cluster_state import STATE_EVENTS
@@ -53,8 +53,6 @@ MAX_UNAUTHENTICATED_PEERS = 1_000
 
 # Descriptions are truncated, because they may quote certificates and names.
 MAX_TEXT_LENGTH = 1_000
-
-REJECTION_EVENTS = frozenset({EventKind.REFUSED, EventKind.PROTOCOL_ERROR, EventKind.EXHAUSTED})
 
 # The events that the tracker and the records need. The others can occur for every message.
 TRACKED_EVENTS = STATE_EVENTS | REJECTION_EVENTS | {EventKind.ENROLMENT, EventKind.REMOVED}
@@ -77,7 +75,6 @@ CLOCK_DEPENDENT_REASONS = frozenset(
 # The host of an entry that stands for all of a cluster's nodes, whatever their address.
 ANY_HOST = ""
 
-ReasonFormatter = Callable[[Reason], str]
 KeyT = TypeVar("KeyT")
 
 

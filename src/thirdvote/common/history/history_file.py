@@ -35,7 +35,7 @@ from thirdvote.common.storage.database import (
 )
 from thirdvote.common.system.formatting import format_iso_ms
 from thirdvote.core.model import event_details
-from thirdvote.core.model.events import EventKind, LogEvent
+from thirdvote.core.model.events import REJECTION_EVENTS, LogEvent
 from thirdvote.errors import UserError
 from thirdvote.explain.rules.cluster_state import LastKnownCluster
 from thirdvote.types import LogLevel
@@ -87,11 +87,6 @@ MERGE_SEARCH_LIMIT = 20_000
 ARBITRATOR_BUCKET = "voter"
 UNAUTHENTICATED_BUCKET = "strangers"
 CLUSTER_BUCKET_PREFIX = "cluster "
-
-# Anyone on the network can cause any number of these events.
-UNAUTHENTICATED_EVENTS = frozenset(
-    {EventKind.REFUSED, EventKind.PROTOCOL_ERROR, EventKind.EXHAUSTED}
-)
 
 _LEVELS_BY_VALUE = {level.value: level for level in LogLevel}
 
@@ -435,7 +430,7 @@ def read_last_sign_of_life(directory: Path) -> float:
 def choose_bucket(event: LogEvent) -> str:
     """Return the name of the bucket whose limit an event counts against."""
     # An unauthenticated peer can claim any cluster name, and must not evict that cluster's events.
-    if event.event in UNAUTHENTICATED_EVENTS:
+    if event.event in REJECTION_EVENTS:
         return UNAUTHENTICATED_BUCKET
     if event.cluster is None:
         return ARBITRATOR_BUCKET

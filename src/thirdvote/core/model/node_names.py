@@ -43,6 +43,7 @@ SOURCE_REMOVED_NODE = "former"
 # The maximum length of a host name on Linux.
 MAX_NAME_LENGTH = 64
 
+# Corosync's node IDs have 32 bits.
 MAX_NODE_ID = 2**32 - 1
 
 # Longer lists are truncated for display. A single network message can list about 2,700 nodes.

@@ -16,10 +16,9 @@ from __future__ import annotations
 
 import asyncio
 import gc
-from collections.abc import Callable
 
 from thirdvote.arbitrator.certificates import CertificatePreloader
-from thirdvote.arbitrator.process import GC_THRESHOLDS, loop_factory
+from thirdvote.arbitrator.process import GC_THRESHOLDS, SettingsLoader, loop_factory
 from thirdvote.common.net.tcp import listen_tcp
 from thirdvote.common.system.tasks import run_in_thread
 from thirdvote.common.system.tracebacks import handle_loop_exception
@@ -30,8 +29,6 @@ from thirdvote.extras.group.member import GroupMember
 # Imported while standing by, so that taking over is quick.
 from thirdvote.extras.group.process import lead
 from thirdvote.extras.group.standby import StandbyArbitrator, notify_last_arbitrator_down
-
-SettingsLoader = Callable[[], Settings]
 
 
 def run_in_group(settings: Settings, reload: SettingsLoader | None) -> bool:

@@ -16,10 +16,9 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import NamedTuple
 
-from thirdvote.common.history.history_file import UNAUTHENTICATED_EVENTS
 from thirdvote.common.history.legacy_details import recover_details
 from thirdvote.core.model import event_details
-from thirdvote.core.model.events import LogEvent
+from thirdvote.core.model.events import REJECTION_EVENTS, LogEvent
 from thirdvote.core.portable.quoting import escape_unprintable
 from thirdvote.core.settings.etcd_url import EtcdUrl
 from thirdvote.extras.group.etcd import EtcdClient, EtcdError
@@ -208,7 +207,7 @@ class SharedHistory:
         return events
 
     def publish(self, events: Sequence[LogEvent]) -> None:
-        self._queue.extend(event for event in events if event.event not in UNAUTHENTICATED_EVENTS)
+        self._queue.extend(event for event in events if event.event not in REJECTION_EVENTS)
         self._has_work.set()
 
     def flush(self) -> None:

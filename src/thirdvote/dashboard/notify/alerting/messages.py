@@ -16,6 +16,7 @@ from enum import StrEnum
 from thirdvote.api.shapes import ClusterView, Group, Hazard, Health, ProblemKind, Status
 from thirdvote.common.system.deployment import rewrite_commands_for_host
 from thirdvote.core.model.node_names import format_nodes_of
+from thirdvote.core.model.reasons import TimeFormatter
 from thirdvote.core.portable.grammar import is_or_are
 from thirdvote.core.portable.wrapping import has_command
 from thirdvote.dashboard.names import cluster_path, truncate
@@ -27,7 +28,6 @@ from thirdvote.dashboard.notify.alerting.alerts import (
     decode_problem,
 )
 from thirdvote.dashboard.notify.alerting.rules import DELAYS_S, AlertChanges, AlertState, is_urgent
-from thirdvote.dashboard.owner_time import TimeFormatter
 from thirdvote.explain import ProblemText
 from thirdvote.explain.advice import manual
 from thirdvote.explain.advice.links import REPAIR_LINK_STEP, find_dead_links

@@ -7,8 +7,8 @@ from math import inf
 
 from thirdvote.api.shapes import ClusterView
 from thirdvote.core.model.node_names import format_nodes_of, names_by_id
+from thirdvote.core.model.reasons import TimeFormatter
 from thirdvote.core.portable.grammar import is_or_are
-from thirdvote.dashboard.owner_time import TimeFormatter
 from thirdvote.explain.advice.offline_texts import was_or_were
 from thirdvote.explain.health.cluster_health import list_nodes_by_id
 from thirdvote.explain.history import incidents
