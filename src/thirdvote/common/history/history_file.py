@@ -25,7 +25,6 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from thirdvote.common.history.legacy_details import recover_details
-from thirdvote.common.history.replay import replay_events
 from thirdvote.common.storage.database import (
     CorruptDatabaseError,
     DatabaseFile,
@@ -37,7 +36,7 @@ from thirdvote.common.system.formatting import format_iso_ms
 from thirdvote.core.model import event_details
 from thirdvote.core.model.events import REJECTION_EVENTS, LogEvent
 from thirdvote.errors import UserError
-from thirdvote.explain.rules.cluster_state import LastKnownCluster
+from thirdvote.explain.rules.cluster_state import LastKnownCluster, replay_events
 from thirdvote.types import LogLevel
 
 # `number` is the position within the bucket, `time` is a Unix time, `cluster` is the printable form

@@ -13,7 +13,7 @@ connected node. Other modules use these results instead of drawing their own con
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum, auto
 from math import inf
@@ -23,6 +23,7 @@ from thirdvote.core.model.event_details import DisconnectKind
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.reasons import ReasonCode
 from thirdvote.core.portable.fault_tolerance import VoteCount, count_reported_votes
+from thirdvote.types import strip_port
 
 # A host that shuts down stops the daemon first, then its guests, and Corosync last. If other nodes
 # can reach it for longer than this, it is not shutting down.
@@ -483,3 +484,32 @@ def count_cluster_votes(cluster: Cluster) -> VoteCount:
     if times is None:
         return count_reported_votes(nodes, cluster.algorithm, ())
     return count_reported_votes(nodes, cluster.algorithm, times.votes, times.expected_votes)
+
+
+def replay_events(events: Iterable[LogEvent], clock_offset_s: float) -> dict[str, LastKnownCluster]:
+    """Rebuild the cluster records from the events of previous runs.
+
+    Args:
+        events: The events in order. One without a cluster marks a start of the arbitrator.
+        clock_offset_s: What to add to an event's time to get a monotonic time.
+    """
+    records: dict[str, LastKnownCluster] = {}
+    active_since_start: dict[str, LastKnownCluster] = {}
+
+    def apply_restart() -> None:
+        for record in active_since_start.values():
+            record.on_arbitrator_restart()
+        active_since_start.clear()
+
+    for event in events:
+        if event.cluster is None:
+            apply_restart()
+            continue
+        record = records.setdefault(event.cluster, LastKnownCluster())
+        active_since_start[event.cluster] = record
+        if event.node is not None:
+            record.on_event(event, event.node, event.at + clock_offset_s, strip_port(event.address))
+        record.is_removed = event.event == EventKind.REMOVED
+    # The current run began with a restart too.
+    apply_restart()
+    return records

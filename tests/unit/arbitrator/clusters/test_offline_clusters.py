@@ -12,13 +12,16 @@ from thirdvote.api.shapes import Absent
 from thirdvote.arbitrator.clusters import offline_clusters
 from thirdvote.arbitrator.clusters.offline_clusters import OfflineClusters
 from thirdvote.certificates.worker_client import ServerCredentials
-from thirdvote.common.history.replay import replay_events
 from thirdvote.core.model.event_details import NO_DETAILS, DisconnectKind, EventDetails
 from thirdvote.core.model.events import LogEvent
 from thirdvote.core.settings import RECONNECT_GRACE_S, Limits
 from thirdvote.errors import UserError
 from thirdvote.explain.health.cluster_health import assess_offline_cluster
-from thirdvote.explain.rules.cluster_state import OfflineState, classify_offline_cluster
+from thirdvote.explain.rules.cluster_state import (
+    OfflineState,
+    classify_offline_cluster,
+    replay_events,
+)
 from thirdvote.types import LogLevel
 
 STARTED_AT = datetime(2026, 1, 31, 12, tzinfo=UTC).timestamp()

@@ -8,7 +8,6 @@ from tests.support.incident_checks import build_incidents
 from tests.support.samples.clusters import build_cluster, build_node, build_split_cluster
 from thirdvote.api.shapes import Absent, Health, KnownNode, OffLimit, ProblemKind
 from thirdvote.arbitrator.clusters.known_clusters import KnownClusters
-from thirdvote.common.history.replay import replay_events
 from thirdvote.core.model.event_details import DisconnectKind, EventDetails
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.reasons import Reason, ReasonCode
@@ -19,7 +18,7 @@ from thirdvote.explain.health.cluster_health import (
 )
 from thirdvote.explain.health.problems import build_view
 from thirdvote.explain.phrases.may_be_off import describe_excess
-from thirdvote.explain.rules.cluster_state import LastKnownCluster
+from thirdvote.explain.rules.cluster_state import LastKnownCluster, replay_events
 from thirdvote.explain.screens.banner import describe_situation
 from thirdvote.types import LogLevel, NodeId
 

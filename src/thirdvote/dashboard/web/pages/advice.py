@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import pairwise
 from math import inf
 
 from starlette.requests import Request
 
 from thirdvote.api.shapes import ClusterView, ManualSection, Step
+from thirdvote.common.system.deployment import format_host_command, get_public_container_name
 from thirdvote.common.system.formatting import format_iso
 from thirdvote.core.model.node_names import (
     authoritative_names,
@@ -18,7 +19,6 @@ from thirdvote.core.model.node_names import (
 )
 from thirdvote.dashboard.context import DashboardContext, get_principal
 from thirdvote.dashboard.state.store_file import DAY_S
-from thirdvote.dashboard.step_commands import adapt_commands
 from thirdvote.dashboard.web.pages.history_view import ClusterHistory
 from thirdvote.dashboard.web.pages.timeline import Lane, LaneState
 from thirdvote.errors import UserError
@@ -97,7 +97,7 @@ async def load_advice(
     optional: Steps = ()
     if view.cluster is not None and may_act:
         optional = advise_early_release(view.cluster)
-    steps = adapt_commands(view.condition.steps + optional)
+    steps = _adapt_commands(view.condition.steps + optional)
     if not steps:
         return None
 
@@ -188,3 +188,13 @@ def _find_return_time(history: ClusterHistory, node: int, released_at: float) ->
     """Return when a released node was first online again, or `released_at` if that is unknown."""
     spans = history.timeline.lanes.get(node, Lane()).iter_spans(released_at, inf)
     return next((span.since for span in spans if span.state is LaneState.ONLINE), released_at)
+
+
+def _adapt_commands(steps: Steps) -> Steps:
+    """Return the steps with the arbitrator's commands as they are typed on its host."""
+    return tuple(
+        replace(step, command=format_host_command(step.command, get_public_container_name()))
+        if step.command and not step.host
+        else step
+        for step in steps
+    )

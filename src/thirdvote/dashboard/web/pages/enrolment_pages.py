@@ -11,13 +11,17 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from thirdvote.api.codec import from_json
-from thirdvote.api.shapes import ClusterView, Enrolment
+from thirdvote.api.shapes import ClusterView, Enrolment, Notified
 from thirdvote.certificates import inventory, paths
 from thirdvote.core.model.reasons import ReasonCode
-from thirdvote.dashboard.context import DashboardContext, get_session
+from thirdvote.dashboard.context import (
+    DashboardContext,
+    await_or_default,
+    get_session,
+)
+from thirdvote.dashboard.notify.queue.outbox import load_delivery_states
 from thirdvote.dashboard.state.enrolment_progress import EnrolmentProgress
 from thirdvote.dashboard.web.pages import certificate_list, lists, rendering
-from thirdvote.dashboard.web.pages.targets import load_notification_targets
 from thirdvote.errors import UserError
 
 
@@ -134,3 +138,8 @@ class EnrolmentPages:
             pki_dir = paths.pki_layout(self._context.data).path
             enrolled = await asyncio.to_thread(inventory.load_enrolled, pki_dir)
         return progress.find_connected(self._context.live_state.clusters, enrolled)
+
+
+async def load_notification_targets(context: DashboardContext) -> tuple[Notified, ...]:
+    """Return the state of each notification target, or () if the settings are unreadable."""
+    return await await_or_default(asyncio.to_thread(load_delivery_states, context.settings), ())

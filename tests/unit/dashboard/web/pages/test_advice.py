@@ -18,7 +18,6 @@ from tests.support.samples.clusters import (
 )
 from tests.support.servers.dashboard import NOW, create_dashboard, log_in
 from thirdvote.core.model.node_names import SOURCE_DNS
-from thirdvote.dashboard import step_commands
 from thirdvote.dashboard.state.arbitrator_client import ArbitratorClient
 from thirdvote.dashboard.web.app import make_app
 
@@ -114,7 +113,8 @@ def test_name_is_typed_as_a_browser_displays_it(tmp_path, released):
 
 
 def test_only_the_arbitrators_commands_use_docker(tmp_path, monkeypatch):
-    monkeypatch.setattr(step_commands, "format_host_command", lambda line, name: f"{name} {line}")
+    target = "thirdvote.dashboard.web.pages.advice.format_host_command"
+    monkeypatch.setattr(target, lambda line, name: f"{name} {line}")
     monkeypatch.setenv("ARBITRATOR_CONTAINER", "qdevice")
     browser, dashboard = open_browser(tmp_path, build_waiting_cluster())
     assert ">qdevice thirdvote release office</pre>" in get_card(browser, "/")
