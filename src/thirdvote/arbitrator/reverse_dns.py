@@ -19,6 +19,7 @@ from thirdvote.arbitrator.server import Server
 from thirdvote.common.system.tasks import run_in_thread
 from thirdvote.core.model.events import EventKind, LogEvent
 from thirdvote.core.model.node_names import MAX_NAME_LENGTH, SOURCE_DNS
+from thirdvote.core.portable.parsing import parse_ip_address
 from thirdvote.errors import UserError
 from thirdvote.types import ClusterName, LogLevel, format_cluster_name, strip_port
 
@@ -129,11 +130,8 @@ def find_nodes_sharing_address(addresses: dict[int, str]) -> list[int]:
 
 def is_resolvable(address: str) -> bool:
     """Return whether `address` is an IP address whose meaning is not local to a host or link."""
-    try:
-        ip = ipaddress.ip_address(address)
-    except ValueError:
-        return False
-    return not (ip.is_loopback or ip.is_link_local or ip.is_unspecified)
+    ip = parse_ip_address(address)
+    return ip is not None and not (ip.is_loopback or ip.is_link_local or ip.is_unspecified)
 
 
 def clean_host_name(name: str, address: str) -> str:

@@ -7,7 +7,6 @@ here must stay small.
 
 from __future__ import annotations
 
-import ipaddress
 import socket
 from dataclasses import dataclass, replace
 from errno import ENOENT
@@ -15,7 +14,7 @@ from pathlib import Path
 
 from thirdvote.common.children.supervisor import ChildProblem, SpawnOptions
 from thirdvote.common.net.tcp import listen_tcp
-from thirdvote.core.portable.parsing import is_loopback
+from thirdvote.core.portable.parsing import is_loopback, parse_ip_address
 from thirdvote.core.settings import OFF, SAVED_HEARTBEAT_FILE, SAVED_TARGETS_FILE, Settings
 from thirdvote.core.settings.options import parse_listen
 from thirdvote.core.settings.text import decode_text_file
@@ -113,14 +112,6 @@ def read_setting_file(path: str, setting: str) -> str:
         else:
             hint = "give the arbitrator's user access to it"
         raise UserError(f"cannot read {setting} {path} ({describe_error(error)})", hint) from None
-
-
-def parse_ip_address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    """Parse an IP address, or return None if `text` is not one."""
-    try:
-        return ipaddress.ip_address(text)
-    except ValueError:
-        return None
 
 
 class DashboardRestartPolicy:

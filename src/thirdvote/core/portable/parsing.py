@@ -91,6 +91,14 @@ def is_malformed_ipv4(address: str) -> bool:
     return False
 
 
+def parse_ip_address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    """Parse an IP address, or return None if `text` is not one."""
+    try:
+        return ipaddress.ip_address(text)
+    except ValueError:
+        return None
+
+
 def looks_like_ip_address(host: str) -> bool:
     """Tell an address from a name: IPv4 has only digits and dots, and IPv6 has a colon."""
     return re.fullmatch(r"[0-9.]+|.*:.*", host) is not None
@@ -98,10 +106,8 @@ def looks_like_ip_address(host: str) -> bool:
 
 def is_loopback(host: str) -> bool:
     """Return whether the host is "localhost" or a loopback address."""
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host.lower() == "localhost"
+    address = parse_ip_address(host)
+    return host.lower() == "localhost" if address is None else address.is_loopback
 
 
 def parse_duration_ms(text: str, unit: str = "s") -> int:

@@ -25,9 +25,9 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import Scope
 
-from thirdvote.common.children.dashboard_settings import parse_ip_address
 from thirdvote.common.net.tcp import format_listen_address
 from thirdvote.common.system.log import WarnOnce
+from thirdvote.core.portable.parsing import parse_ip_address
 from thirdvote.dashboard.access.cookies import READ_COOKIE, SESSION_COOKIE, Cookies
 from thirdvote.dashboard.access.credentials import Credentials, SessionStore, secrets_match
 from thirdvote.dashboard.context import DashboardContext, Principal

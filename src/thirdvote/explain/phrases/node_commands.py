@@ -13,7 +13,12 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from thirdvote.core.portable.bootstrap_command import TOKEN_ENV_VAR
-from thirdvote.core.portable.parsing import is_loopback, looks_like_ip_address, parse_address
+from thirdvote.core.portable.parsing import (
+    is_loopback,
+    looks_like_ip_address,
+    parse_address,
+    parse_ip_address,
+)
 from thirdvote.core.portable.quorum_device import (
     DEFAULT_TIMEOUT_MS,
     RECOMMENDED_TIMEOUT_MS,
@@ -230,9 +235,8 @@ def advise_on_address(host: str, guessed: bool, others: Collection[str] = ()) ->
 
 
 def _is_vpn_host(host: str) -> bool:
-    try:
-        address = ipaddress.ip_address(host)
-    except ValueError:
+    address = parse_ip_address(host)
+    if address is None:
         return host.lower().rstrip(".").endswith(_VPN_SUFFIXES)
     return any(address in ipaddress.ip_network(network) for network in _VPN_NETWORKS)
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 from urllib.parse import quote, urlencode
 
-from thirdvote.common.children.dashboard_settings import parse_ip_address
+from thirdvote.core.portable.parsing import parse_ip_address
 from thirdvote.core.settings.options import parse_port
 from thirdvote.dashboard.notify.targets.apprise_urls import get_options
 from thirdvote.errors import UsageError
