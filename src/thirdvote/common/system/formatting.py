@@ -21,6 +21,11 @@ def format_iso(timestamp: float) -> str:
     return datetime.fromtimestamp(timestamp, UTC).isoformat(timespec="seconds")
 
 
+def parse_iso(iso_time: str) -> float:
+    """Convert a time in ISO 8601 to a Unix time."""
+    return datetime.fromisoformat(iso_time).timestamp()
+
+
 def format_iso_ms(timestamp: float) -> str:
     """Format a Unix timestamp as ISO 8601 in UTC, to the millisecond."""
     return datetime.fromtimestamp(timestamp, UTC).isoformat(timespec="milliseconds")

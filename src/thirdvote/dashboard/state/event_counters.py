@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Sequence
-from datetime import datetime
 
 from thirdvote.api.shapes import Cluster, Event
+from thirdvote.common.system.formatting import parse_iso
 from thirdvote.core.model.events import EventKind
 from thirdvote.dashboard.state.live_state import Change, LiveState, is_grant
 
@@ -78,15 +78,11 @@ class EventCounters:
         if event.event == EventKind.DECIDED:
             self.decisions += 1
         elif event.cluster is not None and event.event == EventKind.HELD_BACK:
-            self._waiting_since.setdefault(event.cluster, _timestamp(event))
+            self._waiting_since.setdefault(event.cluster, parse_iso(event.time))
         elif event.cluster in self._waiting_since and is_grant(event):
-            waited_s = _timestamp(event) - self._pop_wait_start(event.cluster)
+            waited_s = parse_iso(event.time) - self._pop_wait_start(event.cluster)
             self.waits.add(max(0.0, waited_s))
 
     def _pop_wait_start(self, name: str) -> float:
         self._seen_not_waiting.discard(name)
         return self._waiting_since.pop(name)
-
-
-def _timestamp(event: Event) -> float:
-    return datetime.fromisoformat(event.time).timestamp()

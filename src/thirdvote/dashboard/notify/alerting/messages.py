@@ -10,11 +10,11 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import datetime
 from enum import StrEnum
 
 from thirdvote.api.shapes import ClusterView, Group, Hazard, Health, ProblemKind, Status
 from thirdvote.common.system.deployment import rewrite_commands_for_host
+from thirdvote.common.system.formatting import parse_iso
 from thirdvote.core.model.node_names import format_nodes_of
 from thirdvote.core.model.reasons import TimeFormatter
 from thirdvote.core.portable.grammar import is_or_are
@@ -452,7 +452,7 @@ def build_arbitrator_item(
     period = "" if DELAYS_S.get(alert.kind) == 0.0 else _describe_period(state, format_time)
     if alert.kind is NotificationKind.LEADER and group is not None and group.since:
         is_good_news = group.in_order
-        period = f"this happened at {format_time(datetime.fromisoformat(group.since).timestamp())}"
+        period = f"this happened at {format_time(parse_iso(group.since))}"
 
     reasons = [truncate(line, MAX_ITEM_LENGTH // 2) for line in problem.reason.splitlines()]
     advice = _choose_advice(problem.hint, alert)

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from datetime import datetime
 from functools import cached_property
 from itertools import islice
 from math import inf
 from typing import NamedTuple
 
 from thirdvote.api.shapes import ClusterView, Health
+from thirdvote.common.system.formatting import parse_iso
 from thirdvote.core.model.events import LogEvent
 from thirdvote.core.model.node_names import (
     NodeNames,
@@ -324,6 +324,6 @@ def list_days(now: float) -> list[Period]:
 
 def find_connect_times(view: ClusterView) -> dict[int, float]:
     """Return the Unix time since which each connected node has been connected."""
-    seen_at = datetime.fromisoformat(view.seen_at).timestamp()
+    seen_at = parse_iso(view.seen_at)
     nodes = () if view.cluster is None else view.cluster.nodes
     return {node.node: seen_at - node.connected_for_s for node in nodes}
