@@ -49,9 +49,8 @@ def describe_name_holder(
     Raises:
         UserError: If the CA's files cannot be read.
     """
-    certificates = [
-        certificate for certificate in _list_certificates(data) if certificate.cluster == cluster
-    ]
+    issued = inventory.load(paths.pki_layout(data).path)
+    certificates = [certificate for certificate in issued if certificate.cluster == cluster]
     valid = _filter_valid(data, certificates)
     nodes = _query_nodes(control, cluster)
     connected = {node["node"] for node in nodes if node["connected"]}
@@ -116,9 +115,8 @@ def describe_offline_clusters(data: Path, control: Path) -> tuple[str, Offer | N
     offline, or if more than `MAX_LISTED_CLUSTERS` are known. It is returned with its offer.
     """
     try:
-        names = {
-            certificate.cluster for certificate in _filter_valid(data, _list_certificates(data))
-        }
+        issued = inventory.load(paths.pki_layout(data).path)
+        names = {certificate.cluster for certificate in _filter_valid(data, issued)}
     except UserError:
         # A problem with the CA must not prevent opening a window for enrolment by password.
         return "", None
@@ -145,10 +143,6 @@ def describe_offline_clusters(data: Path, control: Path) -> tuple[str, Offer | N
 def _is_offline(control: Path, cluster: str) -> bool:
     nodes = _query_nodes(control, cluster)
     return bool(nodes) and not any(node["connected"] for node in nodes)
-
-
-def _list_certificates(data: Path) -> Iterable[IssuedCertificate]:
-    return inventory.load(paths.pki_layout(data).path)
 
 
 def _filter_valid(data: Path, certificates: Iterable[IssuedCertificate]) -> list[IssuedCertificate]:
