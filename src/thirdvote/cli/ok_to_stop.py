@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass
+from functools import partial
 from typing import Any
 
 import click
@@ -66,7 +67,7 @@ def ok_to_stop(
         if wait is not None:
             wait_s = parse_duration_option(wait, "--wait")
             waiter = _Waiter(health_check_socket(parameters), cluster, node)
-            show = _make_printer(output.notice if wants_json else output.line)
+            show = partial(_print_answer, output.notice if wants_json else output.line)
             answer = stop_wait.wait_for_yes(waiter.ask, show, wait_s, time.monotonic, time.sleep)
             verdicts = {answer.verdict}
             if wants_json:
@@ -175,12 +176,9 @@ def _iter_nodes(client: ControlClient, name: str | None) -> Iterator[tuple[str, 
             yield text, _Machine(label, node_id), Answer(**asdict(answer))
 
 
-def _make_printer(print_line: Callable[[str], None]) -> Callable[[Answer], None]:
-    def show(answer: Answer) -> None:
-        print_line(_format(answer))
-        output.flush()
-
-    return show
+def _print_answer(print_line: Callable[[str], None], answer: Answer) -> None:
+    print_line(_format(answer))
+    output.flush()
 
 
 def _format(answer: Answer) -> str:

@@ -87,7 +87,9 @@ def get_node_answers(cluster: Cluster | Absent) -> dict[int, OkToStop]:
 
 def find_worst(answers: Iterable[OkToStop]) -> OkToStop:
     """Return the worst answer. Among equals, the longest wait counts, and then the first."""
-    return max(answers, key=_rank, default=YES)
+    return max(
+        answers, key=lambda answer: (_RANKS[answer.verdict], answer.wait_s or 0.0), default=YES
+    )
 
 
 def combine_for_arbitrator(answers: Collection[tuple[str, OkToStop]]) -> OkToStop:
@@ -102,10 +104,6 @@ def combine_for_arbitrator(answers: Collection[tuple[str, OkToStop]]) -> OkToSto
 def find_quorate_ring(cluster: Cluster) -> frozenset[int]:
     """Return the members of the ring that has quorum, or none."""
     return _list_members(_find_quorate_nodes(cluster)[:1])
-
-
-def _rank(answer: OkToStop) -> tuple[int, float]:
-    return _RANKS[answer.verdict], answer.wait_s or 0.0
 
 
 def _find_quorate_nodes(cluster: Cluster) -> list[Node]:

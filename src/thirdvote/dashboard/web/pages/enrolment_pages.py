@@ -14,11 +14,7 @@ from thirdvote.api.codec import from_json
 from thirdvote.api.shapes import ClusterView, Enrolment, Notified
 from thirdvote.certificates import inventory, paths
 from thirdvote.core.model.reasons import ReasonCode
-from thirdvote.dashboard.context import (
-    DashboardContext,
-    await_or_default,
-    get_session,
-)
+from thirdvote.dashboard.context import DashboardContext, await_or_default, get_session
 from thirdvote.dashboard.notify.queue.outbox import load_delivery_states
 from thirdvote.dashboard.state.enrolment_progress import EnrolmentProgress
 from thirdvote.dashboard.web.pages import certificate_list, lists, rendering
