@@ -38,7 +38,7 @@ def watch_steps(setup, fault, seed):
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("name", SETUPS)
-@pytest.mark.sample("tuned-0", "default timeout-1", "thirdvote node-2")
+@pytest.mark.sample("thirdvote node-2")
 def test_three_steps_appear_once_after_a_power_cut(name, seed):
     before, after = watch_steps(SETUPS[name], PowerCut(FAULT_AT, 1), seed)
 
@@ -48,7 +48,7 @@ def test_three_steps_appear_once_after_a_power_cut(name, seed):
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("name", SETUPS)
-@pytest.mark.sample("tuned-0", "default timeout-1", "thirdvote node-2")
+@pytest.mark.sample("tuned-0")
 def test_steps_appear_once_after_a_split(name, seed):
     before, *undecided, after = watch_steps(SETUPS[name], Split(FAULT_AT, ((1,), (2,))), seed)
 
@@ -60,6 +60,7 @@ def test_steps_appear_once_after_a_split(name, seed):
 
 @pytest.mark.parametrize("has_ha", [True, False])
 @pytest.mark.parametrize("fault", [PowerCut(FAULT_AT, 1), Split(FAULT_AT, ((1,), (2,)))])
+@pytest.mark.sample("fault0-True", "fault1-False")
 def test_only_proxmox_gets_the_rule_for_the_return(fault, has_ha):
     *_, steps = watch_steps(Setup(token_ms=3_000, ha_guests=has_ha), fault, 0)
 

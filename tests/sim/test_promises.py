@@ -67,6 +67,7 @@ def draw_next_failure(rng, nodes, fault):
 
 
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.sample("0", "1")
 def test_exactly_the_predicted_nodes_are_quorate(seed):
     rng = Random(seed)
     for _ in range(scale_examples(100)):

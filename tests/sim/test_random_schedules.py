@@ -34,6 +34,7 @@ def test_safe_handover_keeps_all_invariants(block):
 
 
 @pytest.mark.parametrize("draw", [draw_usual, draw_flapping])
+@pytest.mark.sample("draw_usual")
 def test_guest_runs_twice_only_within_listed_limits(draw):
     *_, summary = run_all(map(draw, range(RUNS_PER_BLOCK)), jobs=1, run=run_with_guest)
     assert summary.failures == []

@@ -38,6 +38,7 @@ def measure_decision_delay_s(seed, setup):
 @pytest.mark.parametrize(
     ("token_ms", "timeout_ms"), [(10_000, 1_250), (3_000, 1_250), (3_000, 2_500)]
 )
+@pytest.mark.sample("3000-2500")
 def test_quorum_decision_delay_matches_real_nodes(token_ms, timeout_ms):
     """The lost node decides when the token reaches it."""
     measured = MEASURED[f"token {token_ms}, timeout {timeout_ms}, 2 nodes"]["lost"]

@@ -19,6 +19,7 @@ def find_winners(schedule):
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize(("winners", "schedule"), TIES.values(), ids=TIES)
+@pytest.mark.sample("*-0")
 def test_tie_breaker_wins_unless_its_link_is_worse(winners, schedule, seed):
     assert find_winners(replace(schedule, seed=seed)) == winners
 

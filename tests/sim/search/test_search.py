@@ -98,6 +98,7 @@ def run_hashes(monkeypatch, capsys, *arguments):
 
 
 @forks
+@pytest.mark.slow
 def test_changed_wording_changes_only_log_hash(monkeypatch, capsys, tmp_path):
     baseline = tmp_path / "hashes.txt"
     run_hashes(monkeypatch, capsys, "--write", baseline)
@@ -110,6 +111,7 @@ def test_changed_wording_changes_only_log_hash(monkeypatch, capsys, tmp_path):
 
 
 @forks
+@pytest.mark.slow
 def test_changed_message_changes_vote_hash(monkeypatch, capsys, tmp_path):
     baseline = tmp_path / "hashes.txt"
     real_step = VotingStateMachine.step

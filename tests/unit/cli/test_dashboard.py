@@ -305,6 +305,7 @@ def test_status_counts_the_test_message_as_sent(tmp_path, capsys):
     assert "last message" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_status_shows_failed_test_despite_invalid_line(tmp_path, capsys):
     with FakeWebhookServer() as webhook:
         webhook.is_failing = True
@@ -340,6 +341,7 @@ def test_notify_test_warns_if_only_arbitrator_has_urls(tmp_path, capsys):
     assert "set THIRDVOTE_NOTIFY here to the same values as for the arbitrator" in err
 
 
+@pytest.mark.slow
 def test_notify_test_warns_if_arbitrator_lacks_url(tmp_path, capsys, monkeypatch):
     """This happens when the setting was changed without a restart."""
     with (

@@ -22,6 +22,7 @@ def simulate(capsys):
     return simulate
 
 
+@pytest.mark.slow
 def test_summary_counts_runs_and_faults(simulate):
     status, output = simulate("--runs", "20", "--jobs", "1", "--policy", "stock")
 

@@ -142,6 +142,7 @@ async def start(directory, path, random):
 
 
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.sample("0", "1")
 async def test_every_change_is_saved_by_itself(tmp_path, monkeypatch, seed):
     clock = [1_800_000_000.0]
     monkeypatch.setattr(time, "time", lambda: clock[0])

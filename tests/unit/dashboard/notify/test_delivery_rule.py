@@ -238,6 +238,7 @@ def test_refused_recipient_does_not_hide_a_spam_filter(outbox):
 
 @pytest.mark.parametrize("status", [400, 401, 404, 500, 503])
 @pytest.mark.parametrize("count", [1, 2])
+@pytest.mark.sample("1-400", "1-503", "2-401")
 def test_message_that_fails_after_a_later_one_is_dropped(outbox, status, count):
     recovery = replace(HEALTHY_ITEM, cluster=LONG_PROBLEM_ITEM.cluster)
     with FakeWebhookServer() as webhook:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import json
 
+import pytest
+
 from tests.support.samples.clusters import (
     build_cluster,
     build_degraded_cluster,
@@ -201,6 +203,7 @@ async def test_many_clusters_are_sent_in_batches():
     assert cluster_names(batches) == names
 
 
+@pytest.mark.slow
 async def test_memory_of_forgotten_clusters_is_bounded():
     state, feed = make_feed()
     position = feed._latest

@@ -37,6 +37,7 @@ def test_dashboard_ends_with_the_arbitrator(tmp_path):
         poll_until(lambda: not Path(f"/proc/{pid}").exists(), "the dashboard exits")
 
 
+@pytest.mark.slow
 def test_port_in_use_is_logged_and_not_fatal(tmp_path):
     with (
         listen_tcp("127.0.0.1", 0, 4, 1) as occupied,

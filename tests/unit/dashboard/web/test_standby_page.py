@@ -107,6 +107,7 @@ def test_other_pages_link_to_leader(fetch):
     assert fetch("/static/page.css").status == 200
 
 
+@pytest.mark.slow
 def test_api_error_names_leader(fetch):
     status, text = fetch("/api/v1/clusters", data=b"{}", method="POST")
     problem = json.loads(text)
@@ -116,6 +117,7 @@ def test_api_error_names_leader(fetch):
     assert problem["hint"] == "ask arbiter-a at https://192.0.2.1:5480"
 
 
+@pytest.mark.slow
 def test_metrics_describe_the_group(fetch):
     status, text = fetch("/metrics")
     assert status == 200
@@ -136,6 +138,7 @@ def test_unknown_host_name_needs_the_token(tmp_path, path):
     assert client.get("/healthz").status_code == 200
 
 
+@pytest.mark.slow
 def test_leader_is_unknown_without_arbitrator(tmp_path):
     with running_dashboard(tmp_path) as fetch:
         assert "The current leader is not known" in fetch("/").text

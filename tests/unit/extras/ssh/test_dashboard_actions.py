@@ -16,6 +16,7 @@ def harness(tmp_path_factory):
         yield harness
 
 
+@pytest.mark.slow
 def test_windows_are_opened_and_closed(harness):
     opened = harness.call_api("POST", "/enrolment/windows", {"cluster": "web", "for_s": 60})
     assert opened["password"]

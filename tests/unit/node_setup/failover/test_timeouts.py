@@ -107,6 +107,7 @@ def test_timeout_chosen_in_the_setup_stays(fake_cluster, chosen_ms):
 
 
 @pytest.mark.parametrize("run", [run_tune, run_join], ids=["tune", "second join"])
+@pytest.mark.slow
 def test_chosen_default_is_recorded_without_a_restart(fake_cluster, run):
     set_round_trips(fake_cluster, "")
     run_join(fake_cluster)
@@ -132,6 +133,7 @@ def test_chosen_default_is_recorded_without_a_restart(fake_cluster, run):
     ],
     ids=["by hand", "edited", "from an old version"],
 )
+@pytest.mark.sample("edited")
 def test_timeout_of_unknown_origin_is_never_shortened(tmp_path, lines, expected_ms):
     text = JOINED_CONF.replace("model: net\n", f"model: net\n    {lines}\n")
     fake_cluster = with_devices_running(create_fake_cluster(tmp_path, text))
@@ -142,6 +144,7 @@ def test_timeout_of_unknown_origin_is_never_shortened(tmp_path, lines, expected_
     assert first_line.startswith("failover becomes slower") == (expected_ms == 2500)
 
 
+@pytest.mark.slow
 def test_calculated_timeout_follows_the_token_timeout(fake_cluster):
     set_token(fake_cluster.hosts[0], 10_000)
     run_join(fake_cluster)
@@ -155,6 +158,7 @@ def test_calculated_timeout_follows_the_token_timeout(fake_cluster):
 
 
 @pytest.mark.parametrize("chosen_ms", [1250, 3000])
+@pytest.mark.sample("1250")
 def test_choice_stays_if_the_link_is_slow(connected, chosen_ms):
     run_tune(connected, timeout_ms=chosen_ms)
     set_round_trips(connected, "600000000\n" * 20)
@@ -176,6 +180,7 @@ def test_choice_yields_to_a_longer_token_timeout(connected):
     [("", (2500, 5000)), ("SBD_DEVICE=/dev/sdb\n", (10_000, None))],
     ids=["diskless", "shared disk"],
 )
+@pytest.mark.sample("diskless")
 def test_choice_yields_only_to_sbd_that_would_fence(connected, sbd_config, expected):
     run_tune(connected, timeout_ms=10_000)
     for host in connected.hosts:
@@ -209,6 +214,7 @@ def test_new_device_gets_timeouts_that_sbd_accepts(fake_cluster):
     ],
     ids=["one host", "group", "address"],
 )
+@pytest.mark.sample("one host")
 def test_single_host_name_gets_long_connect_timeout(fake_cluster, host, addresses, connect_timeout):
     """The longer timeout leaves time to try a second name server.
 
@@ -341,6 +347,7 @@ def test_advised_wait_covers_the_loss_of_two_of_four_nodes(tmp_path):
     assert raised.value.hint.endswith("in docs/pacemaker.md, with 37 s")
 
 
+@pytest.mark.slow
 def test_reconnecting_keeps_timeout_that_is_too_long(tmp_path):
     fake_cluster = create_cluster_with_sbd(tmp_path, timeout_ms=8250)
 
@@ -371,12 +378,14 @@ def test_default_sync_timeout_limits_timeout(connected):
         run_tune(connected, timeout_ms=30_000)
 
 
+@pytest.mark.slow
 def test_shared_disk_does_not_limit_timeout(tmp_path):
     fake_cluster = create_cluster_with_sbd(tmp_path, sbd_config='SBD_DEVICE="/dev/none"\n')
     run_tune(fake_cluster, timeout_ms=8000)
     assert device_timeouts(fake_cluster.loaded_conf) == (8000, 5000)
 
 
+@pytest.mark.slow
 def test_sync_timeout_changes_without_a_restart(tmp_path):
     text = JOINED_CONF.replace("model: net\n", "model: net\n    timeout: 2500\n")
     fake_cluster = with_devices_running(create_fake_cluster(tmp_path, text))
@@ -404,6 +413,7 @@ def test_sync_timeout_is_not_shortened_with_heuristics(tmp_path):
     assert raised.value.hint.endswith("in docs/pacemaker.md, with 30 s")
 
 
+@pytest.mark.slow
 def test_second_join_fails_if_sbd_rejects_timeouts(fake_cluster):
     run_join(fake_cluster)
     fake_cluster.hosts[1].start_sbd(watchdog_s=5)
@@ -515,6 +525,7 @@ def test_join_advises_four_nodes_a_lower_token(tmp_path):
     assert any("lower `token` to 5000" in line for line in output)
 
 
+@pytest.mark.slow
 def test_join_only_warns_a_cluster_that_reconnects(tmp_path):
     fake_cluster = create_fake_proxmox_cluster(tmp_path, PROXMOX)
     run_join(fake_cluster)

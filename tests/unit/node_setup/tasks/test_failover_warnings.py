@@ -45,6 +45,7 @@ def test_join_needs_force(tmp_path, text, key, value):
 
 
 @pytest.mark.parametrize(("text", "key", "value"), FATAL_OPTIONS)
+@pytest.mark.sample("token")
 def test_tune_only_warns(tmp_path, text, key, value):
     text = conf_edit.with_device(text, "10.0.0.9", choose_device(parse_cluster(text), forced=False))
     fake_cluster, option = create_fake_cluster_with(tmp_path, text, key, value)
@@ -79,6 +80,7 @@ def test_dependency_needs_no_force(tmp_path, monkeypatch, dependency, ending):
 
 
 @pytest.mark.parametrize("task", ["join", "tune"])
+@pytest.mark.sample("tune")
 def test_last_line_has_the_arbitrators_risk(tmp_path, monkeypatch, task):
     risk = {"summary": "it is slow", "text": "it is\x1b slow", "remedy": "wait"}
     outlook = authenticated_requests.parse_outlook({"risks": [risk]})

@@ -83,6 +83,7 @@ def test_vote_wait_message_shows_time_limit(fake_cluster):
     )
 
 
+@pytest.mark.slow
 def test_proxmox_copies_corosync_conf_itself(fake_cluster):
     fake_cluster.hosts[0].path(PROXMOX_CONF_PATH).parent.mkdir()
     fake_cluster.hosts[0].path(PROXMOX_CONF_PATH).write_text(PROXMOX)

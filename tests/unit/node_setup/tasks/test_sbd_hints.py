@@ -73,6 +73,7 @@ def test_reload_of_a_corrected_file_waits_for_safe_timeouts(tmp_path):
     assert raised.value.hint.startswith("SBD would fence n1")
 
 
+@pytest.mark.slow
 def test_repair_without_the_vote_does_not_send_to_tune(tmp_path):
     fake_cluster = create_fake_cluster(tmp_path, PROXMOX)
     run_join(fake_cluster)

@@ -133,6 +133,7 @@ def resolve_via_url(name, names):
 
 
 @given(st.text(max_size=300) | st.sampled_from(UNUSUAL_NAMES), st.lists(st.text(max_size=300)))
+@pytest.mark.slow
 def test_every_cluster_is_found_by_its_path(name, others):
     assert resolve_via_url(name, [*others, name]) == name
 
