@@ -44,6 +44,8 @@ def read_nodes(lab):
 def report(lab):
     """Run the report script as its timer would, and return the ages that the arbitrator has."""
     for node in lab.nodes:
+        # systemd would refuse the sixth start within ten seconds.
+        node.run_unchecked("systemctl", "reset-failed", "thirdvote-report.service")
         node.run("systemctl", "start", "thirdvote-report.service")
     return [node["ha_for_s"] for node in read_nodes(lab)]
 
