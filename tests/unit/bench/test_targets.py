@@ -1,5 +1,7 @@
 """Tests for `bench.targets`, using synthetic results."""
 
+from contextlib import nullcontext
+
 import pytest
 
 from bench import __main__ as command
@@ -96,7 +98,9 @@ def run_bench(tmp_path, monkeypatch):
         ({"ratio": 0.61}, 1),
     ],
 )
-def test_regression_fails_but_a_missed_target_does_not(run_bench, changes, status):
+def test_regression_fails_but_a_missed_target_does_not(run_bench, monkeypatch, changes, status):
+    # The image takes half a minute to build, which the last test of this file covers.
+    monkeypatch.setattr(command, "measuring_image", nullcontext)
     results = make_results(**{"ratio": 0.5, "idle_mib": 40.0, **changes})
     assert run_bench(results, "--write") == status
 
