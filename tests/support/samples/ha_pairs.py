@@ -1,6 +1,8 @@
 """Two-node clusters with HA guests in a `VotingWorld`, before and after a take-over."""
 
+from copy import deepcopy
 from dataclasses import replace
+from functools import wraps
 
 from tests.support.fakes.world import SAFE_SETTINGS, make_settled_pair, ring
 from thirdvote.core.settings import ClusterSettings
@@ -22,6 +24,22 @@ def settings_with_ha_guests(ha_guests):
     return replace(SAFE_SETTINGS, clusters={CLUSTER: ClusterSettings(ha_guests=ha_guests)})
 
 
+def _copy_first_result(make):
+    """Run a scenario once for each set of arguments. A copy costs far less than its echoes."""
+    results = {}
+
+    @wraps(make)
+    def make_copy(*arguments, **options):
+        # Settings cannot be hashed.
+        key = repr((arguments, options))
+        if key not in results:
+            results[key] = make(*arguments, **options)
+        return deepcopy(results[key])
+
+    return make_copy
+
+
+@_copy_first_result
 def make_split_pair(seconds=60.0, settings=None, together_s=MIN_CONTACT_S + 30.0):
     """Return a cluster that has been split for `seconds`, in which node 1 has the vote."""
     world, node1, node2 = make_settled_pair(settings or settings_with_ha_guests(True))
@@ -37,6 +55,7 @@ def make_split_pair(seconds=60.0, settings=None, together_s=MIN_CONTACT_S + 30.0
     return world, node1, node2
 
 
+@_copy_first_result
 def make_pair_after_takeover(settings=None):
     """Return a cluster in which node 2, which was stale, has taken over the vote."""
     world, node1, node2 = make_split_pair(settings=settings)
