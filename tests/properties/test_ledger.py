@@ -5,6 +5,7 @@ from __future__ import annotations
 import tempfile
 from pathlib import Path
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -45,6 +46,7 @@ def test_record_round_trips_through_row(name, record):
 
 @settings(max_examples=scale_examples(25), deadline=None)
 @given(st.lists(st.one_of(batches, st.just("restart")), max_size=12))
+@pytest.mark.slow
 def test_ledger_behaves_like_dictionary(steps):
     expected: dict[ClusterName, ClusterRecord] = {}
     with tempfile.TemporaryDirectory() as directory:

@@ -359,6 +359,7 @@ def test_nss_reads_triple_des_fixture(triple_des_database, tmp_path):
     assert "EXPORT SUCCESSFUL" in output
 
 
+@pytest.mark.sample("curve")
 def test_written_database_is_read(directory):
     database = nss_read.read(directory)
     assert [(entry.nickname, entry.trusted_for_clients) for entry in database.entries] == [
@@ -373,6 +374,7 @@ def test_written_keys_are_private(directory):
     assert stat.S_IMODE((directory / "key4.db").stat().st_mode) == 0o600
 
 
+@pytest.mark.sample("curve")
 def test_written_keys_are_encrypted(directory):
     content = (directory / "key4.db").read_bytes()
     for key in nss_read.read(directory).keys.values():

@@ -191,6 +191,7 @@ def test_stock_ca_without_key_identifier_can_sign():
     [(curve_key, curve_key), (rsa_key, partial(rsa_key, exponent=3))],
     ids=["curve", "rsa"],
 )
+@pytest.mark.sample("curve")
 def test_is_issued_by_checks_name_and_signature(make_key, make_other_key):
     key = make_key()
     authority = _build_certificate("authority", issuer="authority", signer=key, key=key)
@@ -368,6 +369,7 @@ def test_subject_has_to_be_one_common_name(attributes):
         signing.check_subject(request, "lab")
 
 
+@pytest.mark.slow
 def test_supported_keys_are_signed():
     for key in (rsa_key(), rsa_key(3_072), curve_key(), curve_key(ec.SECP384R1())):
         signing.validate_request(make_csr("lab", key), "lab")

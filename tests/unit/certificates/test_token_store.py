@@ -114,6 +114,7 @@ def test_store_rejects_new_tokens_after_ca_change(data):
         store.save(store.current.with_new([(TOKEN, "lab")], time.time(), TTL_S))
 
 
+@pytest.mark.slow
 def test_largest_token_file_round_trips(data):
     store = TokenStore(data)
     longest_name = "é" * 32

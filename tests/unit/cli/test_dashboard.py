@@ -298,6 +298,7 @@ def test_notify_test_shows_result_per_target(tmp_path, capsys):
     assert "secret" not in out
 
 
+@pytest.mark.slow
 def test_status_counts_the_test_message_as_sent(tmp_path, capsys):
     with FakeWebhookServer() as webhook:
         for command in ("test", "status"):

@@ -55,6 +55,12 @@ def run(tmp_path, capsys, monkeypatch):
         ("plan", "plan --cluster story"),
     ],
 )
+@pytest.mark.sample(
+    "may-be-off pve2-may-be-off story pve2",
+    "name-name story",
+    "name 1=a pve2=b-name story 1=a pve2=b",
+    "release-release story",
+)
 def test_name_is_optional_only_with_one_cluster(run, monkeypatch, short, full):
     monkeypatch.setattr("thirdvote.cli.output.confirm", print)
 

@@ -174,6 +174,7 @@ def test_every_row_has_a_cluster():
 
 
 @pytest.mark.parametrize("seed", range(GENERATED_COUNT))
+@pytest.mark.sample("?", "1?", "2?")
 def test_screens_agree_with_each_other(seed, capsys):
     """This test does not consult the outlook, so it also notices a missing row."""
     cluster = generate_cluster(seed)

@@ -65,6 +65,7 @@ def test_advice_and_details_need_verbose(show):
         assert text not in brief
 
 
+@pytest.mark.slow
 def test_healthy_clusters_are_counted_after_problems(show):
     clusters = [replace(TUNED, name=f"site{number}") for number in range(48)]
     clusters += [build_degraded_cluster(name=name, names=NAMES) for name in ("attic", "cellar")]

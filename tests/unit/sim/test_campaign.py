@@ -114,6 +114,7 @@ def test_overrides_replace_random_values():
         assert setup.timeout_ms == 1_250
 
 
+@pytest.mark.slow
 def test_faults_are_bounded_and_precede_repair(random_schedules):
     max_other_faults = max(MAX_FAULTS, MAX_BURSTS * (MAX_FAULTS_PER_BURST + 1))
     for schedule in random_schedules:
@@ -172,6 +173,7 @@ def test_a_third_to_a_half_of_the_schedules_have_slow_links(random_schedules):
     assert 1 / 3 <= len(slow) / len(random_schedules) <= 1 / 2
 
 
+@pytest.mark.slow
 def test_spare_nodes_are_woken_in_any_order():
     orders = set()
     for seed in range(300):
@@ -226,6 +228,7 @@ def classify_daemons(setup):
     ],
     ids=["stock", "ours", "mixed", "any"],
 )
+@pytest.mark.sample("any")
 def test_daemon_mix_selects_daemons(mix, expected):
     setups = [draw(seed, Overrides(daemons=mix)).setup for seed in range(100)]
 
@@ -273,6 +276,7 @@ def test_arbitrator_faults_are_those_sparing_nodes(fault, expected):
     assert is_arbitrator_fault(fault) is expected
 
 
+@pytest.mark.slow
 def test_same_schedule_gives_same_outcome():
     for seed in range(5):
         schedule = draw(seed, Overrides(handover=Handover.STOCK))

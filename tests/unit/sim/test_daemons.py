@@ -51,6 +51,7 @@ def get_trace_lines(world, node):
     return [line.split(maxsplit=3)[3].strip() for line in world.trace if f"node {node} " in line]
 
 
+@pytest.mark.slow
 def test_timed_out_node_loses_quorum_on_next_poll():
     setup = replace(STOCK, timeout_ms=4_000)
     loses_arbitrator = Split(at=2.0, sides=((2,), (0,)))
@@ -164,6 +165,7 @@ def get_handover_s(outcome):
 
 
 @pytest.mark.parametrize("host", [1, 2])
+@pytest.mark.slow
 def test_power_cut_survivor_waits_only_for_corosync(host):
     """Corosync takes 2.03 to 2.2 token timeouts to notice the loss."""
     times = [get_handover_s(outcome) for outcome in run_all_seeds(PowerCut(at=20.0, host=host))]
@@ -171,6 +173,7 @@ def test_power_cut_survivor_waits_only_for_corosync(host):
     assert sum(times) / len(times) < 1.25 * 2.12
 
 
+@pytest.mark.slow
 def test_isolated_node_loses_quorum_when_lease_expires():
     for outcome in run_all_seeds(
         Split(at=20.0, sides=PARTITIONS), Split(at=30.0, sides=((1,), (2, 0)))
@@ -181,11 +184,13 @@ def test_isolated_node_loses_quorum_when_lease_expires():
 @pytest.mark.parametrize(
     "fault", [KillDaemon(at=30.0, node=1), HangDaemon(at=30.0, node=1, seconds=20.0)]
 )
+@pytest.mark.slow
 def test_vote_of_dead_daemon_expires_soon(fault):
     for outcome in run_all_seeds(Split(at=20.0, sides=PARTITIONS), fault):
         assert any(30.0 <= lost_at < 32.0 for lost_at in outcome.lost_quorum(1))
 
 
+@pytest.mark.slow
 def test_handover_time_depends_on_lost_nodes_daemon():
     mixed = replace(THIRDVOTE_NODES, thirdvote_nodes=(1,))
     thirdvote_times = [

@@ -70,6 +70,7 @@ def host(tmp_path, monkeypatch):
 
 @clock_errors
 @pytest.mark.parametrize("is_upgrade", [False, True])
+@pytest.mark.sample("True-a year ahead", "True-days ahead")
 async def test_boots_with_a_wrong_clock_delete_nothing(host, error_s, is_upgrade):
     async with host.boot():
         await host.run("real", hours=48)

@@ -104,6 +104,7 @@ def test_cluster_awaited_after_restart_is_listed(tmp_path):
     assert client.get("/api/v1/clusters").status_code == 503
 
 
+@pytest.mark.slow
 def test_cluster_with_unusual_name_is_reachable(tmp_path):
     names = [
         format_cluster_name(ClusterName(name.encode("utf-8", "surrogateescape")))

@@ -350,6 +350,7 @@ def test_login_read_cookie_ends_with_token_or_password(harness, tmp_path, replac
     assert harness.client.get(CLUSTER_PATH).status_code == 401
 
 
+@pytest.mark.slow
 def test_password_change_keeps_token_link_access(harness, tmp_path):
     log_in(harness.client, harness.dashboard)
     harness.client.get(f"/?token={harness.token}")
@@ -848,6 +849,7 @@ def test_password_guessing_is_rate_limited(tmp_path):
     assert len(logged_guesses) == AUTH_BURST
 
 
+@pytest.mark.slow
 def test_guesses_from_four_addresses_allow_valid_login(tmp_path):
     dashboard = create_dashboard(tmp_path, dashboard_access="token")
     set_password(dashboard)

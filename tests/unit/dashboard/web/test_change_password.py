@@ -73,6 +73,7 @@ def test_own_read_access_still_outlasts_the_session(admin):
         ({"csrf": "wrong"}, "belongs to an earlier login"),
     ],
 )
+@pytest.mark.sample("fields4-only of spaces. Use other characters")
 def test_invalid_form_keeps_the_password(admin, fields, message):
     assert message in admin.change(**fields)
     assert admin.has_stored(DASHBOARD_PASSWORD)
@@ -93,6 +94,7 @@ def test_write_token_cannot_change_the_password(admin, tmp_path):
     assert response.status_code == 403
 
 
+@pytest.mark.slow
 def test_full_disk_is_reported_and_keeps_the_login(admin, monkeypatch):
     def fail(*_):
         raise UserError("the disk is full")

@@ -62,6 +62,7 @@ def make_prefixed_dashboard(directory, url):
 
 @pytest.mark.parametrize("path", [PREFIX, "/a/b-c", "/~anna", "/%C3%BCber%20uns"])
 @pytest.mark.parametrize("end", ["", "/"])
+@pytest.mark.sample("-/~anna")
 def test_cookies_are_scoped_to_prefix(tmp_path, path, end):
     url = f"https://example.com{path}"
     dashboard, browser, token = make_prefixed_dashboard(tmp_path, url)

@@ -120,11 +120,13 @@ def test_failed_form_asks_for_the_code_again(harness):
 
 
 @pytest.mark.parametrize("separator", ["-", "", " "])
+@pytest.mark.slow
 def test_case_dashes_and_spaces_are_ignored(harness, separator):
     code = harness.fetch_code().lower().replace("-", separator)
     assert harness.submit(f" {code}\t").status_code == 303
 
 
+@pytest.mark.slow
 def test_reloading_neither_logs_nor_replaces_the_code(harness):
     code = harness.fetch_code()
     for _ in range(20):
@@ -245,6 +247,7 @@ def test_enrolling_a_cluster_invalidates_the_code(harness):
     assert not harness.has_password
 
 
+@pytest.mark.slow
 def test_code_works_only_while_the_arbitrator_answers(harness):
     code = harness.fetch_code()
     harness.status = None

@@ -94,6 +94,7 @@ def fetch(tmp_path):
         yield fetch
 
 
+@pytest.mark.slow
 def test_standby_is_healthy_but_not_ready(fetch):
     assert fetch("/healthz") == (200, "ok\n")
     assert fetch("/readyz") == (503, "this arbitrator is a standby\n")

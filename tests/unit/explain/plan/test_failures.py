@@ -55,6 +55,7 @@ def test_tolerated_failures_match_documented_formulas(count):
     assert lms.split_brain_count == 0
 
 
+@pytest.mark.slow
 def test_equivalent_failures_are_collapsed():
     assert sum(1 for _ in iter_cases(uniform_setup(16, LMS))) == 514
     # About 3**16, because each node is down or in one of two partitions.

@@ -515,6 +515,7 @@ def test_download_revokes_the_permission_to_read_unsigned(group):
     assert not unsigned.use_permission(group.directory / "b")
 
 
+@pytest.mark.slow
 def test_fetch_without_news_writes_nothing(group):
     """A member with a full disk must still be able to start."""
     group.write("a", SHARED_SETTINGS_FILE, b"{}")

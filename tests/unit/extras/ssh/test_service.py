@@ -66,6 +66,7 @@ def list_windows(server):
     return server.service.status()["windows"]
 
 
+@pytest.mark.slow
 async def test_cluster_can_reenroll_until_window_closes(tmp_path):
     key = asyncssh.generate_private_key("ssh-ed25519")
     async with run_ssh_service(tmp_path) as server:
@@ -281,6 +282,7 @@ async def test_configured_password_opens_every_window(tmp_path):
     assert FIXED_PASSWORD not in str(server.events)
 
 
+@pytest.mark.slow
 async def test_permanent_window_admits_any_cluster(tmp_path):
     path = tmp_path / "secret"
     path.write_text(f"{FIXED_PASSWORD}\n", encoding="utf-8")

@@ -68,6 +68,7 @@ def start_enrolment(enrolment_server):
     return client
 
 
+@pytest.mark.slow
 def test_keeping_certificate_spends_token(enrolment_server):
     client = start_enrolment(enrolment_server)
     certificate = client.request_certificate("office", make_csr("office"))
@@ -171,6 +172,7 @@ def test_revocation_warns_if_arbitrator_is_gone(tmp_path):
     )
 
 
+@pytest.mark.slow
 def test_token_names_new_ca_during_rollover(tmp_path):
     address = f"127.0.0.1:{free_port()}"
     with run_https_service(tmp_path, address) as enrolment_server:
@@ -321,6 +323,7 @@ def assert_all_calls_fail(enrolment_server, response):
     ],
     ids=["empty", "not HTTP", "not an object", "no fields", "too long", "not found"],
 )
+@pytest.mark.sample("not HTTP", "no fields", "not found")
 def test_malformed_response_is_an_error(shared_server, response):
     assert_all_calls_fail(shared_server, response)
 

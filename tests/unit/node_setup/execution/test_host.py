@@ -113,6 +113,7 @@ with interruptible():
 
 
 @pytest.mark.parametrize("signal_number", [signal.SIGHUP, signal.SIGINT])
+@pytest.mark.slow
 def test_terminal_signal_spares_starting_command(signal_number):
     """A terminal signals the whole process group, to which a new process briefly belongs."""
     with subprocess.Popen(

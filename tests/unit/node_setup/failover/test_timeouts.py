@@ -191,6 +191,7 @@ def test_choice_yields_only_to_sbd_that_would_fence(connected, sbd_config, expec
     assert device_timeouts(connected.loaded_conf) == expected
 
 
+@pytest.mark.slow
 def test_new_device_gets_timeouts_that_sbd_accepts(fake_cluster):
     fake_cluster.hosts[1].start_sbd(watchdog_s=5)
     output = run_join(fake_cluster)
@@ -232,17 +233,20 @@ def test_single_host_name_gets_long_connect_timeout(fake_cluster, host, addresse
     assert len(warnings) == (len(fake_cluster.hosts) if host == "group.example.com" else 0)
 
 
+@pytest.mark.slow
 def test_strictest_node_decides(fake_cluster):
     fake_cluster.hosts[0].start_sbd(watchdog_s=20)
     fake_cluster.hosts[1].start_sbd(watchdog_s=12)
     assert planned_timeouts(fake_cluster) == [("timeout", "2500"), ("sync_timeout", "12000")]
 
 
+@pytest.mark.slow
 def test_short_watchdog_gets_minimum_timeout(fake_cluster):
     fake_cluster.hosts[0].start_sbd(watchdog_s=4)
     assert planned_timeouts(fake_cluster) == [("timeout", "1250"), ("sync_timeout", "4000")]
 
 
+@pytest.mark.slow
 def test_long_watchdog_keeps_default_sync_timeout(fake_cluster):
     fake_cluster.hosts[0].start_sbd(watchdog_s=30)
     assert planned_timeouts(fake_cluster) == [("timeout", "2500")]
@@ -275,6 +279,7 @@ def test_refusal_names_a_time_that_covers_two_of_four_nodes(tmp_path):
     assert raised.value.hint.endswith(f"with {ceil(wait_ms / 1000)} s")
 
 
+@pytest.mark.slow
 def test_explicit_timeout_too_long_for_sbd_is_rejected(fake_cluster):
     fake_cluster.hosts[0].start_sbd(watchdog_s=5)
 
@@ -292,12 +297,14 @@ def test_disk_keeps_sbd_from_resetting_a_node(fake_cluster):
     assert planned_timeouts(fake_cluster) == [("timeout", "2500")]
 
 
+@pytest.mark.slow
 def test_node_without_a_disk_decides(fake_cluster):
     fake_cluster.hosts[0].start_sbd(watchdog_s=1, extra_config='SBD_DEVICE="/dev/none"\n')
     fake_cluster.hosts[1].start_sbd(watchdog_s=6)
     assert planned_timeouts(fake_cluster) == [("timeout", "2500"), ("sync_timeout", "6000")]
 
 
+@pytest.mark.slow
 def test_tune_fixes_timeouts_for_sbd(connected):
     connected.hosts[0].start_sbd(watchdog_s=5)
     run_tune(connected)
@@ -317,6 +324,7 @@ def test_slow_link_does_not_raise_timeout_beyond_sbd(tmp_path):
 
 
 @pytest.mark.parametrize("timeout_ms", [1250, 3250], ids=["as set up", "raised too far"])
+@pytest.mark.sample("raised too far")
 def test_long_token_keeps_the_timeout_that_suits_sbd(tmp_path, timeout_ms):
     fake_cluster = create_cluster_with_sbd(tmp_path, timeout_ms, token_ms=8000)
     run_tune(fake_cluster)
@@ -328,6 +336,7 @@ def test_long_token_keeps_the_timeout_that_suits_sbd(tmp_path, timeout_ms):
     [run_tune, partial(run_join, replace_device=True)],
     ids=["tune", "reconnect"],
 )
+@pytest.mark.sample("tune")
 def test_lowered_sync_timeout_limits_explicit_timeout(tmp_path, run):
     fake_cluster = create_cluster_with_sbd(tmp_path)
 
@@ -428,6 +437,7 @@ def test_second_join_fails_if_sbd_rejects_timeouts(fake_cluster):
     assert "with ` tune` at its very end" in raised.value.hint
 
 
+@pytest.mark.slow
 def test_half_of_four_nodes_needs_a_longer_watchdog(tmp_path):
     """The join still proceeds, because SBD would do the same without a device."""
     fake_cluster = create_fake_cluster(tmp_path, with_nodes(PROXMOX, 4), count=4)
@@ -459,6 +469,7 @@ def test_half_of_four_nodes_needs_a_longer_watchdog(tmp_path):
         (create_fake_cluster, 20_000, False),
     ],
 )
+@pytest.mark.sample("create_fake_cluster-20000-False")
 def test_join_warns_of_ha_fencing_before_it_asks(tmp_path, create_cluster, token_ms, warns):
     fake_cluster = create_cluster(tmp_path, PROXMOX)
     for host in fake_cluster.hosts:
@@ -476,6 +487,7 @@ def test_join_warns_of_ha_fencing_before_it_asks(tmp_path, create_cluster, token
 @pytest.mark.parametrize(
     ("flags", "warns"), [("WaitForAll", True), ("2Node WaitForAll", False), ("", False)]
 )
+@pytest.mark.sample("WaitForAll-True")
 def test_join_warns_of_wait_for_all_before_it_asks(tmp_path, flags, warns):
     fake_cluster = create_fake_cluster(tmp_path, PROXMOX)
     for host in fake_cluster.hosts:
@@ -515,6 +527,7 @@ def test_wait_for_all_counts_until_corosync_restarts(tmp_path, monkeypatch):
     assert any("can prevent failover" in line for line in output)
 
 
+@pytest.mark.slow
 def test_join_advises_four_nodes_a_lower_token(tmp_path):
     fake_cluster = create_fake_proxmox_cluster(tmp_path, with_nodes(PROXMOX, 4), count=4)
     set_token(fake_cluster.hosts[0], 8_300)
@@ -555,6 +568,7 @@ def test_tune_warns_of_ha_fencing_if_any_node_has_long_token(tmp_path):
     ("algorithm", "mode", "warns"),
     [("ffsplit", "off", False), ("ffsplit", "on", True), ("2nodelms", "off", True)],
 )
+@pytest.mark.sample("2nodelms-off-True")
 def test_tune_limits_a_slow_device_to_the_default_token(tmp_path, algorithm, mode, warns):
     text = JOINED_CONF.replace("ffsplit", algorithm)
     fake_cluster = with_devices_running(create_fake_proxmox_cluster(tmp_path, text))

@@ -54,6 +54,7 @@ def apply_change(fake_cluster, fails_at_the_end=False):
     return output
 
 
+@pytest.mark.slow
 def test_proxmox_copies_the_file_to_all_nodes(proxmox):
     output = apply_change(proxmox)
     assert [host.conf for host in proxmox.hosts] == [AFTER, AFTER]
@@ -99,6 +100,7 @@ def test_foreign_proxmox_lock_times_out(proxmox, monkeypatch):
     assert lock.stat().st_mtime == 0
 
 
+@pytest.mark.slow
 def test_symlinked_conf_stays_a_symlink(tmp_path):
     fake_cluster = create_fake_cluster(tmp_path, PROXMOX)
     for host in fake_cluster.hosts:

@@ -63,6 +63,7 @@ def join_and_abort_at_prompt(fake_cluster, enrolment=None):
     return output
 
 
+@pytest.mark.slow
 def test_undo_prints_manual_steps(fake_cluster):
     before = [host.files for host in fake_cluster.hosts]
 

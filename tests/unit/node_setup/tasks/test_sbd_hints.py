@@ -49,6 +49,7 @@ def abort_by_hand(fake_cluster, plan, *arguments):
     ],
     ids=["new device", "missing file", "newer file is safe", "shared disk"],
 )
+@pytest.mark.sample("missing file", "shared disk")
 def test_copy_waits_for_safe_timeouts(tmp_path, second_conf, sbd_settings, would_fence):
     first, second = create_fake_cluster(tmp_path, JOINED_CONF).hosts
     second.start_sbd(extra_config=sbd_settings)

@@ -89,6 +89,7 @@ DNS_NAMES = tuple(replace(name, source=SOURCE_DNS) for name in NAMES)
 @pytest.mark.parametrize(
     ("names", "right", "wrong"), [(NAMES, "pve1", "1"), (DNS_NAMES, "1", "pve1"), ((), "1", "2")]
 )
+@pytest.mark.sample("names2-1-2")
 def test_release_needs_the_name_that_the_form_shows(tmp_path, released, names, right, wrong):
     browser, dashboard = open_browser(tmp_path, build_stale_waiting_cluster(names=names))
     form = {"csrf": log_in(browser, dashboard), "cluster": "office", "node": "1"}

@@ -48,6 +48,7 @@ def test_old_link_does_not_lead_to_another_cluster(tmp_path):
 
 
 @pytest.mark.parametrize("name", ['"><i>`a`{{ 1 }}', "a&b+c #%41", "../.."])
+@pytest.mark.slow
 def test_selector_leads_to_a_cluster_with_any_name(tmp_path, name):
     _, browser = open_dashboard(tmp_path, name, "office")
     start = browser.get("/settings")
@@ -109,6 +110,7 @@ def test_chosen_cluster_has_a_tab_in_a_long_list(tmp_path):
         ("/certificates?cluster=zulu", "/clusters/zulu"),
     ],
 )
+@pytest.mark.sample("/clusters/zulu-/")
 def test_navigation_stays_on_the_chosen_cluster(tmp_path, path, status_path):
     _, browser = open_dashboard(tmp_path, "alpha", "zulu")
     navigation = browser.get(path).text.partition('id="pages"')[2].partition("</nav>")[0]

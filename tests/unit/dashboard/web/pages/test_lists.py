@@ -145,6 +145,7 @@ def test_tabs_count_the_matches_of_a_search(health):
     assert listing.total == 4
 
 
+@pytest.mark.slow
 def test_many_clusters_are_paginated_as_rows():
     healthy = [build_view(build_cluster(name=f"{number:04}")) for number in range(1_000)]
     views = [*healthy, OFFLINE_VIEW]

@@ -37,6 +37,7 @@ def find_dead_links(browser, links):
 
 
 @pytest.mark.parametrize("base", [ORIGIN, f"{ORIGIN}/thirdvote"])
+@pytest.mark.sample("https://example.com/thirdvote")
 def test_every_link_anchor_and_image_resolves(tmp_path, base):
     browser = make_browser(tmp_path, base)
     links = set()

@@ -111,6 +111,7 @@ def test_boot_guard_is_recommended_without_an_alert(tmp_path):
 
 
 @pytest.mark.parametrize("cluster", [build_cluster(), build_degraded_cluster()])
+@pytest.mark.slow
 def test_pacemaker_cluster_has_no_text_about_guests(tmp_path, cluster):
     dashboard = create_dashboard(tmp_path, cluster)
     browser = TestClient(make_app(dashboard.context))
@@ -482,6 +483,7 @@ def test_failed_group_member_has_remove_button(tmp_path):
     assert 'name="arbitrator" value="c3"' in page
 
 
+@pytest.mark.slow
 def test_only_cluster_is_the_home_page_with_advice_first(tmp_path):
     page = make_client(tmp_path, build_split_cluster()).get("/").text
     sections = re.findall(r'<section class="[^"]*" id="(\w+)"', page)
