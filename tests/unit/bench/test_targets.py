@@ -99,7 +99,7 @@ def run_bench(tmp_path, monkeypatch):
     ],
 )
 def test_regression_fails_but_a_missed_target_does_not(run_bench, monkeypatch, changes, status):
-    # The image takes half a minute to build, which the last test of this file covers.
+    # The image is expensive to build, which the last test of this file covers.
     monkeypatch.setattr(command, "measuring_image", nullcontext)
     results = make_results(**{"ratio": 0.5, "idle_mib": 40.0, **changes})
     assert run_bench(results, "--write") == status
