@@ -17,11 +17,14 @@ The private keys in them are used only by tests.
 """
 
 import asyncio
+import os
+import signal
 import subprocess
 import sys
 import tarfile
 import tempfile
 import time
+from contextlib import AsyncExitStack, ExitStack
 from functools import partial
 from pathlib import Path
 
@@ -170,8 +173,15 @@ def are_fault_alerts_open(data):
 
 async def raise_alerts_and_stop(arbitrator):
     """Keep annex connected until the end, so that it has no other alert."""
-    async with connect_fake_pairs(arbitrator, "annex"):
-        report_faults(arbitrator)
+    dashboard_pid = arbitrator.status()["dashboard"]["pid"]
+    async with AsyncExitStack() as stack:
+        # If the dashboard saw annex before its report, it would drop the backdated obstacle.
+        os.kill(dashboard_pid, signal.SIGSTOP)
+        try:
+            await stack.enter_async_context(connect_fake_pairs(arbitrator, "annex"))
+            await asyncio.to_thread(report_faults, arbitrator)
+        finally:
+            os.kill(dashboard_pid, signal.SIGCONT)
         are_open = partial(are_fault_alerts_open, arbitrator.data)
         await asyncio.to_thread(poll_until, are_open, "both alerts are open")
         await rejoin_and_stop(arbitrator)
@@ -196,7 +206,7 @@ async def rejoin_and_stop(arbitrator):
 def main(output_dir):
     """Write data.tar.gz, backup.bin and the encrypted sealed.bin to `output_dir`."""
     output_dir.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory() as temp_dir:
+    with tempfile.TemporaryDirectory() as temp_dir, ExitStack() as stack:
         arbitrator = ArbitratorProcess(Path(temp_dir), "--tls", "on")
         arbitrator.environment |= {
             "THIRDVOTE_DASHBOARD": f"127.0.0.1:{free_port()}",
@@ -208,6 +218,7 @@ def main(output_dir):
         arbitrator.data.mkdir(mode=0o700)
         backdate_obstacle(arbitrator.data)
         arbitrator.start()
+        stack.callback(arbitrator.stop)
         arbitrator.wait_for_log("dashboard", "prints the link")
         arbitrator.wait_for_log("enrolment", "https listens")
         data = ("--data", arbitrator.data)
