@@ -156,7 +156,6 @@ def test_every_command_is_classified():
 @pytest.mark.parametrize(
     "state", ["none", "healthy", "one node off", "offline", "revoked", "removed", "just restarted"]
 )
-@pytest.mark.sample("healthy", "one node off", "offline", "revoked", "removed", "just restarted")
 def test_read_only_commands_do_not_crash(state, tmp_path, monkeypatch):
     errors = {}
     with arbitrator_in_state(state, tmp_path / "data") as arbitrator:

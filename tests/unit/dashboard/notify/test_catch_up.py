@@ -93,7 +93,6 @@ async def test_dropped_alert_is_repeated_when_the_target_works(office):
 @pytest.mark.parametrize("target", [OLD, NEW], ids=["old", "new"])
 @pytest.mark.parametrize("proof", ["test", "message"])
 @pytest.mark.parametrize("response", [None, UNCONFIRMED], ids=["confirmed", "unconfirmed"])
-@pytest.mark.sample("confirmed-test-old")
 async def test_unconfirmed_alert_is_repeated_once(office, target, proof, response):
     outbox = Outbox(office.directory)
     await office.run(target)

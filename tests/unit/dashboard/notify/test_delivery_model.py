@@ -215,7 +215,6 @@ class World:
 
 
 @pytest.mark.parametrize("seed", range(scale_examples(40)))
-@pytest.mark.sample("2")
 def test_promises_hold_in_a_random_history(seed, tmp_path, monkeypatch):
     # A step of the clock must not end the report of the earlier drops.
     monkeypatch.setattr(outbox_module, "DROP_REPORT_S", inf)
@@ -308,7 +307,6 @@ class DoubtfulWorld(World):
 
 
 @pytest.mark.parametrize("seed", range(scale_examples(40)))
-@pytest.mark.sample("2")
 def test_doubtful_target_is_told_but_not_flooded(seed, tmp_path, monkeypatch):
     world = DoubtfulWorld(seed, tmp_path, monkeypatch)
     events = (world.queue_news, world.change_doubt, world.change_outage, world.send_test)

@@ -95,7 +95,6 @@ def bodies(webhook):
 
 
 @pytest.mark.parametrize("status", [400, 403, 413, 422])
-@pytest.mark.slow
 def test_long_message_is_shortened_for_one_target(outbox, status):
     with FakeWebhookServer() as strict, FakeWebhookServer() as lenient:
         strict.reject = lambda title, body: status if len(body) > MAX_ACCEPTED_LENGTH else None
@@ -136,7 +135,6 @@ def test_rejected_title_keeps_the_news(outbox, title, is_accepted):
     "reply",
     ["554 5.7.1 looks like spam", "550 5.1.0 spam", "550 a link is unreachable", "530 no relay"],
 )
-@pytest.mark.slow
 def test_spam_filter_gets_only_the_headline(outbox, reply):
     with FakeSmtpServer() as smtp:
         smtp.reject = lambda title, body: reply if "pve2" in body else None
@@ -171,7 +169,6 @@ def test_target_that_is_down_gets_everything_in_order(outbox, status):
 
 
 @pytest.mark.parametrize("status", [401, 404, 429, 500, 503])
-@pytest.mark.sample("429")
 def test_error_is_followed_by_a_pause_and_the_same_text(outbox, status):
     statuses = iter([status] * (MAX_FAILURES - 1))
     with FakeWebhookServer() as webhook:
@@ -241,7 +238,7 @@ def test_refused_recipient_does_not_hide_a_spam_filter(outbox):
 
 @pytest.mark.parametrize("status", [400, 401, 404, 500, 503])
 @pytest.mark.parametrize("count", [1, 2])
-@pytest.mark.sample("1-503")
+@pytest.mark.sample("1-400", "1-503", "2-401")
 def test_message_that_fails_after_a_later_one_is_dropped(outbox, status, count):
     recovery = replace(HEALTHY_ITEM, cluster=LONG_PROBLEM_ITEM.cluster)
     with FakeWebhookServer() as webhook:
@@ -262,7 +259,6 @@ def test_message_that_fails_after_a_later_one_is_dropped(outbox, status, count):
 
 
 @pytest.mark.parametrize("cause", [Cause.NO_RESPONSE, Cause.WEB_PAGE, Cause.UNKNOWN])
-@pytest.mark.sample("Cause.UNKNOWN")
 def test_alert_outlasts_an_outage_on_both_sides_of_its_recovery(outbox, cause):
     """The target works only for the one moment in which it is offered the recovery."""
     sent = []
@@ -388,7 +384,6 @@ def test_repeats_have_the_same_id(outbox, service):
         "to=late@example.org&bcc=admin@example.org",
     ],
 )
-@pytest.mark.sample("to=admin@example.org,late@example.org")
 def test_each_mail_recipient_gets_own_retries(outbox, recipients):
     def get_titles(address):
         mails = [mail for mail in smtp.messages if address in mail["recipients"]]
@@ -414,7 +409,6 @@ def test_each_mail_recipient_gets_own_retries(outbox, recipients):
 
 
 @pytest.mark.parametrize("field", ["to", "cc", "bcc"])
-@pytest.mark.sample("to")
 def test_each_mail_recipient_has_a_stable_id_of_its_own(outbox, field):
     def send_and_hang(url, message):
         apprise_client.send(url, message)

@@ -66,7 +66,6 @@ def test_unmistakable_address_gets_no_request(admin, internet, form, address, ad
         ("/n8n/webhook-test/pve", 200, '{"message":"Workflow was started"}', "production URL"),
     ],
 )
-@pytest.mark.sample("/ping/5bf66975-d4c7-4bf5-bcc8-b8d8a82ea278-200-OK-Add a heartbeat")
 def test_response_identifies_a_similar_address(admin, internet, path, status, body, advice):
     internet.respond = lambda request: (status, {}, body)
     assert advice in refuse(admin, f"https://nas{path}")
@@ -81,9 +80,6 @@ def test_failed_own_webhook_keeps_its_reason(admin, internet):
 
 
 @pytest.mark.parametrize("path", [ROCKET_CHAT, MATTERMOST])
-@pytest.mark.sample(
-    "/hooks/65f065f065f065f065f065f0/Tk9zTk9zTk9zTk9zTk9zTk9zTk9zTk9zTk9zTk9zTk9zTk9z"
-)
 def test_advised_url_reaches_the_pasted_address(admin, internet, path):
     address = f"http://nas:3000{path}"
     internet.respond = lambda request: (200 if '"text"' in str(request.body) else 400, {}, "ok")
@@ -110,7 +106,6 @@ def test_advised_url_reaches_the_pasted_address(admin, internet, path):
         "https://hc-ping.com.example.org/hook",
     ],
 )
-@pytest.mark.sample("https://nas/hooks/tk9ztk9ztk9ztk9ztk9ztk9zab")
 def test_own_webhook_with_a_similar_path_is_saved(admin, internet, address):
     internet.respond = lambda request: (200, {}, '{"ok":true}')
     assert admin.submit("webhook", url=address).status_code == 200

@@ -76,7 +76,6 @@ async def test_obstacle_causes_one_alert_and_one_recovery(inbox):
 
 
 @pytest.mark.parametrize("gap", [CLEAR, *DOUBTS.values()], ids=["clear", *DOUBTS])
-@pytest.mark.sample("unknown")
 async def test_any_interruption_restarts_the_delay(inbox, gap):
     assert not await collect_titles(inbox, (DISK, 80), (gap, 0.5), (DISK, 80))
     assert await collect_titles(inbox, (DISK, 12)) == [ALERT]
@@ -87,7 +86,6 @@ async def test_repeated_checks_by_hand_do_not_skip_the_delay(inbox):
 
 
 @pytest.mark.parametrize("gap", DOUBTS.values(), ids=DOUBTS)
-@pytest.mark.sample("restarted")
 async def test_open_alert_outlasts_doubts_and_restarts(inbox, gap):
     assert await collect_titles(inbox, (DISK, 92), (gap, 5)) == [ALERT]
     await inbox.start()

@@ -261,7 +261,6 @@ def world(seed, tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("seed", range(scale_examples(60)))
-@pytest.mark.sample("0", "2")
 def test_reopened_outbox_equals_the_queues_in_memory(world):
     weights = {
         world.save: 8,

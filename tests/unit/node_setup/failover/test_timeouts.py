@@ -469,7 +469,6 @@ def test_half_of_four_nodes_needs_a_longer_watchdog(tmp_path):
         (create_fake_cluster, 20_000, False),
     ],
 )
-@pytest.mark.sample("create_fake_cluster-20000-False")
 def test_join_warns_of_ha_fencing_before_it_asks(tmp_path, create_cluster, token_ms, warns):
     fake_cluster = create_cluster(tmp_path, PROXMOX)
     for host in fake_cluster.hosts:
@@ -487,7 +486,6 @@ def test_join_warns_of_ha_fencing_before_it_asks(tmp_path, create_cluster, token
 @pytest.mark.parametrize(
     ("flags", "warns"), [("WaitForAll", True), ("2Node WaitForAll", False), ("", False)]
 )
-@pytest.mark.sample("WaitForAll-True")
 def test_join_warns_of_wait_for_all_before_it_asks(tmp_path, flags, warns):
     fake_cluster = create_fake_cluster(tmp_path, PROXMOX)
     for host in fake_cluster.hosts:
@@ -568,7 +566,6 @@ def test_tune_warns_of_ha_fencing_if_any_node_has_long_token(tmp_path):
     ("algorithm", "mode", "warns"),
     [("ffsplit", "off", False), ("ffsplit", "on", True), ("2nodelms", "off", True)],
 )
-@pytest.mark.sample("2nodelms-off-True")
 def test_tune_limits_a_slow_device_to_the_default_token(tmp_path, algorithm, mode, warns):
     text = JOINED_CONF.replace("ffsplit", algorithm)
     fake_cluster = with_devices_running(create_fake_proxmox_cluster(tmp_path, text))

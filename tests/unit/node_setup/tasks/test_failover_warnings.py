@@ -31,7 +31,6 @@ def create_fake_cluster_with(tmp_path, text, key, value):
 
 
 @pytest.mark.parametrize(("text", "key", "value"), FATAL_OPTIONS)
-@pytest.mark.sample("consensus")
 def test_join_needs_force(tmp_path, text, key, value):
     fake_cluster, option = create_fake_cluster_with(tmp_path, text, key, value)
 
@@ -68,10 +67,6 @@ def test_tune_only_warns(tmp_path, text, key, value):
         (Dependency("router"), ", but the nodes reach the arbitrator through a guest"),
         (Dependency("name-server"), ", and survives the loss of either node"),
     ],
-)
-@pytest.mark.sample(
-    "dependency0-, but the arbitrator runs on pve2. If that node fails",
-    "dependency2-, and survives the loss of either node",
 )
 def test_dependency_needs_no_force(tmp_path, monkeypatch, dependency, ending):
     monkeypatch.setattr(dependencies, "find_dependencies", lambda *_: (dependency,))

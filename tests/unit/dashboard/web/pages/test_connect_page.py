@@ -168,9 +168,6 @@ def record_certificate(dashboard, serial_number, cluster, way="https", revoked_a
         pytest.param(("home", "ssh"), True, id="password used while the tab was hidden"),
     ],
 )
-@pytest.mark.sample(
-    "another cluster enrols-unnamed", "old certificate is recorded-named", "given back-named"
-)
 def test_closed_reconnect_needs_a_new_certificate(
     tmp_path, enrolment, window_cluster, new_certificate, is_confirmed
 ):
